@@ -72,7 +72,7 @@ fn what_matters_more_takes_the_place_of_what_matters_less() {
 }
 
 #[test]
-fn a_node_that_joins_is_given_work_when_somebody_asks() {
+fn a_node_that_joins_is_given_work_on_request() {
     let one = Daemon::start("n1", &[]);
     let compose = format!(
         "services:\n  web:\n    {BODY}\n    deploy:\n      replicas: 4\n      update_config: {{monitor: \

@@ -206,7 +206,7 @@ fn keep_resolving(server: SocketAddr, stop: &AtomicBool) -> (u64, Vec<String>) {
 }
 
 #[test]
-fn a_daemon_is_replaced_by_the_next_and_nobody_is_refused() {
+fn a_daemon_is_replaced_without_refusing_clients() {
     // Longer than any start on a busy machine takes.
     let more = ["--hand-over", "60s"];
     let mut one = Daemon::start("n1", &more);
@@ -324,7 +324,7 @@ fn requests_that_take_three_seconds_outlive_an_update() {
 }
 
 #[test]
-fn what_nobody_takes_over_is_closed_in_the_end() {
+fn an_unclaimed_listener_is_closed_in_the_end() {
     let mut daemon = Daemon::start("n1", &["--hand-over", "1s"]);
     let text = COMPOSE
         .replace("PROGRAM", env!("CARGO_BIN_EXE_dunlin"))

@@ -69,7 +69,7 @@ fn a_replica_follows_its_data() {
     one.ask(&["volume", "export", VOLUME, "-o", &file])
         .expect(0, &["default/p_data is in"]);
     comes_where_a_person_brings_it(&one, &others[1 - index], &elsewhere, &file);
-    goes_when_nobody_uses_it(&one, &others);
+    goes_when_unused(&one, &others);
 }
 
 /// The node with the data does not answer: no other node begins anew, and the reason is reported.
@@ -211,7 +211,7 @@ fn only_a_whole_archive_replaces_data_or_a_backup() {
     assert_eq!(fs::read_dir(folder.path()).expect("it is there").count(), 2);
 }
 
-fn goes_when_nobody_uses_it(one: &Daemon, others: &[Daemon]) {
+fn goes_when_unused(one: &Daemon, others: &[Daemon]) {
     one.ask(&["rm", "db"]).expect(0, &[]);
     until("the end of the service", || {
         one.ask(&["volume", "inspect", VOLUME])

@@ -94,34 +94,34 @@ async fn serve(http: &str, https: &str, pem: &str, backends: &[String]) -> Resul
     let table = Arc::new(table(backends)?);
     let acceptor = acceptor(pem)?;
     let publisher = Publisher::new([127, 0, 0, 1].into(), |event| println!("{event}"));
-    let door = HttpProxy::new(&publisher, Arc::new(Plain), Vec::new());
-    door.follow(&table);
+    let proxy = HttpProxy::new(&publisher, Arc::new(Plain), Vec::new());
+    proxy.follow(&table);
     let (_keep, routes) = watch::channel(table);
     let stop = CancellationToken::new();
     let plain = TcpListener::bind(http).await?;
     let secure = TcpListener::bind(https).await?;
     tokio::select! {
         ended = publisher.run(routes, stop.clone()) => ended?,
-        ended = accept(&door, plain, None) => ended?,
-        ended = accept(&door, secure, Some(acceptor)) => ended?,
+        ended = accept(&proxy, plain, None) => ended?,
+        ended = accept(&proxy, secure, Some(acceptor)) => ended?,
     }
     Ok(())
 }
 
 async fn accept(
-    door: &Arc<HttpProxy>,
+    proxy: &Arc<HttpProxy>,
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
 ) -> Result<(), Failure> {
     let to = listener.local_addr()?;
     loop {
         let (stream, from) = listener.accept().await?;
-        tokio::spawn(client(Arc::clone(door), stream, (from, to), tls.clone()));
+        tokio::spawn(client(Arc::clone(proxy), stream, (from, to), tls.clone()));
     }
 }
 
 async fn client(
-    door: Arc<HttpProxy>,
+    proxy: Arc<HttpProxy>,
     stream: TcpStream,
     (from, to): (SocketAddr, SocketAddr),
     tls: Option<TlsAcceptor>,
@@ -131,10 +131,10 @@ async fn client(
     let arrival = Arrival { from, to, secure };
     let stop = CancellationToken::new();
     match tls {
-        None => door.serve(Box::new(stream), arrival, stop).await,
+        None => proxy.serve(Box::new(stream), arrival, stop).await,
         Some(tls) => {
             if let Ok(stream) = tls.accept(stream).await {
-                door.serve(Box::new(stream), arrival, stop).await;
+                proxy.serve(Box::new(stream), arrival, stop).await;
             }
         }
     }

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dunlin_lb::Proxy;
-use dunlin_lb::proxy::hop::{HopConfig, HopTask, NodeLink, PORT_OFFSET};
+use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig, NodeLinkTask, PORT_OFFSET};
 use dunlin_lb::publish::room;
 use dunlin_model::route::{Backend, NodeRoute, RouteTable, ServiceRoute};
 use dunlin_model::{Endpoint, NodeId, PortSpec, Protocol, ServiceKey, Slot};
@@ -57,7 +57,7 @@ fn main() -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match words.as_slice() {
         ["local", listen, backends @ ..] if !backends.is_empty() => local(listen, backends),
-        ["hop", listen, backend] => hop(listen, backend),
+        ["hop", listen, backend] => node_link(listen, backend),
         ["quinn", seconds] => bare_quinn(Duration::from_secs(seconds.parse()?)),
         _ => Err(USAGE.into()),
     }
@@ -128,7 +128,7 @@ fn local(listen: &str, backends: &[&str]) -> Result<(), Failure> {
     })
 }
 
-fn hop(listen: &str, backend: &str) -> Result<(), Failure> {
+fn node_link(listen: &str, backend: &str) -> Result<(), Failure> {
     let sockets = [
         UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?,
         UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?,
@@ -149,16 +149,16 @@ fn hop(listen: &str, backend: &str) -> Result<(), Failure> {
     let far = thread::spawn(move || {
         on_one_thread(async {
             let (_keep, routes) = watch::channel(other);
-            let (_hop, task) = open(1, far, routes)?;
+            let (_node_link, task) = open(1, far, routes)?;
             task.run(CancellationToken::new(), Duration::ZERO).await;
             Ok(())
         })
     });
     on_one_thread(async {
         let (_keep, routes) = watch::channel(table);
-        let (hop, task) = open(0, near, routes.clone())?;
+        let (node_link, task) = open(0, near, routes.clone())?;
         let listener = TcpListener::bind(listen).await?;
-        let proxy = Proxy::new(service()?, TARGET).hop(node(0)?.0, hop);
+        let proxy = Proxy::new(service()?, TARGET).node_link(node(0)?.0, node_link);
         println!("carrying to {backend} by way of another node");
         let stop = CancellationToken::new();
         tokio::join!(
@@ -174,9 +174,9 @@ fn open(
     n: usize,
     socket: UdpSocket,
     routes: watch::Receiver<Arc<RouteTable>>,
-) -> Result<(Arc<NodeLink>, HopTask), Failure> {
+) -> Result<(Arc<NodeLink>, NodeLinkTask), Failure> {
     let (node, seed) = node(n)?;
-    let config = HopConfig { node, seed, socket };
+    let config = NodeLinkConfig { node, seed, socket };
     Ok(NodeLink::new(config, routes, room())?)
 }
 

@@ -102,7 +102,7 @@ pub enum Pick {
     /// There are some, and each has as many connections as it may have.
     Full,
     /// Every target has been tried, or there are none.
-    Nobody,
+    NoBackend,
 }
 
 /// Chooses among the ready replicas of one port of one service.
@@ -184,11 +184,11 @@ impl Balancer {
                 |(t, s): (&Target, &State)| s.listed && ask.wants(t) && !ask.tried.contains(t);
             return match self.targets.iter().any(untried) {
                 true => Pick::Full,
-                false => Pick::Nobody,
+                false => Pick::NoBackend,
             };
         }
         let Some(chosen) = self.choose(&from, ask) else {
-            return Pick::Nobody;
+            return Pick::NoBackend;
         };
         self.last = Some(chosen);
         if let Some(state) = self.targets.get_mut(&chosen) {

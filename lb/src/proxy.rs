@@ -7,7 +7,7 @@
 mod carry;
 mod counters;
 mod header;
-pub mod hop;
+pub mod node_link;
 mod pool;
 mod relay;
 mod udp;
@@ -28,7 +28,7 @@ use tracing::warn;
 pub(crate) use self::carry::{Path, carry, dial};
 pub(crate) use self::counters::add;
 pub use self::counters::{LATENCY_BUCKETS, Tally};
-use self::hop::NodeLink;
+use self::node_link::NodeLink;
 pub(crate) use self::pool::{Lease, Pool, TargetEnds, TurnedAway};
 pub use self::pool::{PortKey, PortView};
 pub(crate) use self::relay::{Wire, was_reset, with_shared};
@@ -75,7 +75,7 @@ impl Default for Limits {
 pub(crate) struct Shared {
     pub(crate) limits: Limits,
     pub(crate) node: Option<NodeId>,
-    pub(crate) hop: Option<Arc<NodeLink>>,
+    pub(crate) node_link: Option<Arc<NodeLink>>,
     /// Limits the connections of this node.
     pub(crate) places: Arc<Semaphore>,
     pub(crate) transparent: Transparent,
@@ -84,9 +84,9 @@ pub(crate) struct Shared {
 impl Shared {
     /// The hop, if a replica on that node is reached by it. Without one, every replica is taken to
     /// be reachable at its address.
-    pub(crate) fn hop_to(&self, node: NodeId) -> Option<&NodeLink> {
-        let hop = self.hop.as_deref()?;
-        (self.node != Some(node)).then_some(hop)
+    pub(crate) fn link_to(&self, node: NodeId) -> Option<&NodeLink> {
+        let node_link = self.node_link.as_deref()?;
+        (self.node != Some(node)).then_some(node_link)
     }
 }
 
@@ -160,7 +160,7 @@ impl Ends {
 /// then are reset, as all are when this is dropped.
 pub(crate) async fn serve_tcp(
     listener: Arc<TcpListener>,
-    door: Entrance,
+    entrance: Entrance,
     shared: Arc<Shared>,
     ends: Ends,
 ) {
@@ -180,14 +180,14 @@ pub(crate) async fn serve_tcp(
             () = stop.cancelled() => break,
             accepted = listener.accept() => match accepted {
                 Ok((client, from)) => {
-                    let (door, shared) = (door.clone(), Arc::clone(&shared));
+                    let (entrance, shared) = (entrance.clone(), Arc::clone(&shared));
                     carried.spawn(async move {
-                        carry(client, from, door, shared).await;
+                        carry(client, from, entrance, shared).await;
                         drop((place, room));
                     });
                 }
                 Err(error) => {
-                    warn!(%error, port = %door.pool.key, "no connection could be accepted; trying again");
+                    warn!(%error, port = %entrance.pool.key, "no connection could be accepted; trying again");
                     sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -202,7 +202,7 @@ pub(crate) async fn serve_tcp(
     };
     tokio::select! {
         () = all => {}
-        () = ends.time_is_over(door.drain(), shared.limits.drain) => carried.shutdown().await,
+        () = ends.time_is_over(entrance.drain(), shared.limits.drain) => carried.shutdown().await,
     }
 }
 
@@ -236,7 +236,7 @@ impl Proxy {
             shared: Shared {
                 limits,
                 node: None,
-                hop: None,
+                node_link: None,
                 places: Arc::new(Semaphore::new(limits.connections)),
                 transparent: Transparent::default(),
             },
@@ -251,9 +251,9 @@ impl Proxy {
 
     /// Reaches replicas on nodes other than `node` through `hop`.
     #[must_use]
-    pub fn hop(mut self, node: NodeId, hop: Arc<NodeLink>) -> Self {
+    pub fn node_link(mut self, node: NodeId, node_link: Arc<NodeLink>) -> Self {
         self.shared.node = Some(node);
-        self.shared.hop = Some(hop);
+        self.shared.node_link = Some(node_link);
         self
     }
 
@@ -269,13 +269,13 @@ impl Proxy {
         let (pool, node) = (self.pool, self.shared.node);
         let close = stop.clone();
         let ends = Ends { close, stop };
-        let door = Entrance {
+        let entrance = Entrance {
             pool: Arc::clone(&pool),
             origins: None,
             only: None,
             is_virtual: false,
         };
-        let serving = serve_tcp(Arc::new(listener), door, Arc::new(self.shared), ends);
+        let serving = serve_tcp(Arc::new(listener), entrance, Arc::new(self.shared), ends);
         let mut serving = std::pin::pin!(serving);
         let mut alive = true;
         loop {

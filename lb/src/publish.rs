@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use self::plan::{Place, Refusal, Site};
 use self::ports::Ports;
 pub use self::views::{ListenerView, Listeners, Views};
-use crate::proxy::hop::NodeLink;
+use crate::proxy::node_link::NodeLink;
 use crate::proxy::{Limits, Shared};
 
 /// Listeners of one node. Four for each of the most services that a cluster may have would be
@@ -108,7 +108,7 @@ pub struct Publisher {
     site: Site,
     limits: Limits,
     node: Option<NodeId>,
-    hop: Option<Arc<NodeLink>>,
+    node_link: Option<Arc<NodeLink>>,
     places: Arc<Semaphore>,
     origins: Option<Arc<dyn Origins>>,
     transparent: Transparent,
@@ -158,7 +158,7 @@ impl Publisher {
             },
             limits: Limits::default(),
             node: None,
-            hop: None,
+            node_link: None,
             places: room(),
             origins: None,
             transparent: Transparent::default(),
@@ -178,9 +178,14 @@ impl Publisher {
     /// Reaches replicas on nodes other than `node` by a hop. `places` is the room for connections,
     /// which both share.
     #[must_use]
-    pub fn hop(mut self, node: NodeId, hop: Arc<NodeLink>, places: Arc<Semaphore>) -> Self {
+    pub fn node_link(
+        mut self,
+        node: NodeId,
+        node_link: Arc<NodeLink>,
+        places: Arc<Semaphore>,
+    ) -> Self {
         self.node = Some(node);
-        self.hop = Some(hop);
+        self.node_link = Some(node_link);
         self.places = places;
         self
     }
@@ -218,7 +223,7 @@ impl Publisher {
         Shared {
             limits: self.limits,
             node: self.node,
-            hop: self.hop.clone(),
+            node_link: self.node_link.clone(),
             places: Arc::clone(&self.places),
             transparent: self.transparent.clone(),
         }

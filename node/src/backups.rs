@@ -254,7 +254,7 @@ impl Backups {
                 let found = engine.ask(move |engine| place(engine, node)).await;
                 let (to, chain) = found.map_err(std::io::Error::other)?;
                 let opening = Opening {
-                    wish: StreamRequest::Backup(BackupRequest::Files { target }),
+                    purpose: StreamRequest::Backup(BackupRequest::Files { target }),
                     author: String::new(),
                     chain,
                 };

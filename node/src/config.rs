@@ -9,7 +9,7 @@ use dunlin_gossip::membership::Profile;
 use dunlin_runtime::ImageSettings;
 use dunlin_state::model::{Cidr, RuntimeKind};
 
-use crate::front::FrontConfig;
+use crate::http_proxy::HttpProxyConfig;
 
 /// Everything a person may choose for one node. All else is found out or generated.
 #[derive(Debug, Clone)]
@@ -55,7 +55,7 @@ pub struct UpConfig {
     /// Resolvers that are asked about other names; those of the host when there are none.
     pub upstream_dns: Vec<SocketAddr>,
     /// The HTTP proxy, which routes requests by host name.
-    pub front: FrontConfig,
+    pub http_proxy: HttpProxyConfig,
     /// Move a damaged state file aside and fetch the state from peers, even when none is known.
     pub recover: bool,
 }

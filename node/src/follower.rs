@@ -222,9 +222,11 @@ async fn gone(runtimes: &RuntimesHandle, slot: &SlotId, place: Place) -> (Vec<Lo
         since: place.last_at + 1,
         pattern: None,
     };
-    let lines = runtimes.former_logs(slot.service.clone(), filter).await;
-    let lines = lines.into_iter().filter(|former| former.slot == slot.slot);
-    let lines: Vec<LogLine> = lines.map(|former| former.line).collect();
+    let lines = runtimes.kept_lines(slot.service.clone(), filter).await;
+    let lines = lines
+        .into_iter()
+        .filter(|previous| previous.slot == slot.slot);
+    let lines: Vec<LogLine> = lines.map(|previous| previous.line).collect();
     let next = Place {
         last_at: lines.last().map_or(place.last_at, |line| line.at),
         ..Place::default()

@@ -32,7 +32,7 @@ pub(crate) struct Undelivered {
 }
 
 impl Undelivered {
-    pub(crate) fn passing(reason: impl Into<String>) -> Self {
+    pub(crate) fn transient(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
             permanent: false,
@@ -86,7 +86,7 @@ async fn exchange(
     stream: Box<dyn Connection>,
     request: Request<Full<Bytes>>,
 ) -> Result<(), Undelivered> {
-    let lost = |error: hyper::Error| Undelivered::passing(format!("{host}: {error}"));
+    let lost = |error: hyper::Error| Undelivered::transient(format!("{host}: {error}"));
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
     let asked = async {
         let response = sender.send_request(request).await.map_err(lost)?;
@@ -127,14 +127,15 @@ fn judge(host: &str, status: StatusCode, answer: &[u8]) -> Result<(), Undelivere
             StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS
         );
     Err(match may_pass {
-        true => Undelivered::passing(reason),
+        true => Undelivered::transient(reason),
         false => Undelivered::permanent(reason),
     })
 }
 
 pub(crate) async fn connect(host: &str, port: u16) -> Result<TcpStream, Undelivered> {
     let connected = TcpStream::connect((host, port)).await;
-    connected.map_err(|error| Undelivered::passing(format!("cannot reach {host}:{port}: {error}")))
+    connected
+        .map_err(|error| Undelivered::transient(format!("cannot reach {host}:{port}: {error}")))
 }
 
 pub(crate) async fn secure<S: Connection>(
@@ -142,14 +143,14 @@ pub(crate) async fn secure<S: Connection>(
     stream: S,
 ) -> Result<tokio_rustls::client::TlsStream<S>, Undelivered> {
     let config = tokio::task::spawn_blocking(|| https::client_config(None)).await;
-    let config = config.map_err(|error| Undelivered::passing(error.to_string()))?;
+    let config = config.map_err(|error| Undelivered::transient(error.to_string()))?;
     let config = config.map_err(Undelivered::permanent)?;
     let name = ServerName::try_from(host.to_owned());
     let name = name.map_err(|error| Undelivered::permanent(format!("{host}: {error}")))?;
     let secured = TlsConnector::from(Arc::new(config))
         .connect(name, stream)
         .await;
-    secured.map_err(|error| Undelivered::passing(format!("{host}: {error}")))
+    secured.map_err(|error| Undelivered::transient(format!("{host}: {error}")))
 }
 
 pub(crate) fn host_and_port(host: &str, default: u16) -> Result<(String, u16), Undelivered> {

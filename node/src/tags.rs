@@ -276,7 +276,7 @@ pub(crate) async fn look_now(
     let to = to.await.map_err(|error| error.to_string())?;
     let to = to.ok_or("no node that answers can ask its registry and may update it")?;
     let opening = Opening {
-        wish: StreamRequest::LookAtTag {
+        purpose: StreamRequest::LookAtTag {
             service: service.clone(),
         },
         author: author.to_owned(),

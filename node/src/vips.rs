@@ -34,7 +34,7 @@ const DEFAULT_V4: Ipv4Addr = Ipv4Addr::new(10, 93, 0, 0);
 const OTHERS_V4: [Ipv4Addr; 2] = [Ipv4Addr::new(198, 18, 0, 0), Ipv4Addr::new(198, 19, 0, 0)];
 
 /// How long the range of an earlier daemon may take to be free again, whose data directory is gone.
-const FORMER: Duration = Duration::from_millis(1_500);
+const PREVIOUS: Duration = Duration::from_millis(1_500);
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The second byte of the first loopback range, and how many there are. Below are addresses that
@@ -151,7 +151,7 @@ impl Vips {
         }
         let mut holder = guard(range, inherited);
         let begun = Instant::now();
-        while holder.is_none() && begun.elapsed() < FORMER {
+        while holder.is_none() && begun.elapsed() < PREVIOUS {
             tokio::time::sleep(LOOK).await;
             holder = guard(range, inherited);
         }
@@ -376,7 +376,7 @@ mod tests {
         vpn0\t00005D0A\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n";
 
     #[test]
-    fn a_range_that_is_somebody_elses_is_found() {
+    fn a_range_in_use_is_found() {
         // The file is in the byte order of the host; this one is of a little-endian one.
         if cfg!(target_endian = "little") {
             let (other, device) = collision("10.93.0.0/16".parse().unwrap(), TABLE).unwrap();

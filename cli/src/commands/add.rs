@@ -34,7 +34,7 @@ use crate::prompt;
 const AT_ONCE: usize = 8;
 
 /// How long a ticket is good. It travels at once, and is used after the program was copied.
-const TICKET_LIFE: Duration = Duration::from_secs(15 * 60);
+const TICKET_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// How long a node that has joined may take to be known here with all that it offers.
 const SEEN_WITHIN: Duration = Duration::from_secs(20);
@@ -307,7 +307,7 @@ impl Context {
 /// A ticket for one host, at which members can be found.
 async fn ticket(role: &str, client: &Client) -> Result<Ticket, Failure> {
     let request = TicketRequest {
-        ttl_ms: u64::try_from(TICKET_LIFE.as_millis()).ok(),
+        ttl_ms: u64::try_from(TICKET_LIFETIME.as_millis()).ok(),
         role: Some(role.to_owned()),
         uses: Some(1),
     };

@@ -26,7 +26,7 @@ use dunlin_deploy::{Deployment, Options, services_of};
 use dunlin_state::model::ServiceKey;
 
 use super::sharing::{self, ShareArgs};
-use super::{end, front};
+use super::{end, http_proxy};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::{self, Target, WaitArgs};
@@ -144,7 +144,7 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
             items::keep(deployment.files.as_ref(), &client)
         );
         items::report_kept(kept, context)?;
-        front::report(&deployment.request, context).await?;
+        http_proxy::report(&deployment.request, context).await?;
         return ended;
     }
     let (exit, left, kept) = tokio::join!(
@@ -156,7 +156,7 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     let left = left?;
     orphans::report_removed(&deployment.orphans, context)?;
     let removed = end::report(&left, context)?;
-    front::report(&deployment.request, context).await?;
+    http_proxy::report(&deployment.request, context).await?;
     Ok(match exit? {
         Exit::Ok => removed,
         exit => exit,
@@ -243,7 +243,7 @@ pub(super) async fn send(
 ) -> Result<Exit, Failure> {
     let deployed = send_all(request, context).await?;
     let ended = progress::wait(&targets(deployed), wait, context).await?;
-    front::report(request, context).await?;
+    http_proxy::report(request, context).await?;
     Ok(ended)
 }
 

@@ -72,13 +72,13 @@ pub async fn run(args: &ExecArgs, context: &mut Context) -> Result<Exit, Failure
     let on_terminal = args.interactive && args.tty;
     let _raw = on_terminal.then(Raw::begin).transpose().map_err(system)?;
     let keyboard = args.interactive.then(Keyboard::open).transpose();
-    let wires = Terminal {
+    let stdio = Terminal {
         input,
         keyboard: keyboard.map_err(system)?,
         resized: args.tty.then_some(resized),
         ping: ping(),
     };
-    let mut feeding = std::pin::pin!(wires.feed());
+    let mut feeding = std::pin::pin!(stdio.feed());
     let mut printing = std::pin::pin!(print(&mut output));
     let mut feeds = true;
     loop {

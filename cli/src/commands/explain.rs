@@ -3,7 +3,7 @@
 use clap::Args;
 use dunlin_api::{Exit, Explanation, Verdict};
 
-use super::{front, show};
+use super::{http_proxy, show};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Output, Table, Tone};
@@ -25,7 +25,7 @@ pub async fn run(args: &ExplainArgs, context: &mut Context) -> Result<Exit, Fail
         let detail = context.client.inspect(&key).await.ok();
         let beside = Beside {
             files: detail.and_then(|detail| dunlin_deploy::files_of(&detail)),
-            http: front::explain(&key, context).await,
+            http: http_proxy::explain(&key, context).await,
         };
         let name = context.display(&key);
         print(&explanation, &name, &beside, &mut context.out)?;

@@ -56,7 +56,7 @@ pub async fn run(args: &InspectArgs, context: &mut Context) -> Result<Exit, Fail
             let table = replicas(detail, context);
             context.out.table(&table)?;
             for replica in &detail.replicas {
-                for line in life(replica, context) {
+                for line in lifecycle(replica, context) {
                     context.out.line(line)?;
                 }
             }
@@ -66,7 +66,7 @@ pub async fn run(args: &InspectArgs, context: &mut Context) -> Result<Exit, Fail
 }
 
 /// The latest steps of a replica that has not had a quiet life, and what it said when it failed.
-fn life(replica: &Replica, context: &Context) -> Vec<String> {
+fn lifecycle(replica: &Replica, context: &Context) -> Vec<String> {
     let Some(exit) = &replica.last_exit else {
         return Vec::new();
     };

@@ -250,7 +250,7 @@ async fn show_logs(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failu
         since: None,
         grep: None,
         all: false,
-        former: false,
+        previous: false,
         timestamps: args.timestamps,
         services: vec![service.to_string()],
     };

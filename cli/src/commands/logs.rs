@@ -36,8 +36,8 @@ pub struct LogsArgs {
     pub all: bool,
     /// Also lines of replicas that are gone: replaced by an update, moved to another node, or removed; --grep
     /// and --since look there too
-    #[arg(long)]
-    pub former: bool,
+    #[arg(long, alias = "former")]
+    pub previous: bool,
     /// Begin each line with its time
     #[arg(short, long)]
     pub timestamps: bool,
@@ -63,7 +63,7 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
         true => context.services_here().await?,
         false => context.with_projects(&args.services, true).await?,
     };
-    let wants_past = args.former || args.grep.is_some() || args.since.is_some();
+    let wants_past = args.previous || args.grep.is_some() || args.since.is_some();
     let gone = match args.all && wants_past && args.services.is_empty() {
         true => gone(&services, context).await?,
         false => Vec::new(),
@@ -81,7 +81,7 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
             },
             since: args.since.map(|s| s.instant(context.out.now())),
             grep: args.grep.clone(),
-            former: wants_past,
+            previous: wants_past,
             follow: args.follow,
         };
         let records = match context.client.logs(&key, &query).await {

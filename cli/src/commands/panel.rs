@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::environment::variable;
 use crate::failure::Failure;
 pub(super) use publish::read as site;
-use serve::{Door, serve};
+use serve::{Access, serve};
 
 /// Words of `dunlin panel`.
 #[derive(Debug, Args)]
@@ -66,8 +66,8 @@ pub async fn run(args: &PanelArgs, context: &mut Context) -> Result<Exit, Failur
         source,
     })?;
     let address = listener.local_addr().map_err(system)?;
-    let door = Door::new(address, secret()?, secret()?);
-    let link = door.link();
+    let access = Access::new(address, secret()?, secret()?);
+    let link = access.link();
     if context.json {
         context.out.json_line(&serde_json::json!({ "url": link }))?;
     } else {
@@ -86,7 +86,7 @@ pub async fn run(args: &PanelArgs, context: &mut Context) -> Result<Exit, Failur
     let mut ended = signal(SignalKind::terminate()).map_err(system)?;
     let mut interrupted = signal(SignalKind::interrupt()).map_err(system)?;
     tokio::select! {
-        () = serve(listener, door, &context.client) => {}
+        () = serve(listener, access, &context.client) => {}
         _ = ended.recv() => {}
         _ = interrupted.recv() => {}
     }

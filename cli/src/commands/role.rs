@@ -30,7 +30,7 @@ pub(super) async fn set(
     if context.json {
         context.out.json(&answer)?;
     } else {
-        context.out.line(told(node, &answer))?;
+        context.out.line(report(node, &answer))?;
         if let Some(later) = &answer.later {
             context.out.note(later)?;
         }
@@ -42,7 +42,7 @@ pub(super) async fn set(
     })
 }
 
-fn told(node: &str, answer: &RoleResponse) -> String {
+fn report(node: &str, answer: &RoleResponse) -> String {
     let may = match answer.role.as_str() {
         "admin" => match answer.admins {
             1 => "may administer, as the only host".to_owned(),

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use dunlin_api::{
-    Exit, FrontDoor, PortRoute, ReplicaRoute, RouteEnd, RouteQuery, RouteUsage, ServiceRoutes,
+    Exit, HttpProxyStatus, PortRoute, ReplicaRoute, RouteEnd, RouteQuery, RouteUsage, ServiceRoutes,
 };
 use dunlin_state::model::TrafficPolicy;
 
@@ -37,9 +37,9 @@ pub async fn run(args: &RoutesArgs, context: &mut Context) -> Result<Exit, Failu
         return Ok(Exit::Ok);
     }
     let authority = list
-        .front
+        .http_proxy
         .as_ref()
-        .and_then(|front| front.authority.as_ref());
+        .and_then(|http_proxy| http_proxy.authority.as_ref());
     if args.authority {
         let Some(authority) = authority else {
             let message = "the cluster has no certificate authority yet".to_owned();
@@ -49,8 +49,8 @@ pub async fn run(args: &RoutesArgs, context: &mut Context) -> Result<Exit, Failu
         context.out.line(authority.trim_end())?;
         return Ok(Exit::Ok);
     }
-    if let Some(front) = &list.front {
-        hosts(front, context)?;
+    if let Some(http_proxy) = &list.http_proxy {
+        hosts(http_proxy, context)?;
     }
     let one = list.services.first().filter(|_| service.is_some());
     if let Some(one) = one {
@@ -63,8 +63,8 @@ pub async fn run(args: &RoutesArgs, context: &mut Context) -> Result<Exit, Failu
 }
 
 /// Prints the HTTP proxy's ports, and its hosts with their services.
-fn hosts(front: &FrontDoor, context: &mut Context) -> Result<(), Failure> {
-    for port in &front.ports {
+fn hosts(http_proxy: &HttpProxyStatus, context: &mut Context) -> Result<(), Failure> {
+    for port in &http_proxy.ports {
         let word = port.scheme.to_ascii_uppercase();
         let line = match &port.failure {
             Some(reason) => format!("{word}: not on {}: {reason}", port.address),
@@ -76,7 +76,7 @@ fn hosts(front: &FrontDoor, context: &mut Context) -> Result<(), Failure> {
     let mut table = Table::new(["HOST", "SERVICE", "CERTIFICATE", "ANSWERS"])
         .prose(&["CERTIFICATE"])
         .optional(&["ANSWERS"]);
-    for route in &front.hosts {
+    for route in &http_proxy.hosts {
         let host = if route.host.is_empty() {
             "*"
         } else {
@@ -175,14 +175,14 @@ fn table(services: &[ServiceRoutes], context: &Context) -> Table {
         let address = address.map(ToString::to_string).unwrap_or_default();
         if service.replicas.is_empty() {
             let ports: Vec<_> = service.ports.iter().map(|p| p.port.clone()).collect();
-            let nobody = Cell::toned("no: it has no replica", Tone::Bad);
+            let no_replica = Cell::toned("no: it has no replica", Tone::Bad);
             table.row([
                 Cell::from(&name),
                 Cell::from(&address),
                 Cell::from(show::ports(&ports)),
                 Cell::from(""),
                 Cell::from(""),
-                nobody,
+                no_replica,
                 Cell::from(""),
                 Cell::from(""),
             ]);

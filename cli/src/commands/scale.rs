@@ -14,7 +14,7 @@ use crate::progress::{self, Target, WaitArgs};
 #[derive(Debug, Args)]
 pub struct ScaleArgs {
     /// The services with their new numbers of replicas
-    #[arg(required = true, value_name = "SERVICE=N", value_parser = wish)]
+    #[arg(required = true, value_name = "SERVICE=N", value_parser = parse_scale)]
     pub services: Vec<(String, u32)>,
     /// Data.
     #[command(flatten)]
@@ -52,7 +52,7 @@ pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failur
     end::report(&left, context)
 }
 
-fn wish(text: &str) -> Result<(String, u32), String> {
+fn parse_scale(text: &str) -> Result<(String, u32), String> {
     let bad = || format!("'{text}' is not SERVICE=N");
     let (service, replicas) = text.split_once('=').ok_or_else(bad)?;
     let replicas = replicas.parse().map_err(|_not_a_number| bad())?;

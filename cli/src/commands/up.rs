@@ -17,7 +17,7 @@ use dunlin_state::model::{Cidr, RuntimeKind};
 use tracing_subscriber::EnvFilter;
 
 use super::context::io_ticket;
-use super::front::FrontArgs;
+use super::http_proxy::HttpProxyArgs;
 use crate::args::Global;
 use crate::context::{default_data_dir, default_socket};
 use crate::failure::Failure;
@@ -111,7 +111,7 @@ pub struct UpArgs {
     pub upstream_dns: Vec<SocketAddr>,
     /// The HTTP proxy.
     #[command(flatten)]
-    pub front: FrontArgs,
+    pub http_proxy: HttpProxyArgs,
     /// Move a damaged state file aside and fetch the state from peers
     #[arg(long)]
     pub recover: bool,
@@ -298,7 +298,7 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
             ProfileChoice::Local => Profile::Local,
         },
         mdns: !args.no_mdns,
-        front: args.front.config()?,
+        http_proxy: args.http_proxy.config()?,
         recover: args.recover,
     })
 }

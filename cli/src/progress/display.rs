@@ -22,7 +22,7 @@ impl Line {
 
     /// Whether a log should have another line for it. A reason that only counts down ("next try in
     /// 9 s") says nothing new.
-    fn is_news_after(&self, before: Option<&Self>) -> bool {
+    fn differs_from(&self, before: Option<&Self>) -> bool {
         let Some(before) = before else {
             // "Nothing is known yet" is worth a place on a screen, and no line in a log.
             return *self != Self::waiting();
@@ -74,7 +74,7 @@ impl Display {
         if shown.as_ref() == Some(&line) {
             return None;
         }
-        let news = match &self.bars {
+        let changes = match &self.bars {
             Some((_, bars)) => {
                 let bar = bars.get(index)?;
                 bar.set_message(line.text());
@@ -83,13 +83,13 @@ impl Display {
                 }
                 None
             }
-            None if line.is_news_after(shown.as_ref()) => {
+            None if line.differs_from(shown.as_ref()) => {
                 Some(format!("{}: {}", self.names.get(index)?, line.text()))
             }
             None => None,
         };
         *shown = Some(line);
-        news
+        changes
     }
 
     /// Takes the moving lines off the screen, so that the summary stands alone.

@@ -25,6 +25,7 @@ mod outputs;
 mod panel;
 mod policy;
 mod ports;
+mod preferences;
 mod project;
 mod published;
 mod quota;
@@ -40,7 +41,6 @@ mod traffic;
 mod vip;
 mod volume;
 mod window;
-mod wishes;
 
 pub use alert::{
     MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_NOTICES, MAX_PROBLEMS, Notice, NoticeStage, Problem,
@@ -79,6 +79,7 @@ pub use outputs::{
 pub use panel::{PanelLogin, PanelSite};
 pub use policy::{MAX_PREEMPTED, Policy, Preempted};
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};
+pub use preferences::{Preference, Preferred, ScoreWeights, SpreadRule};
 pub use project::ProjectFiles;
 pub use published::{
     ClosedPort, FailedStart, MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES, PortFault,
@@ -107,4 +108,3 @@ pub use volume::{
     VolumeMount, VolumeScope, is_volume_name,
 };
 pub use window::{Opens, Window};
-pub use wishes::{Preference, Preferred, ScoreWeights, SpreadRule};

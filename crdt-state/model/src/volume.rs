@@ -323,7 +323,7 @@ pub struct Succession {
 
 impl HeldVolume {
     /// The generation that a node has data of, or is about to have, and since when. `None` if it gave the data away.
-    pub fn standing(&self) -> Option<(u64, u64)> {
+    pub fn standby_rank(&self) -> Option<(u64, u64)> {
         match (self.succeeds, self.given) {
             (Some(lost), _) => Some((lost.generation.saturating_add(1), lost.at)),
             (None, None) => Some((self.generation, self.since)),

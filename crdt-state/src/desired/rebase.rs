@@ -237,7 +237,7 @@ fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeM
     let just_removed: BTreeSet<Key> = just_removed.filter_map(|(k, _)| Key::parse(k)).collect();
     let parsed: Vec<Key> = registers.keys().filter_map(|k| Key::parse(k)).collect();
     let mut existing = BTreeSet::new();
-    let mut standing = BTreeSet::new();
+    let mut visible = BTreeSet::new();
     let mut versions: BTreeMap<Key, Vec<Stamp>> = BTreeMap::new();
     for key in &parsed {
         if let Key::Service(service, Aspect::Spec) = key {
@@ -245,7 +245,7 @@ fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeM
         }
         match key.stamp() {
             Some(stamp) => versions.entry(key.current()).or_default().push(stamp),
-            None => drop(standing.insert(key)),
+            None => drop(visible.insert(key)),
         }
     }
     for key in &parsed {
@@ -259,14 +259,14 @@ fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeM
             }
             Key::Revision(service, ..) => existing.contains(service) && is_among(MAX_REVISIONS),
             Key::NodeRevision(..) | Key::QuotaRevision(..) | Key::RebalancingRevision(_) => {
-                standing.contains(&key.current()) && is_among(MAX_REVISIONS)
+                visible.contains(&key.current()) && is_among(MAX_REVISIONS)
             }
             Key::ItemRevision(..) => {
                 let kept = match just_removed.contains(&key.current()) {
                     true => MAX_REMOVED_ITEM_REVISIONS,
                     false => MAX_ITEM_REVISIONS,
                 };
-                standing.contains(&key.current()) && is_among(kept)
+                visible.contains(&key.current()) && is_among(kept)
             }
             Key::Node(..) | Key::Item(..) | Key::Quota(_) | Key::Rebalancing | Key::Trust(_) => {
                 true

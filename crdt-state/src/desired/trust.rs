@@ -147,7 +147,7 @@ impl TrustRecords {
     }
 
     /// Removed keys without those that are known as people's.
-    pub fn former_nodes(&self) -> impl Iterator<Item = &PublicKey> {
+    pub fn removed_nodes(&self) -> impl Iterator<Item = &PublicKey> {
         let is_person = move |key: &&PublicKey| {
             let mut used = self.uses.values();
             !self.hosts.contains(*key) && used.any(|keys| keys.contains(*key))

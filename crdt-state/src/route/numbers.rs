@@ -241,7 +241,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_slot_keeps_its_number_and_shares_it_with_nobody(
+        fn a_slot_keeps_its_unique_number(
             tables in prop::collection::vec(
                 prop::collection::btree_set((0_u8..4, 0_u32..6), 0..16), 1..8,
             ),

@@ -95,8 +95,8 @@ impl Verified {
 
     /// Whether half of its life is over, so that it should be renewed.
     pub fn is_half_over(&self, at: Seconds) -> bool {
-        let life = self.not_after.saturating_sub(self.not_before);
-        at >= self.not_before.saturating_add(life / 2)
+        let lifetime = self.not_after.saturating_sub(self.not_before);
+        at >= self.not_before.saturating_add(lifetime / 2)
     }
 }
 

@@ -26,8 +26,8 @@ pub const ADMISSION_SECONDS: Seconds = 3_650 * DAY;
 const PAST: Seconds = 1_796_083_200;
 
 /// From now on, for so long, also when the clock is set right meanwhile.
-fn span(now: Seconds, life: Seconds) -> (Seconds, Seconds) {
-    (now, now.max(PAST).saturating_add(life))
+fn span(now: Seconds, lifetime: Seconds) -> (Seconds, Seconds) {
+    (now, now.max(PAST).saturating_add(lifetime))
 }
 
 /// A new cluster: its root key, the founder's right to do everything, and the first keyring.
@@ -84,7 +84,7 @@ pub fn issue_role(
     role: Role,
     now: Seconds,
 ) -> Chain {
-    let life = match role {
+    let lifetime = match role {
         Role::Node => NODE_SECONDS,
         Role::Viewer | Role::Operator(_) => OPERATOR_SECONDS,
         Role::Admin => ADMIN_SECONDS,
@@ -94,7 +94,7 @@ pub fn issue_role(
         admin.key(),
         subject,
         Power::Role(role),
-        span(now, life),
+        span(now, lifetime),
     ))
 }
 

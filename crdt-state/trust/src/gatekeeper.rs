@@ -77,7 +77,7 @@ pub struct Knowledge {
     /// Members that may do everything.
     pub admins: BTreeSet<PublicKey>,
     /// Removed keys that belonged to nodes, as far as is known: the others are people's.
-    pub former_nodes: BTreeSet<PublicKey>,
+    pub removed_nodes: BTreeSet<PublicKey>,
 }
 
 /// What a newly admitted node receives.

@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_get_the_same_and_nobody_else_does() {
+    fn only_the_two_nodes_derive_the_same_key() {
         let [a, b, c] = [1, 2, 3].map(|n| SecretKey::from_seed([n; 32]));
         let shared = pair_key(&a, &b.public());
         assert!(shared.is_some());

@@ -261,7 +261,7 @@ async fn a_resolver_from_before_edns_is_asked_without() {
 }
 
 #[tokio::test]
-async fn what_is_nobodys_business_is_not_passed_on() {
+async fn internal_headers_are_not_passed_on() {
     let upstream = resolver(honest).await;
     let server = server(&[upstream.address]).await;
     ask(server.address, &query("warm.up.example.", 1)).await;

@@ -197,7 +197,7 @@ fn rejects_what_it_must_not_decode() {
 }
 
 #[test]
-fn strangers_get_no_more_than_they_sent() {
+fn outsiders_get_no_more_than_they_sent() {
     let query = message("web.default.dunlin.internal.", RecordType::A);
     let query = query.to_vec().unwrap();
     let mut reply = Vec::new();

@@ -8,7 +8,7 @@ use dunlin_model::route::RouteTable;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::door::is_of_this_host;
+use super::admission::is_of_this_host;
 use crate::answer::Manner;
 use crate::forward::{Forwarder, Now};
 use crate::respond::{Outcome, decline, respond, respond_with};

@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
+use super::admission::{ClientFilter, Welcome};
 use super::current::{Answer, Current};
-use super::door::{ClientFilter, Welcome};
 use crate::forward::Back;
 use crate::wire::Transport;
 
@@ -38,20 +38,20 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct Shared(Arc<Mutex<ClientFilter>>);
 
 impl Shared {
-    pub(super) fn new(door: ClientFilter) -> Self {
-        Self(Arc::new(Mutex::new(door)))
+    pub(super) fn new(admission: ClientFilter) -> Self {
+        Self(Arc::new(Mutex::new(admission)))
     }
 
     fn serves(&self, client: SocketAddr) -> bool {
         // Should the caller's `allow` panic, nothing is half done.
-        let mut door = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        door.meet(client, Instant::now()) == Welcome::Served
+        let mut admission = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        admission.meet(client, Instant::now()) == Welcome::Served
     }
 }
 
 /// Serves until it is dropped.
-pub(super) async fn serve(listener: TcpListener, door: ClientFilter, current: Current) {
-    let door = Shared::new(door);
+pub(super) async fn serve(listener: TcpListener, admission: ClientFilter, current: Current) {
+    let admission = Shared::new(admission);
     let mut clients: JoinSet<IpAddr> = JoinSet::new();
     let mut open: Vec<IpAddr> = Vec::new();
     loop {
@@ -78,14 +78,14 @@ pub(super) async fn serve(listener: TcpListener, door: ClientFilter, current: Cu
         let ip = client.ip().to_canonical();
         let own = open.iter().filter(|o| **o == ip).count();
         let room = clients.len() < MAX_TCP && (ip.is_loopback() || own < MAX_TCP_PER_CLIENT);
-        if !room || !door.serves(client) {
+        if !room || !admission.serves(client) {
             debug!(%client, "a TCP connection for DNS was turned away");
             continue;
         }
         open.push(ip);
-        let (door, current) = (door.clone(), current.clone());
+        let (admission, current) = (admission.clone(), current.clone());
         clients.spawn(async move {
-            if let Err(error) = serve_client(stream, client, door, current).await {
+            if let Err(error) = serve_client(stream, client, admission, current).await {
                 debug!(%error, %client, "a TCP client of DNS was lost");
             }
             ip
@@ -97,14 +97,14 @@ pub(super) async fn serve(listener: TcpListener, door: ClientFilter, current: Cu
 pub(super) async fn serve_client(
     mut stream: TcpStream,
     client: SocketAddr,
-    door: Shared,
+    admission: Shared,
     mut current: Current,
 ) -> io::Result<()> {
     let mut query = Vec::new();
     let mut reply = Vec::new();
     loop {
         timeout(PATIENCE, receive(&mut stream, &mut query)).await??;
-        if !door.serves(client) {
+        if !admission.serves(client) {
             return Ok(());
         }
         let from = (Transport::Tcp, client.ip().to_canonical());

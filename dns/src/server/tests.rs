@@ -179,11 +179,12 @@ async fn too_many_connections_are_turned_away() {
 #[tokio::test]
 async fn a_rate_holds_for_each_query_on_a_connection() {
     let client: SocketAddr = "198.51.100.7:9".parse().unwrap();
-    let mut door = ClientFilter::new(Ipv4Addr::LOCALHOST.into(), Some(Arc::new(|_anyone| true)));
+    let mut admission =
+        ClientFilter::new(Ipv4Addr::LOCALHOST.into(), Some(Arc::new(|_anyone| true)));
     // Its burst is spent except for two, at a time from which nothing has run in again.
     let later = Instant::now() + Duration::from_secs(3_600);
-    for _ in 0..door::BURST - 2 {
-        assert!(door.meet(client, later) == door::Welcome::Served);
+    for _ in 0..admission::BURST - 2 {
+        assert!(admission.meet(client, later) == admission::Welcome::Served);
     }
     let (_newest, zones) = watch::channel(Arc::new(Zone::new(&Suffix::default(), &table(1))));
     let current = Current::new(zones, None, None, Counters::default());
@@ -191,7 +192,12 @@ async fn a_rate_holds_for_each_query_on_a_connection() {
     let address = listener.local_addr().unwrap();
     let mut stream = TcpStream::connect(address).await.unwrap();
     let (served, _) = listener.accept().await.unwrap();
-    let task = tokio::spawn(serve_client(served, client, Shared::new(door), current));
+    let task = tokio::spawn(serve_client(
+        served,
+        client,
+        Shared::new(admission),
+        current,
+    ));
     for _ in 0..2 {
         let answer = over_tcp(&mut stream, &query(NAME)).await.unwrap();
         assert_eq!(answer.answers.len(), 1);
@@ -259,7 +265,7 @@ async fn a_server_on_all_addresses_answers_from_the_one_asked() {
 
 // docs/security.md: request forgery, open relays
 #[tokio::test]
-async fn other_names_are_refused_when_nobody_is_asked() {
+async fn other_names_are_refused_without_upstream_resolvers() {
     let server = start(1).await;
     let answer = over_udp(server.address, &query("example.com.")).await;
     assert_eq!(answer.metadata.response_code, ResponseCode::Refused);

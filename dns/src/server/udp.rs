@@ -13,8 +13,8 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tracing::debug;
 
+use super::admission::{ClientFilter, Welcome};
 use super::current::{Answer, Current};
-use super::door::{ClientFilter, Welcome};
 use crate::forward::Back;
 use crate::respond::refuse;
 use crate::wire::{MAX_UDP, Transport};
@@ -245,7 +245,7 @@ impl Replies {
 /// Serves until the socket fails.
 pub(super) async fn serve(
     socket: Arc<Datagrams>,
-    mut door: ClientFilter,
+    mut admission: ClientFilter,
     mut current: Current,
 ) -> io::Result<()> {
     // Zeroed memory costs nothing until it is used, and few bytes of each piece are.
@@ -279,7 +279,7 @@ pub(super) async fn serve(
                 if let Some(reply) = replies.next()
                     && answer(
                         &socket,
-                        &mut door,
+                        &mut admission,
                         &mut current,
                         packet,
                         meta,
@@ -301,14 +301,14 @@ pub(super) async fn serve(
 /// Answers one packet; false when there is nothing to send now.
 fn answer(
     socket: &Arc<Datagrams>,
-    door: &mut ClientFilter,
+    admission: &mut ClientFilter,
     current: &mut Current,
     packet: &[u8],
     meta: &RecvMeta,
     now: Instant,
     reply: &mut Vec<u8>,
 ) -> bool {
-    match door.meet(meta.addr, now) {
+    match admission.meet(meta.addr, now) {
         Welcome::Ignored => return false,
         Welcome::Refused => return refuse(packet, reply),
         Welcome::Served => {}

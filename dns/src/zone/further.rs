@@ -31,9 +31,9 @@ struct Holder {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Whose<'n> {
+pub(super) enum Owner<'n> {
     /// The name does not exist.
-    Nobodys,
+    Absent,
     /// Only names below this one exist.
     Between,
     /// The name belongs to the service with this path.
@@ -73,11 +73,11 @@ impl FurtherNames {
         }
     }
 
-    pub(super) fn find(&self, path: &[u8]) -> Whose<'_> {
+    pub(super) fn find(&self, path: &[u8]) -> Owner<'_> {
         match self.holders.get(path).and_then(BTreeSet::first) {
-            None => Whose::Nobodys,
-            Some(holder) if holder.part => Whose::Between,
-            Some(holder) => Whose::Of(&holder.service),
+            None => Owner::Absent,
+            Some(holder) if holder.part => Owner::Between,
+            Some(holder) => Owner::Of(&holder.service),
         }
     }
 }

@@ -171,12 +171,12 @@ impl Membership {
     }
 
     /// Members that are down, and known addresses at which no member is.
-    fn missing(&self, strangers: bool) -> Vec<WireId> {
+    fn missing(&self, with_unknown: bool) -> Vec<WireId> {
         let peers = self.peers.by_node.values();
         let down = peers.filter(|peer| peer.state == MemberState::Down);
         let mut all: Vec<WireId> = down.map(|peer| peer.id).collect();
         let extra = self.contacts.seeds.iter().chain(&self.contacts.forgotten);
-        if !strangers || self.contacts.seeds.len() + self.contacts.forgotten.len() == 0 {
+        if !with_unknown || self.contacts.seeds.len() + self.contacts.forgotten.len() == 0 {
             return all;
         }
         let peers = self.peers.by_node.values();

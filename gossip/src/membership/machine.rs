@@ -30,7 +30,7 @@ use super::{Effect, Input, MemberEvent, MemberId, MemberState, MemberView, Profi
 const GOSSIP_BURST: u64 = 8;
 /// Above this many pieces of news, new ones are repeated as seldom as in the smallest cluster: gossip about hundreds
 /// of members would keep a large one busy for long after its cause. Answers to pings and lists repair the gaps.
-const MUCH_NEWS: usize = 64;
+const MANY_UPDATES: usize = 64;
 /// When a member comes back from "down", the others that are down are called after at most this
 /// time, ms; random, so that not all nodes call at once.
 const HEAL_WITHIN: u64 = 100;
@@ -158,7 +158,7 @@ impl Membership {
         note(node.foca.apply_many(members, false, &mut turn.rt));
         for member in node.foca.iter_membership_state() {
             let path = || Path::new(node.rng.random(), &node.overall);
-            let _nobody_asked = node.peers.update(member, now.mono, path);
+            let _unasked = node.peers.update(member, now.mono, path);
         }
         node.settle(&mut turn);
         node
@@ -258,7 +258,7 @@ impl Membership {
             now + health.stretch(timing.suspicion_of(stall))
         });
         for suspect in suspects {
-            self.queue.push(now, Task::Nudge(suspect));
+            self.queue.push(now, Task::NotifySuspect(suspect));
         }
         for peer in self.peers.by_node.values_mut() {
             peer.last_heard = peer.last_heard.saturating_add(late).min(now);
@@ -297,7 +297,7 @@ impl Membership {
             let due = turn.now + self.timing.gossip_period;
             self.queue.push(due, Task::Foca(timer));
         }
-        let members = match self.foca.updates_backlog() > MUCH_NEWS {
+        let members = match self.foca.updates_backlog() > MANY_UPDATES {
             true => 1,
             false => self.peers.active() + 1,
         };
@@ -409,7 +409,8 @@ impl Membership {
     pub(super) fn suspect(&mut self, member: WireId, timer: Timer<WireId>, now: u64) {
         let wait = self.suspicion_of(&member);
         for part in 0..3 {
-            self.queue.push(now + wait * part / 3, Task::Nudge(member));
+            self.queue
+                .push(now + wait * part / 3, Task::NotifySuspect(member));
         }
         let task = Task::Convict {
             member,

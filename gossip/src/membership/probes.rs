@@ -217,8 +217,8 @@ impl Membership {
         self.note_silence(node);
         turn.touched.insert(node);
         let suspect = Member::new(probe.member, probe.incarnation, State::Suspect);
-        let news = std::iter::once(suspect);
-        note(self.foca.apply_many(news, true, &mut turn.rt));
+        let update = std::iter::once(suspect);
+        note(self.foca.apply_many(update, true, &mut turn.rt));
         // foca starts no suspicion timer for updates that it is given.
         let timer = Timer::ChangeSuspectToDown {
             member_id: probe.member,

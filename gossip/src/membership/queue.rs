@@ -20,7 +20,7 @@ pub(super) enum Task {
         timer: Timer<WireId>,
     },
     /// Notify a suspect again that it is suspected.
-    Nudge(WireId),
+    NotifySuspect(WireId),
     /// Ask a node whether it is who it is said to be.
     Ask(WireId),
     Probe(Target),

@@ -134,7 +134,7 @@ impl Membership {
         is_plain
             && turn.reliable.is_none()
             && packet.updates.is_empty()
-            && !self.is_news(&src, src_incarnation, MemberState::Alive)
+            && !self.is_new(&src, src_incarnation, MemberState::Alive)
     }
 
     /// Leaves only news in the packet, and notes whom foca may see differently after it. Most of what
@@ -145,12 +145,12 @@ impl Membership {
             src_incarnation,
             ..
         } = packet.header;
-        if self.is_news(&src, src_incarnation, MemberState::Alive) {
+        if self.is_new(&src, src_incarnation, MemberState::Alive) {
             turn.touched.insert(src.member.node);
         }
         packet
             .updates
-            .retain(|update| self.is_news(update.id(), update.incarnation(), state_of(update)));
+            .retain(|update| self.is_new(update.id(), update.incarnation(), state_of(update)));
         let reported = packet.updates.iter().map(|update| update.id().member.node);
         turn.touched.extend(reported);
     }
@@ -173,7 +173,7 @@ impl Membership {
         known.take(QUESTIONS).collect()
     }
 
-    fn is_news(&self, id: &WireId, incarnation: Incarnation, state: MemberState) -> bool {
+    fn is_new(&self, id: &WireId, incarnation: Incarnation, state: MemberState) -> bool {
         self.peers.get(&id.member.node).is_none_or(|peer| {
             let is_later = peer.incarnation < incarnation;
             let is_worse = peer.incarnation == incarnation || state == MemberState::Down;

@@ -13,9 +13,9 @@ use foca::{Header, Incarnation, Member, Message, State, Timer};
 
 use super::MemberState;
 use super::codec::Packet;
-use super::hearsay::ASK_GAP;
 use super::identity::WireId;
 use super::machine::{Membership, Turn, note};
+use super::second_hand::ASK_GAP;
 
 impl Membership {
     /// Whether the sender counts as a member. One that is down has to answer this node first.

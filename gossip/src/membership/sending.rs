@@ -14,7 +14,7 @@ use super::queue::Task;
 use super::{Effect, MemberState};
 
 /// Suspects are notified in at least this many copies: much depends on it.
-const NUDGE_COPIES: u8 = 2;
+const NOTIFY_COPIES: u8 = 2;
 /// About so many of the members that hear of a suspicion use every way to ask the suspect: all at once would
 /// keep it from answering.
 const INSISTENT: usize = 4;
@@ -51,7 +51,7 @@ impl Membership {
     }
 
     /// Notifies a suspect of the suspicion by every way there is.
-    pub(super) fn nudge(&mut self, member: &WireId, turn: &mut Turn) {
+    pub(super) fn notify_suspect(&mut self, member: &WireId, turn: &mut Turn) {
         let suspect = self.peers.get(&member.member.node);
         if !suspect.is_some_and(|peer| peer.id == *member && peer.state == MemberState::Suspect) {
             return;
@@ -59,7 +59,7 @@ impl Membership {
         let is_own = suspect.is_some_and(|peer| peer.trial.is_some());
         let insists = is_own || self.is_chosen(INSISTENT);
         if let Some(body) = self.ping(member, Vec::new()) {
-            let copies = if insists { NUDGE_COPIES } else { 1 };
+            let copies = if insists { NOTIFY_COPIES } else { 1 };
             self.send(member, &body, copies, turn);
             if insists {
                 self.send_reliably(member, &body, turn);
@@ -126,10 +126,10 @@ impl Membership {
     }
 
     /// Sends a single membership update.
-    pub(super) fn inform(&mut self, to: &WireId, news: Member<WireId>, turn: &mut Turn) {
+    pub(super) fn inform(&mut self, to: &WireId, update: Member<WireId>, turn: &mut Turn) {
         let packet = Packet {
             header: self.header(*to, Message::Gossip),
-            updates: vec![news],
+            updates: vec![update],
         };
         if let Ok(body) = packet.encode() {
             self.send(to, &body, 1, turn);

@@ -1,6 +1,6 @@
 //! The parts of the machine, each by itself. `tests/swim` has the whole.
 
-mod hearsay;
+mod second_hand;
 
 use std::net::SocketAddr;
 

@@ -90,8 +90,8 @@ impl Membership {
         let src = packet.header.src;
         let known = self.peers.get(&src.member.node);
         if known.is_some_and(|peer| peer.is_active() && peer.id == src) {
-            let news = packet.updates.iter().cloned();
-            note(self.foca.apply_many(news, true, &mut turn.rt));
+            let update = packet.updates.iter().cloned();
+            note(self.foca.apply_many(update, true, &mut turn.rt));
         }
     }
 }

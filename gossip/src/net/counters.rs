@@ -45,7 +45,7 @@ counters! {
     /// Datagrams received while the node's queue was full.
     datagrams_overrun,
     /// Connections refused because the other side is no member of this cluster.
-    strangers_refused,
+    outsiders_refused,
     /// Connections that failed to be set up, for any reason.
     connections_failed,
     /// Control messages handed to a connection.

@@ -318,7 +318,7 @@ mod tests {
 
     /// Unsealed datagrams can carry a forged source address.
     #[tokio::test]
-    async fn strangers_use_up_no_members_share() {
+    async fn outsiders_use_up_no_members_share() {
         let (mut task, mut received) = task().await;
         let now = Instant::now();
         let foreign = sealer(4).seal(&SealKey::new(&[9; 32]), b"x").unwrap();

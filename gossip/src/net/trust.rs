@@ -22,7 +22,7 @@ const EVENTS: usize = 256;
 
 /// How long datagrams under the keyring before the last are taken: long enough for the new one to
 /// reach every node that can be reached, and short, because a removed node still has the old one.
-const PREVIOUS_LIFE: Duration = Duration::from_secs(30);
+const PREVIOUS_LIFETIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub enum TrustEvent {
@@ -99,7 +99,7 @@ impl Trust {
         self.keys.send_if_modified(|keys| {
             let rotated = keys.current != current;
             if rotated {
-                let until = Instant::now() + PREVIOUS_LIFE;
+                let until = Instant::now() + PREVIOUS_LIFETIME;
                 keys.previous = keys.current.take().map(|old| (old, until));
                 keys.current = current;
             }

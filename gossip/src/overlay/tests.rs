@@ -326,14 +326,17 @@ fn a_crashed_third_is_repaired() {
 }
 
 #[test]
-fn a_stranger_keeps_its_connection_for_a_while() {
+fn an_outsider_keeps_its_connection_for_a_while() {
     let (low, high) = pair(node(1), node(2));
     let mut overlay = Overlay::new(low, 7);
     overlay.handle(Input::Alive(high), at(0));
     overlay.handle(Input::Connected(high), at(10));
     assert_eq!(overlay.handle(Input::Gone(high), at(100_000)), []);
-    assert_eq!(overlay.handle_timeout(at(100_000 + STRANGER_MS - 1)), []);
-    let cut = overlay.handle_timeout(at(100_000 + STRANGER_MS));
+    assert_eq!(
+        overlay.handle_timeout(at(100_000 + UNKNOWN_PEER_MS - 1)),
+        []
+    );
+    let cut = overlay.handle_timeout(at(100_000 + UNKNOWN_PEER_MS));
     assert_eq!(cut, [Effect::Disconnect(high)]);
 }
 
@@ -341,7 +344,7 @@ proptest! {
     /// Whatever order news comes in, the machine stays within bounds, never dials itself or a
     /// connected peer, and its next timeout is never stuck in the past.
     #[test]
-    fn any_order_of_news_is_survived(steps in prop::collection::vec((0..4u8, 0..40usize, 0..3_000u64), 1..200)) {
+    fn any_order_of_events_is_survived(steps in prop::collection::vec((0..4u8, 0..40usize, 0..3_000u64), 1..200)) {
         let me = node(0);
         let mut overlay = Overlay::new(me, 3);
         let mut now = 0;

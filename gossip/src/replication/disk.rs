@@ -306,7 +306,7 @@ impl Replication {
         match document.adopt(&offer.saved, offer.id) {
             Ok(adopted) => Some((document, adopted.carried)),
             Err(refused) => {
-                self.offence(offer.from, &refused.to_string(), mono);
+                self.note_misbehaviour(offer.from, &refused.to_string(), mono);
                 None
             }
         }

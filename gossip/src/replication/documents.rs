@@ -56,7 +56,7 @@ impl Replication {
             return;
         }
         if changes.len() > MAX_CHANGES {
-            self.offence(from, "a push has too many changes", mono);
+            self.note_misbehaviour(from, "a push has too many changes", mono);
             return;
         }
         let count = changes.len();
@@ -153,7 +153,7 @@ impl Replication {
                     self.ask(from, mono);
                 }
             }
-            Err(refused) => self.offence(from, &refused.to_string(), mono),
+            Err(refused) => self.note_misbehaviour(from, &refused.to_string(), mono),
         }
     }
 
@@ -231,7 +231,7 @@ impl Replication {
             }
             Err(refused) => {
                 peer.session = None;
-                self.offence(from, &refused.to_string(), mono);
+                self.note_misbehaviour(from, &refused.to_string(), mono);
             }
         }
     }
@@ -262,7 +262,7 @@ impl Replication {
         mono: u64,
     ) {
         if saved.len() > MAX_DOCUMENT_BYTES {
-            self.offence(from, "a document is too large", mono);
+            self.note_misbehaviour(from, "a document is too large", mono);
             return;
         }
         match self.document.id().cmp(&document) {
@@ -311,7 +311,7 @@ impl Replication {
 
     fn integrate(&mut self, from: NodeId, applied: Applied, mono: u64) {
         if let Some(refused) = applied.refused.first() {
-            self.offence(from, &refused.to_string(), mono);
+            self.note_misbehaviour(from, &refused.to_string(), mono);
         }
         let new = applied.persist;
         self.announce(!applied.changes.is_empty());

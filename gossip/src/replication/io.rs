@@ -76,7 +76,7 @@ pub enum Effect {
     ObservedChanged(Vec<NodeId>),
     /// What this node reported in an earlier life, as a peer remembers it. Only while its own register
     /// is withheld.
-    Former(Arc<Register>),
+    PreviousRegister(Arc<Register>),
     /// There is no room any more for what these nodes reported; they have never been heard.
     Evicted(Vec<NodeId>),
     /// Something that an operator should know, such as a peer that sends rubbish.

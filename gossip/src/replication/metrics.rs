@@ -31,5 +31,5 @@ pub struct Metrics {
     pub documents_adopted: u64,
     pub compactions: u64,
     /// Messages from peers that were malformed or exceeded a limit.
-    pub offences: u64,
+    pub misbehaviour: u64,
 }

@@ -155,12 +155,14 @@ impl Replication {
                     self.correct(from, node, version, mono);
                 }
                 Insertion::Forgotten => self.metrics.registers_repeated += 1,
-                Insertion::Former(register) => self.effects.push(Effect::Former(register)),
+                Insertion::PreviousRegister(register) => {
+                    self.effects.push(Effect::PreviousRegister(register))
+                }
                 Insertion::Mine(impostor) => self.meet_impostor(impostor, mono),
                 Insertion::NoRoom(reason) => self.warn_no_room(node, &reason, mono),
-                Insertion::Refused(reason) => self.offence(from, &reason, mono),
+                Insertion::Refused(reason) => self.note_misbehaviour(from, &reason, mono),
                 Insertion::Mismatch(reason) => {
-                    self.offence(from, &reason, mono);
+                    self.note_misbehaviour(from, &reason, mono);
                     // Perhaps it is what we know that does not fit.
                     wanted.push((node, None));
                 }
@@ -210,19 +212,19 @@ impl Replication {
         mono: u64,
     ) {
         if wanted.len() > MAX_NODES {
-            self.offence(from, "it wants too many registers", mono);
+            self.note_misbehaviour(from, "it wants too many registers", mono);
             return;
         }
         let wanted: BTreeMap<_, _> = wanted.iter().copied().collect();
         let table = self.registers.table();
         let silent = self.registers.withholds_own().then_some(self.me);
-        let news = wanted.into_iter().filter_map(|(node, known)| {
+        let newer = wanted.into_iter().filter_map(|(node, known)| {
             let register = table.sealed(node).filter(|_| Some(node) != silent)?;
             let lacks = known.is_none_or(|known| known < register.version());
             lacks.then(|| Pushed::to(register, known))
         });
-        let news = news.collect();
-        self.send_registers(from, news);
+        let newer = newer.collect();
+        self.send_registers(from, newer);
     }
 
     fn pass_on(&mut self, from: NodeId, node: NodeId, before: Option<Version>) {
@@ -299,9 +301,9 @@ impl Replication {
             let Some(peer) = self.peers.get_mut(&target) else {
                 continue;
             };
-            for (node, news) in &relayed {
-                if !news.known_by.contains(&target) {
-                    peer.owes(*node, news.before);
+            for (node, newer) in &relayed {
+                if !newer.known_by.contains(&target) {
+                    peer.owes(*node, newer.before);
                 }
             }
         }
@@ -369,7 +371,7 @@ impl Replication {
 
     pub(super) fn take_buckets(&mut self, from: NodeId, theirs: &[u64], mono: u64) {
         if theirs.len() != BUCKETS {
-            self.offence(from, "a digest has a wrong number of groups", mono);
+            self.note_misbehaviour(from, "a digest has a wrong number of groups", mono);
             return;
         }
         let differing = self.registers.differing(theirs);
@@ -397,12 +399,12 @@ impl Replication {
         mono: u64,
     ) {
         if versions.len() > MAX_NODES {
-            self.offence(from, "a digest lists too many nodes", mono);
+            self.note_misbehaviour(from, "a digest lists too many nodes", mono);
             return;
         }
         let versions: BTreeMap<NodeId, Version> = versions.into_iter().collect();
-        let news = self.registers.beyond(&versions, buckets);
-        self.send_registers(from, news);
+        let newer = self.registers.beyond(&versions, buckets);
+        self.send_registers(from, newer);
         if reply && self.registers.lacks(&versions, mono) {
             self.send_digest(from, buckets, false);
         }

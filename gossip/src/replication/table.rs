@@ -35,7 +35,7 @@ pub(super) enum Insertion {
     /// It names this node as its writer and was not stored.
     Mine(Impostor),
     /// What this node reported before it forgot that, as a peer remembers it.
-    Former(Arc<Register>),
+    PreviousRegister(Arc<Register>),
     /// It is malformed, breaks a bound, or was not signed by its node.
     Refused(String),
     /// It does not fit what it builds on: it was tampered with, or that was.
@@ -255,7 +255,7 @@ impl Registers {
     fn meet_self(&mut self, pushed: &Pushed, theirs: Version) -> Insertion {
         if self.withheld && theirs.boot < self.own.boot {
             return match pushed.open(None, &*self.seal) {
-                Ok(register) => Insertion::Former(register),
+                Ok(register) => Insertion::PreviousRegister(register),
                 Err(refused) => refusal(self.me, refused),
             };
         }
@@ -355,18 +355,18 @@ impl Registers {
     /// The registers in these groups that somebody with these versions lacks, as far as it lacks
     /// them.
     pub(super) fn beyond(&self, versions: &BTreeMap<NodeId, Version>, buckets: u64) -> Vec<Pushed> {
-        let news = self.within(buckets).filter_map(|register| {
+        let newer = self.within(buckets).filter_map(|register| {
             let known = versions.get(&register.node()).copied();
             let lacks = known.is_none_or(|known| register.version() > known);
             lacks.then(|| Pushed::to(register, known))
         });
-        news.collect()
+        newer.collect()
     }
 
     /// Returns true when any of these versions is newer than ours.
     pub(super) fn lacks(&self, versions: &BTreeMap<NodeId, Version>, mono: u64) -> bool {
-        let former = self.withheld && versions.contains_key(&self.me);
-        former
+        let previous = self.withheld && versions.contains_key(&self.me);
+        previous
             || versions.iter().any(|(node, version)| {
                 let known = self.table.version(*node);
                 let forgotten = self.forgotten.get(node);

@@ -40,7 +40,7 @@ fn a_cluster_forms_through_any_member() {
 }
 
 #[test]
-fn a_first_call_that_finds_nobody_is_repeated() {
+fn an_unanswered_first_call_is_repeated() {
     let mut sim = Sim::new(2, Profile::Lan, Network::default(), 1);
     sim.kill(0);
     sim.join(1, 0);
@@ -135,7 +135,7 @@ fn a_black_hole_is_down_at_all_within_three_seconds() {
 }
 
 #[test]
-fn nobody_is_convicted_for_losing_a_fifth_of_its_datagrams() {
+fn no_node_is_marked_down_for_losing_a_fifth_of_its_datagrams() {
     for seed in 0..4 {
         let mut sim = cluster(9, LOSSY, seed);
         sim.advance(300_000);
@@ -183,7 +183,7 @@ fn a_dead_datagram_path_is_bridged_by_the_reliable_one() {
 }
 
 #[test]
-fn one_dead_direction_between_two_convicts_nobody() {
+fn one_dead_direction_between_two_marks_neither_down() {
     let mut sim = cluster(5, Network::default(), 8);
     sim.cut(0, 1);
     sim.advance(120_000);
@@ -207,7 +207,7 @@ fn two_that_cannot_reach_each_other_are_both_alive() {
 }
 
 #[test]
-fn a_wide_network_convicts_nobody_alive() {
+fn a_wide_network_marks_no_living_node_down() {
     let network = Network {
         latency: (20, 200),
         loss: 0.05,
@@ -248,7 +248,7 @@ fn the_smallest_clusters_survive_everything_too() {
 }
 
 #[test]
-fn a_short_stall_convicts_nobody_and_the_stalled_accuses_nobody() {
+fn a_short_stall_marks_no_node_down() {
     for seed in 0..20 {
         let mut sim = cluster(9, Network::default(), seed);
         sim.log.clear();
@@ -263,7 +263,7 @@ fn a_short_stall_convicts_nobody_and_the_stalled_accuses_nobody() {
 }
 
 #[test]
-fn a_long_stall_ends_in_the_same_life() {
+fn a_long_stall_ends_in_the_same_epoch() {
     for seed in 0..10 {
         let mut sim = cluster(9, Network::default(), seed);
         sim.freeze(3, 10_000);
@@ -298,7 +298,7 @@ fn a_node_known_to_stall_gets_the_time_it_needs() {
 }
 
 #[test]
-fn a_crashed_node_comes_back_with_its_next_life() {
+fn a_crashed_node_comes_back_with_its_next_epoch() {
     for (seed, pause) in [(1, 200), (2, 1_000), (3, 20_000)] {
         let mut sim = cluster(5, Network::default(), seed);
         sim.kill(2);

@@ -34,7 +34,7 @@ const ADOPTION: Duration = Duration::from_secs(1);
 pub const KEEP_ALIVE: Duration = Duration::from_secs(120);
 
 /// An address that no client has (RFC 5737).
-const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+const TEST_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
 /// Clones share their state.
 #[derive(Debug, Clone, Default)]
@@ -88,7 +88,7 @@ impl Transparent {
 
     /// Whether what a replica answers by TCP finds its way back: any answer shows it, also a refusal.
     pub async fn works(replica: SocketAddr) -> bool {
-        match timeout(PROOF, connect_from(NOBODY, replica)).await {
+        match timeout(PROOF, connect_from(TEST_CLIENT, replica)).await {
             Ok(Ok(_connected)) => true,
             Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
             Err(_no_answer) => false,

@@ -41,7 +41,7 @@ impl Balancer {
         };
         match self.pick(&ask) {
             Pick::Chosen(target) => Some(target),
-            Pick::Full | Pick::Nobody => None,
+            Pick::Full | Pick::NoBackend => None,
         }
     }
 }
@@ -281,7 +281,7 @@ fn a_target_that_is_full_is_waited_for() {
     balancer.waited();
     assert_eq!(balancer.pending(), 0);
     balancer.list([]);
-    assert_eq!(balancer.pick(&ask), Pick::Nobody);
+    assert_eq!(balancer.pick(&ask), Pick::NoBackend);
 }
 
 #[test]
@@ -402,7 +402,7 @@ fn a_request_for_a_slot_gets_no_other() {
                 tried: &tried,
                 ..ask
             };
-            assert_eq!(balancer.pick(&again), Pick::Nobody);
+            assert_eq!(balancer.pick(&again), Pick::NoBackend);
         }
         // Full is that replica, whatever the others have.
         balancer.set_rules(Rules {

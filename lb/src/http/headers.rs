@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_says_who_he_is_himself() {
+    fn a_client_cannot_set_its_own_identity() {
         let mut request = request(
             "/",
             &[

@@ -21,12 +21,12 @@ impl HttpProxy {
         self: &Arc<Self>,
         address: &str,
         mut request: Request<Upload>,
-        visitor: ClientRequest<'_>,
+        incoming: ClientRequest<'_>,
     ) -> Result<Response<Answer>, Box<Response<Answer>>> {
         let parsed = HttpAddress::parse(address);
-        let found = parsed.and_then(|parsed| Some((parsed, self.service_at(&parsed, visitor)?)));
+        let found = parsed.and_then(|parsed| Some((parsed, self.service_at(&parsed, incoming)?)));
         let Some((parsed, (pool, secure))) = found else {
-            let service = visitor.service;
+            let service = incoming.service;
             debug!(address, %service, "no service of the cluster has an address that a route names");
             let text = "this needs another service, which is not there";
             return Err(say(StatusCode::BAD_GATEWAY, text));
@@ -43,8 +43,8 @@ impl HttpProxy {
         let call = Call {
             pool: &pool,
             ends: Ends {
-                from: visitor.arrival.from,
-                to: visitor.arrival.to,
+                from: incoming.arrival.from,
+                to: incoming.arrival.to,
             },
             speech: Speech::One,
             secure,
@@ -61,10 +61,10 @@ impl HttpProxy {
     fn service_at(
         &self,
         address: &HttpAddress<'_>,
-        visitor: ClientRequest<'_>,
+        incoming: ClientRequest<'_>,
     ) -> Option<(Arc<Pool>, bool)> {
         let table = self.routes();
-        let own = table.services.get(visitor.service)?;
+        let own = table.services.get(incoming.service)?;
         let name = address.host.to_ascii_lowercase();
         let (label, namespace) = name.split_once('.').unwrap_or((&name, ""));
         let has = |service: &ServiceKey, name: &str| {
@@ -73,12 +73,12 @@ impl HttpProxy {
         };
         let is_it = |service: &&ServiceKey| {
             let route = table.services.get(*service);
-            let near = service.namespace() == visitor.service.namespace()
+            let near = service.namespace() == incoming.service.namespace()
                 || route.is_some_and(|route| share_network(&route.networks, &own.networks));
             near && (has(service, &name) || service.namespace() == namespace && has(service, label))
         };
         let mut found: Vec<&ServiceKey> = table.services.keys().filter(is_it).collect();
-        found.sort_by_key(|service| service.namespace() != visitor.service.namespace());
+        found.sort_by_key(|service| service.namespace() != incoming.service.namespace());
         if let Some(service) = found.first() {
             let key = PortKey {
                 service: (*service).clone(),
@@ -94,16 +94,16 @@ impl HttpProxy {
             query: None,
             method: "GET",
             headers: &hyper::HeaderMap::new(),
-            client: visitor.arrival.from.ip(),
+            client: incoming.arrival.from.ip(),
         });
         let entry = found.ok()??.entry;
-        let is_own = entry.service.namespace() == visitor.service.namespace();
+        let is_own = entry.service.namespace() == incoming.service.namespace();
         if !is_own && entry.route.steps.iter().any(HttpStep::keeps_out) {
             return None;
         }
         let secure = router.states.get(entry.number)?.steps.secure;
         let pool = self.views.pools().get(entry.port.as_ref()?)?.clone();
-        let is_let_in = is_own || pool.admit(visitor.arrival.from.ip()).is_ok();
+        let is_let_in = is_own || pool.admit(incoming.arrival.from.ip()).is_ok();
         is_let_in.then_some((pool, secure))
     }
 
@@ -112,10 +112,10 @@ impl HttpProxy {
         self: &Arc<Self>,
         address: &str,
         mut answer: Response<Answer>,
-        visitor: ClientRequest<'_>,
+        incoming: ClientRequest<'_>,
     ) -> Response<Answer> {
         let question = Request::new(Upload::Nothing);
-        let page = self.ask_service(address, question, visitor).await;
+        let page = self.ask_service(address, question, incoming).await;
         let Some(page) = page.ok().filter(|page| page.status().is_success()) else {
             return answer;
         };

@@ -119,14 +119,16 @@ impl HttpProxy {
         if let Some(path) = path {
             steps::set_path(&mut request, &path)?;
         }
-        let visitor = ClientRequest {
+        let incoming = ClientRequest {
             arrival,
             host: &name,
             written: &written,
             service: &entry.service,
         };
         let mut taken = StepResults::default();
-        let served = self.serve_entry(request, visitor, &known, &mut taken).await;
+        let served = self
+            .serve_entry(request, incoming, &known, &mut taken)
+            .await;
         if state.steps.is_empty() {
             return match served {
                 Ok(answer) => Ok((known, answer)),
@@ -138,7 +140,7 @@ impl HttpProxy {
         }
         let mut answer = served.unwrap_or_else(|answer| *answer);
         if let Some(page) = state.steps.error_page(answer.status()) {
-            answer = Box::pin(self.with_page(&page, answer, visitor)).await;
+            answer = Box::pin(self.with_page(&page, answer, incoming)).await;
         }
         Ok((known, state.steps.finish(taken, answer)))
     }
@@ -146,7 +148,7 @@ impl HttpProxy {
     async fn serve_entry(
         self: &Arc<Self>,
         mut request: Request<Upload>,
-        visitor: ClientRequest<'_>,
+        incoming: ClientRequest<'_>,
         (entry, state): &Known,
         taken: &mut StepResults,
     ) -> Result<Response<Answer>, Box<Response<Answer>>> {
@@ -154,18 +156,18 @@ impl HttpProxy {
             let text = "this node's release is too old to serve this; ask another one";
             return Err(say(StatusCode::SERVICE_UNAVAILABLE, text));
         }
-        let redirects = !visitor.arrival.secure && !entry.route.plain;
-        if let Some(port) = redirects.then(|| self.tls.port(visitor.host)).flatten() {
-            return Err(steps::to_https(request.uri(), visitor, port));
+        let redirects = !incoming.arrival.secure && !entry.route.plain;
+        if let Some(port) = redirects.then(|| self.tls.port(incoming.host)).flatten() {
+            return Err(steps::to_https(request.uri(), incoming, port));
         }
         if PanelSite::is(&entry.service) {
-            return Box::pin(self.answer_itself(request, visitor.arrival)).await;
+            return Box::pin(self.answer_itself(request, incoming.arrival)).await;
         }
-        let pool = self.pool(entry, visitor)?;
+        let pool = self.pool(entry, incoming)?;
         let takes_over = takes_over(&mut request);
-        let trailers = take_over_headers(request.headers_mut(), visitor);
+        let trailers = take_over_headers(request.headers_mut(), incoming);
         if !state.steps.is_empty() {
-            Box::pin(state.steps.take(self, &mut request, visitor, taken)).await?;
+            Box::pin(state.steps.take(self, &mut request, incoming, taken)).await?;
         }
         let sticky = Sticky::new(&entry.route.sticky, request.headers());
         let entropy = sticky.as_ref().map_or_else(rand::random, Sticky::entropy);
@@ -174,8 +176,8 @@ impl HttpProxy {
         let call = Call {
             pool: &pool,
             ends: Ends {
-                from: visitor.arrival.from,
-                to: visitor.arrival.to,
+                from: incoming.arrival.from,
+                to: incoming.arrival.to,
             },
             speech: speech(&request),
             secure: state.steps.secure,
@@ -185,7 +187,7 @@ impl HttpProxy {
             && request.method() != Method::HEAD
             && gzip::takes(request.headers());
         request.body_mut().limit(taken.most.unwrap_or(u64::MAX));
-        let request = for_service(request, visitor, trailers);
+        let request = for_service(request, incoming, trailers);
         let (mut response, slot) = match takes_over {
             Some((protocol, client)) => {
                 let mut request = request;
@@ -237,7 +239,7 @@ impl HttpProxy {
     fn pool(
         &self,
         entry: &Entry,
-        visitor: ClientRequest<'_>,
+        incoming: ClientRequest<'_>,
     ) -> Result<Arc<Pool>, Box<Response<Answer>>> {
         let pool = entry
             .port
@@ -247,7 +249,7 @@ impl HttpProxy {
             let text = "the service has no replica that listens on its port yet";
             return Err(say(StatusCode::SERVICE_UNAVAILABLE, text));
         };
-        match pool.admit(visitor.arrival.from.ip()) {
+        match pool.admit(incoming.arrival.from.ip()) {
             Ok(()) => Ok(pool),
             Err(TurnedAway::Denied) => Err(say(StatusCode::FORBIDDEN, "not for your address")),
             Err(TurnedAway::Limited) => Err(say(
@@ -307,18 +309,18 @@ fn takes_over(request: &mut Request<Upload>) -> Option<(HeaderValue, OnUpgrade)>
 
 /// Removes what a client says for this connection alone, or of itself, and names it to the service. The steps come
 /// after that, so that what they set arrives. Returns whether the client takes trailers.
-fn take_over_headers(headers: &mut HeaderMap, visitor: ClientRequest<'_>) -> bool {
+fn take_over_headers(headers: &mut HeaderMap, incoming: ClientRequest<'_>) -> bool {
     let trailers = headers.get(TE).is_some_and(|te| te == "trailers");
     headers::strip(headers);
     headers::join_cookies(headers);
-    headers.insert(HOST, visitor.written.clone());
-    headers::set_client(headers, visitor.arrival);
+    headers.insert(HOST, incoming.written.clone());
+    headers::set_client(headers, incoming.arrival);
     trailers
 }
 
 fn for_service(
     mut request: Request<Upload>,
-    visitor: ClientRequest<'_>,
+    incoming: ClientRequest<'_>,
     trailers: bool,
 ) -> Request<Upload> {
     if speech(&request) == Speech::Two {
@@ -343,7 +345,7 @@ fn for_service(
         let headers = request.headers_mut();
         headers
             .entry(HOST)
-            .or_insert_with(|| visitor.written.clone());
+            .or_insert_with(|| incoming.written.clone());
         if request.uri().authority().is_some() {
             let path = request.uri().path_and_query().cloned();
             *request.uri_mut() = path.map(Uri::from).unwrap_or_default();

@@ -99,12 +99,12 @@ impl Steps {
     /// Takes the steps one after the other. An answer ends them.
     pub(super) async fn take<B: Send>(
         &self,
-        door: &Arc<HttpProxy>,
+        proxy: &Arc<HttpProxy>,
         request: &mut Request<B>,
-        visitor: ClientRequest<'_>,
+        incoming: ClientRequest<'_>,
         taken: &mut StepResults,
     ) -> Result<(), Box<Response<Answer>>> {
-        let client = visitor.arrival.from.ip();
+        let client = incoming.arrival.from.ip();
         for step in &self.steps {
             if let Some(path) = step.path(request.uri().path()) {
                 // Without its beginning, `/files../x` would lead to a folder above.
@@ -120,7 +120,7 @@ impl Steps {
             }
             match step {
                 Step::Redirect(regex, replacement, permanent) => {
-                    let url = url(request.uri(), visitor);
+                    let url = url(request.uri(), incoming);
                     if regex.is_match(&url) {
                         let elsewhere = regex.replace(&url, replacement).into_owned();
                         return Err(sent_on(elsewhere, *permanent));
@@ -136,7 +136,7 @@ impl Steps {
                     let given = request.headers().get(AUTHORIZATION).cloned();
                     let known = match given.as_ref().map(HeaderValue::as_bytes) {
                         Some(given) => {
-                            let user = door.passwords.user((users, queue), given, client).await;
+                            let user = proxy.passwords.user((users, queue), given, client).await;
                             user.map_err(|Busy| too_many())?
                         }
                         None => None,
@@ -152,7 +152,7 @@ impl Steps {
                 Step::AllowClients(_) => {
                     return Err(say(StatusCode::FORBIDDEN, "not for your address"));
                 }
-                Step::ForwardAuth(auth) => auth.ask(door, request, visitor).await?,
+                Step::ForwardAuth(auth) => auth.ask(proxy, request, incoming).await?,
                 Step::Rate(rate) => rate.admit(client)?,
                 Step::InFlight(limit) => taken.permits.add(limit.admit(client)?),
                 Step::MaxBody(most) => {
@@ -316,14 +316,14 @@ fn set_headers(headers: &mut HeaderMap, set: &Headers) {
 }
 
 /// The whole URL that a client has asked for.
-fn url(uri: &Uri, visitor: ClientRequest<'_>) -> String {
-    let scheme = if visitor.arrival.secure {
+fn url(uri: &Uri, incoming: ClientRequest<'_>) -> String {
+    let scheme = if incoming.arrival.secure {
         "https"
     } else {
         "http"
     };
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    format!("{scheme}://{}{path}", visitor.host)
+    format!("{scheme}://{}{path}", incoming.host)
 }
 
 /// Refuses a body at once that says how long it is. Others are counted.

@@ -41,7 +41,7 @@ impl Tls for Certificates {
 }
 
 struct House {
-    door: Arc<HttpProxy>,
+    proxy: Arc<HttpProxy>,
     stop: CancellationToken,
     tasks: JoinSet<()>,
     routes: watch::Sender<Arc<RouteTable>>,
@@ -89,9 +89,9 @@ impl House {
             table.services.insert(name.parse().unwrap(), route);
         }
         let publisher = Publisher::new([127, 0, 5, 9].into(), |_event| {});
-        let door = HttpProxy::new(&publisher, Arc::new(tls), Vec::new());
+        let proxy = HttpProxy::new(&publisher, Arc::new(tls), Vec::new());
         let table = Arc::new(table);
-        door.follow(&table);
+        proxy.follow(&table);
         let (views, stop) = (publisher.views(), CancellationToken::new());
         let (routes, watched) = watch::channel(table);
         let mut tasks = JoinSet::new();
@@ -101,7 +101,7 @@ impl House {
             tokio::task::yield_now().await;
         }
         Self {
-            door,
+            proxy,
             stop,
             tasks,
             routes,
@@ -118,9 +118,9 @@ impl House {
             to: address,
             secure: false,
         };
-        let (door, stop) = (Arc::clone(&self.door), self.stop.clone());
+        let (proxy, stop) = (Arc::clone(&self.proxy), self.stop.clone());
         self.tasks
-            .spawn(async move { door.serve(Box::new(stream), arrival, stop).await });
+            .spawn(async move { proxy.serve(Box::new(stream), arrival, stop).await });
         client
     }
 
@@ -208,7 +208,7 @@ async fn requests_are_routed_by_host_and_name_the_client() {
     let (_, text) = house.get("BLOG.lan", "/").await;
     assert!(text.starts_with("api GET /"), "{text}");
     assert_eq!(house.get("other.lan", "/").await.0, 404);
-    let tallies = house.door.tallies();
+    let tallies = house.proxy.tallies();
     assert_eq!(tallies.iter().map(|t| t.statuses[1]).sum::<u64>(), 2);
 }
 
@@ -224,7 +224,7 @@ async fn the_token_of_an_authority_is_shown_on_both_ports() {
             secure,
         };
         let request = request("x", "/.well-known/acme-challenge/t").map(|_none| Upload::Nothing);
-        let Ok(answer) = Arc::clone(&house.door).answer(request, arrival).await;
+        let Ok(answer) = Arc::clone(&house.proxy).answer(request, arrival).await;
         let proof = answer.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(proof, "t.proof");
     }

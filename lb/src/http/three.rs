@@ -96,9 +96,9 @@ impl HttpProxy {
                         let _gone = incoming.retry();
                     }
                     Some(incoming) => {
-                        let (door, stop) = (Arc::clone(self), stop.clone());
+                        let (proxy, stop) = (Arc::clone(self), stop.clone());
                         clients.spawn(async move {
-                            door.client(incoming, to, stop).await;
+                            proxy.client(incoming, to, stop).await;
                             drop(place);
                         });
                     }

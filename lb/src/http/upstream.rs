@@ -211,7 +211,7 @@ impl Upstreams {
     /// Whether a connection may carry another request after an upload. One to another node may have died with it
     /// unnoticed, and what may not be sent twice would be lost there: a new one shows that the node lives.
     fn lasts(&self, target: &Target) -> bool {
-        self.shared.hop_to(target.node).is_none()
+        self.shared.link_to(target.node).is_none()
     }
 }
 

@@ -16,7 +16,7 @@ use tracing::debug;
 
 use super::counters::{Open, add};
 use super::header::header;
-use super::hop::{HopError, Link};
+use super::node_link::{Link, NodeLinkError};
 use super::pool::{Lease, Pool};
 use super::relay::{Carried, End, Wire, relay};
 use super::{DEFAULT_IDLE, Entrance, Shared};
@@ -49,7 +49,7 @@ pub(crate) enum DialError {
     #[error("{0}")]
     Local(#[from] io::Error),
     #[error("{0}")]
-    NodeLink(#[from] HopError),
+    NodeLink(#[from] NodeLinkError),
     #[error("it did not answer in time")]
     Late,
 }
@@ -58,7 +58,7 @@ pub(crate) enum DialError {
 pub(crate) async fn carry(
     stream: TcpStream,
     from: SocketAddr,
-    door: Entrance,
+    entrance: Entrance,
     shared: Arc<Shared>,
 ) {
     // Whoever batches small writes does so itself. What comes from another node may come in two
@@ -71,14 +71,14 @@ pub(crate) async fn carry(
         to: stream.local_addr().unwrap_or(from),
     };
     let mut client = Wire::Tcp(stream);
-    let (pool, patience) = (&door.pool, shared.limits.patience);
-    if pool.admit(from.ip()).is_err() || !door.is_open_to(peer, patience).await {
+    let (pool, patience) = (&entrance.pool, shared.limits.patience);
+    if pool.admit(from.ip()).is_err() || !entrance.is_open_to(peer, patience).await {
         return client.reset();
     }
-    let pool = door.share();
+    let pool = entrance.share();
     add(&pool.counters.connections, 1);
     let _open = Open::count(&pool.counters.active);
-    to_replica(&mut client, peer, (&pool, door.only), &shared).await;
+    to_replica(&mut client, peer, (&pool, entrance.only), &shared).await;
 }
 
 async fn to_replica(
@@ -190,8 +190,8 @@ pub(crate) async fn dial(
     let limit = policy.connect_timeout_ms;
     let limit = limit.map_or(shared.limits.connect, Duration::from_millis);
     let dialing = async {
-        if let Some(hop) = shared.hop_to(target.node) {
-            let (link, wire) = hop.open(target, &pool.key, from, to).await?;
+        if let Some(node_link) = shared.link_to(target.node) {
+            let (link, wire) = node_link.open(target, &pool.key, from, to).await?;
             return Ok(Path::NodeLink(link, wire));
         }
         let transparent = &shared.transparent;

@@ -290,7 +290,7 @@ impl Pool {
                 let pool = Arc::clone(self);
                 Ok(Lease { pool, target, ends })
             }
-            other @ (Pick::Full | Pick::Nobody) => Err(other),
+            other @ (Pick::Full | Pick::NoBackend) => Err(other),
         }
     }
 

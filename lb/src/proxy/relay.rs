@@ -228,16 +228,16 @@ pub(crate) async fn relay(
     idle: Duration,
     cut: &CancellationToken,
 ) -> End {
-    let mut wires = Both {
+    let mut ends = Both {
         client,
         server,
         done: false,
         answered: false,
     };
     let end = {
-        let was_reset = wires.server.stopped();
-        let (from_client, to_client) = wires.client.split();
-        let (from_server, to_server) = wires.server.split();
+        let was_reset = ends.server.stopped();
+        let (from_client, to_client) = ends.client.split();
+        let (from_server, to_server) = ends.server.split();
         let (touched, turn) = (&carried.touched, &carried.turn);
         let up = Meter {
             bytes: &carried.up,
@@ -269,8 +269,8 @@ pub(crate) async fn relay(
             () = quiet(touched, idle) => End::Idle,
         }
     };
-    wires.done = matches!(end, End::Done);
-    wires.answered = matches!(end, End::Broken(_)) && carried.down() > 0;
+    ends.done = matches!(end, End::Done);
+    ends.answered = matches!(end, End::Broken(_)) && carried.down() > 0;
     end
 }
 
@@ -353,10 +353,10 @@ pub(crate) async fn quiet(touched: &AtomicBool, idle: Duration) {
 async fn pump(from: &mut Source<'_>, to: &mut Sink<'_>, meter: &Meter<'_>) -> Result<(), Fault> {
     match (from, to) {
         (Source::Tcp(from), Sink::Tcp(to)) => between_sockets(from, to, meter).await,
-        (Source::Tcp(from), Sink::NodeLink(to)) => into_hop(from, to, meter).await,
+        (Source::Tcp(from), Sink::NodeLink(to)) => into_link(from, to, meter).await,
         // Its list of chunks would make every connection larger by 3 kB, also those that need none.
-        (Source::NodeLink(from), Sink::Tcp(to)) => Box::pin(out_of_hop(from, to, meter)).await,
-        (Source::NodeLink(from), Sink::NodeLink(to)) => between_hops(from, to, meter).await,
+        (Source::NodeLink(from), Sink::Tcp(to)) => Box::pin(out_of_link(from, to, meter)).await,
+        (Source::NodeLink(from), Sink::NodeLink(to)) => between_links(from, to, meter).await,
     }
 }
 
@@ -419,7 +419,7 @@ fn poll_some<'b>(
     Poll::Ready(Ok(&shared[..count]))
 }
 
-async fn into_hop(
+async fn into_link(
     from: &mut ReadHalf<'_>,
     to: &mut SendStream,
     meter: &Meter<'_>,
@@ -440,7 +440,7 @@ async fn into_hop(
     }
 }
 
-async fn out_of_hop(
+async fn out_of_link(
     from: &mut RecvStream,
     to: &mut WriteHalf<'_>,
     meter: &Meter<'_>,
@@ -484,7 +484,7 @@ async fn write_together(
     Ok(())
 }
 
-async fn between_hops(
+async fn between_links(
     from: &mut RecvStream,
     to: &mut SendStream,
     meter: &Meter<'_>,

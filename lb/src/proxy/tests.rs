@@ -183,7 +183,7 @@ async fn a_call_waits_for_a_replica_to_come() {
 }
 
 #[tokio::test]
-async fn a_call_that_nobody_takes_is_reset() {
+async fn an_unaccepted_call_is_reset() {
     let limits = Limits {
         patience: Duration::from_millis(150),
         ..Limits::default()

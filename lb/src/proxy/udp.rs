@@ -26,7 +26,7 @@ use tracing::{debug, warn};
 
 use super::carry::{Path, connect};
 use super::counters::{Open, Turn, add};
-use super::hop::{FarSink, FarStream, Inbox, far};
+use super::node_link::{FarSink, FarStream, Inbox, far};
 use super::pool::{Lease, Pool};
 use super::relay::{Wire, quiet, with_shared};
 use super::{Entrance, Shared};
@@ -118,13 +118,13 @@ impl Listener {
 /// the end of a UDP client cannot be noticed.
 pub(crate) async fn serve(
     listener: Arc<Listener>,
-    door: Entrance,
+    entrance: Entrance,
     shared: Arc<Shared>,
     stop: CancellationToken,
 ) {
-    let mut desk = Sessions {
+    let mut table = Sessions {
         listener,
-        door,
+        entrance,
         shared,
         sessions: BTreeMap::new(),
         tasks: JoinSet::new(),
@@ -133,17 +133,17 @@ pub(crate) async fn serve(
     loop {
         tokio::select! {
             () = stop.cancelled() => break,
-            Some(ended) = desk.tasks.join_next() => match ended {
-                Ok(pair) => drop(desk.sessions.remove(&pair)),
+            Some(ended) = table.tasks.join_next() => match ended {
+                Ok(pair) => drop(table.sessions.remove(&pair)),
                 Err(error) => warn!(%error, "the task of a UDP session failed"),
             },
-            received = desk.listener.receive(&mut buffer) => match received {
+            received = table.listener.receive(&mut buffer) => match received {
                 Ok(meta) => {
                     let pair = Pair { client: meta.addr, to: meta.dst_ip };
                     // The kernel may hand over several of one size in one piece.
                     let bytes = buffer.get(..meta.len).unwrap_or_default();
                     for payload in bytes.chunks(meta.stride.max(1)) {
-                        desk.take(pair, Bytes::copy_from_slice(payload));
+                        table.take(pair, Bytes::copy_from_slice(payload));
                     }
                 }
                 Err(error) => {
@@ -158,7 +158,7 @@ pub(crate) async fn serve(
 /// Holds the UDP sessions of one listener.
 struct Sessions {
     listener: Arc<Listener>,
-    door: Entrance,
+    entrance: Entrance,
     shared: Arc<Shared>,
     sessions: BTreeMap<Pair, mpsc::Sender<Bytes>>,
     tasks: JoinSet<Pair>,
@@ -167,7 +167,7 @@ struct Sessions {
 impl Sessions {
     /// Gives a datagram to its session, which is opened if need be.
     fn take(&mut self, pair: Pair, payload: Bytes) {
-        let dropped = &self.door.pool.counters.dropped;
+        let dropped = &self.entrance.pool.counters.dropped;
         if let Some(session) = self.sessions.get(&pair) {
             match session.try_send(payload) {
                 Ok(()) => return,
@@ -176,7 +176,7 @@ impl Sessions {
                 Err(TrySendError::Closed(again)) => return self.open(pair, again),
             }
         }
-        if self.sessions.len() >= SESSIONS || self.door.pool.admit(pair.client.ip()).is_err() {
+        if self.sessions.len() >= SESSIONS || self.entrance.pool.admit(pair.client.ip()).is_err() {
             return add(dropped, 1);
         }
         self.open(pair, payload);
@@ -187,9 +187,9 @@ impl Sessions {
         let _room = sender.try_send(payload);
         self.sessions.insert(pair, sender);
         let listener = Arc::clone(&self.listener);
-        let (door, shared) = (self.door.clone(), Arc::clone(&self.shared));
+        let (entrance, shared) = (self.entrance.clone(), Arc::clone(&self.shared));
         self.tasks.spawn(async move {
-            session(&listener, pair, queue, door, &shared).await;
+            session(&listener, pair, queue, entrance, &shared).await;
             pair
         });
     }
@@ -199,11 +199,11 @@ async fn session(
     listener: &Listener,
     pair: Pair,
     mut queue: mpsc::Receiver<Bytes>,
-    door: Entrance,
+    entrance: Entrance,
     shared: &Shared,
 ) {
     let Ok(_place) = Arc::clone(&shared.places).try_acquire_owned() else {
-        add(&door.pool.counters.dropped, 1);
+        add(&entrance.pool.counters.dropped, 1);
         return;
     };
     let mut server = listener.local;
@@ -216,12 +216,12 @@ async fn session(
         from: pair.client,
         to: server,
     };
-    if !door.is_open_to(peer, patience).await {
-        add(&door.pool.counters.dropped, 1);
+    if !entrance.is_open_to(peer, patience).await {
+        add(&entrance.pool.counters.dropped, 1);
         return;
     }
-    let pool = door.share();
-    let found = connect(shared, (&pool, door.only), pair.client, server);
+    let pool = entrance.share();
+    let found = connect(shared, (&pool, entrance.only), pair.client, server);
     let Ok(Ok((lease, path))) = pool.wait(patience, found).await else {
         add(&pool.counters.unserved, 1);
         return;

@@ -72,7 +72,7 @@ pub struct Site {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    pub wishes: BTreeMap<Place, WantedPort>,
+    pub wanted_ports: BTreeMap<Place, WantedPort>,
     pub refusals: Vec<Refusal>,
     /// Places that get none because there are too many ports that no specification names.
     pub left_out: usize,
@@ -87,10 +87,10 @@ pub fn plan(table: &RouteTable, site: &Site) -> Plan {
         for port in route.declared() {
             let key = key(service, port);
             for (place, only) in virtual_places(route, port) {
-                plan.wishes.insert(place, at_virtual(&key, only));
+                plan.wanted_ports.insert(place, at_virtual(&key, only));
             }
             for published in ingress(port) {
-                if let Err(reason) = publish(&published, &key, site, &mut plan.wishes) {
+                if let Err(reason) = publish(&published, &key, site, &mut plan.wanted_ports) {
                     plan.refusals.push(Refusal {
                         service: service.clone(),
                         published: published.port,
@@ -115,7 +115,7 @@ pub fn plan(table: &RouteTable, site: &Site) -> Plan {
                     continue;
                 }
                 left -= 1;
-                plan.wishes.insert(place, at_virtual(&key, only));
+                plan.wanted_ports.insert(place, at_virtual(&key, only));
             }
         }
     }
@@ -165,7 +165,7 @@ fn publish(
     published: &Publication,
     key: &PortKey,
     site: &Site,
-    wishes: &mut BTreeMap<Place, WantedPort>,
+    wanted_ports: &mut BTreeMap<Place, WantedPort>,
 ) -> Result<(), Unpublishable> {
     let both = site.publish_on.iter().any(IpAddr::is_ipv4);
     for ip in addresses(published, &site.publish_on)? {
@@ -173,17 +173,17 @@ fn publish(
             protocol: key.protocol,
             address: SocketAddr::new(ip, published.port),
         };
-        if let Some(other) = wishes.get(&place) {
+        if let Some(other) = wanted_ports.get(&place) {
             let holder = other.port.service.clone();
             return Err(Unpublishable::Taken { holder });
         }
-        let wish = WantedPort {
+        let wanted_port = WantedPort {
             port: key.clone(),
             only_v6: ip.is_ipv6() && (both || published.host_ip.is_some()),
             virtual_address: false,
             only: None,
         };
-        wishes.insert(place, wish);
+        wanted_ports.insert(place, wanted_port);
     }
     Ok(())
 }
@@ -267,9 +267,9 @@ mod tests {
     }
 
     fn served(plan: &Plan) -> Vec<String> {
-        let wishes = plan.wishes.iter();
-        wishes
-            .map(|(place, wish)| format!("{place} {}", wish.port))
+        let wanted_ports = plan.wanted_ports.iter();
+        wanted_ports
+            .map(|(place, wanted_port)| format!("{place} {}", wanted_port.port))
             .collect()
     }
 
@@ -307,11 +307,12 @@ mod tests {
         for (host, expected) in cases {
             let table = table(&[("web", vec![port(80, host)])]);
             let plan = plan(&table, &on(&["0.0.0.0", "::"]));
-            let places: Vec<String> = plan.wishes.keys().map(Place::to_string).collect();
+            let places: Vec<String> = plan.wanted_ports.keys().map(Place::to_string).collect();
             assert_eq!(places, expected, "{host:?}");
-            let apart =
-                |(place, wish): (&Place, &WantedPort)| place.address.is_ipv6() == wish.only_v6;
-            assert!(plan.wishes.iter().all(apart));
+            let apart = |(place, wanted_port): (&Place, &WantedPort)| {
+                place.address.is_ipv6() == wanted_port.only_v6
+            };
+            assert!(plan.wanted_ports.iter().all(apart));
         }
     }
 
@@ -336,8 +337,8 @@ mod tests {
         for (host, only_v6) in [(None, false), (Some("::"), true), (Some("::1"), true)] {
             let table = table(&[("web", vec![port(80, host)])]);
             let plan = plan(&table, &on(&["::"]));
-            let wish = plan.wishes.values().next().unwrap();
-            assert_eq!(wish.only_v6, only_v6, "{host:?}");
+            let wanted_port = plan.wanted_ports.values().next().unwrap();
+            assert_eq!(wanted_port.only_v6, only_v6, "{host:?}");
         }
     }
 
@@ -377,9 +378,11 @@ mod tests {
         route.vip.v6 = Some("fd00::14".parse().unwrap());
         let plan = plan(&table, &on(&["0.0.0.0"]));
         let served: Vec<_> = plan
-            .wishes
+            .wanted_ports
             .iter()
-            .map(|(place, wish)| format!("{} {}", place.address, wish.virtual_address))
+            .map(|(place, wanted_port)| {
+                format!("{} {}", place.address, wanted_port.virtual_address)
+            })
             .collect();
         let expected = [
             "0.0.0.0:8080 false",
@@ -429,8 +432,8 @@ mod tests {
     #[test]
     fn a_learned_port_answers_for_the_service_and_for_those_that_listen() {
         let plan = plan(&with_learned(), &on(&["0.0.0.0"]));
-        let learned = |wish: &&WantedPort| wish.port.target == 5432;
-        assert_eq!(plan.wishes.values().filter(learned).count(), 2);
+        let learned = |wanted_port: &&WantedPort| wanted_port.port.target == 5432;
+        assert_eq!(plan.wanted_ports.values().filter(learned).count(), 2);
         let expected = "10.93.128.1:5432 default/db:5432/tcp";
         assert!(served(&plan).iter().any(|place| place == expected));
         assert!(
@@ -444,10 +447,10 @@ mod tests {
     #[test]
     fn learned_ports_take_no_place_of_declared_ones() {
         let mut site = on(&["0.0.0.0"]);
-        let all = plan(&with_learned(), &site).wishes.len();
+        let all = plan(&with_learned(), &site).wanted_ports.len();
         site.max_learned = 1;
         let fewer = plan(&with_learned(), &site);
-        assert_eq!((fewer.wishes.len(), fewer.left_out), (all - 1, 1));
+        assert_eq!((fewer.wanted_ports.len(), fewer.left_out), (all - 1, 1));
         assert!(
             served(&fewer)
                 .iter()

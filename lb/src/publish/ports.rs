@@ -71,7 +71,7 @@ impl Listening {
 }
 
 struct Open {
-    wish: WantedPort,
+    wanted_port: WantedPort,
     stop: CancellationToken,
     listening: Listening,
     /// The name under which the next daemon gets the socket.
@@ -89,7 +89,7 @@ struct Listened {
 }
 
 struct Failed {
-    wish: WantedPort,
+    wanted_port: WantedPort,
     failures: u32,
     reason: String,
     again: Instant,
@@ -157,7 +157,7 @@ impl Ports {
             self.publisher.inherited.clear();
         }
         let Plan {
-            wishes,
+            wanted_ports,
             refusals,
             left_out,
         } = plan(table, &self.publisher.site);
@@ -172,13 +172,13 @@ impl Ports {
         let mut changed = refusals != self.refused;
         self.refused = refusals;
         let before = self.open.len() + self.failed.len();
-        self.close_unwanted(&wishes);
+        self.close_unwanted(&wanted_ports);
         changed |= before != self.open.len() + self.failed.len();
-        for (place, wish) in wishes {
+        for (place, wanted_port) in wanted_ports {
             let waits = |f: &Failed| f.again > Instant::now();
             let known = self.open.contains_key(&place);
             if !known && !self.failed.get(&place).is_some_and(waits) {
-                self.try_open(place, wish);
+                self.try_open(place, wanted_port);
                 changed = true;
             }
         }
@@ -188,48 +188,48 @@ impl Ports {
     }
 
     fn show_listeners(&self) {
-        let view = |place: &Place, wish: &WantedPort, failure: Option<&str>| ListenerView {
+        let view = |place: &Place, wanted_port: &WantedPort, failure: Option<&str>| ListenerView {
             place: *place,
-            port: wish.port.clone(),
-            virtual_address: wish.virtual_address,
-            only: wish.only,
+            port: wanted_port.port.clone(),
+            virtual_address: wanted_port.virtual_address,
+            only: wanted_port.only,
             failure: failure.map(str::to_owned),
         };
         let open = self.open.iter();
-        let open = open.map(|(place, open)| view(place, &open.wish, None));
+        let open = open.map(|(place, open)| view(place, &open.wanted_port, None));
         let failed = self.failed.iter();
-        let failed = failed.map(|(place, f)| view(place, &f.wish, Some(&f.reason)));
+        let failed = failed.map(|(place, f)| view(place, &f.wanted_port, Some(&f.reason)));
         let mut all: Vec<ListenerView> = open.chain(failed).collect();
         all.sort_by_key(|listener| listener.place);
         let refused = self.refused.iter().cloned().collect();
         self.publisher.views.set_listeners(all, refused);
     }
 
-    fn close_unwanted(&mut self, wishes: &BTreeMap<Place, WantedPort>) {
+    fn close_unwanted(&mut self, wanted_ports: &BTreeMap<Place, WantedPort>) {
         let mut closed = Vec::new();
         self.open.retain(|place, open| {
-            let wanted = wishes.get(place) == Some(&open.wish);
+            let wanted = wanted_ports.get(place) == Some(&open.wanted_port);
             if !wanted {
                 open.stop.cancel();
-                if !open.wish.virtual_address {
-                    closed.push((open.wish.port.service.clone(), *place));
+                if !open.wanted_port.virtual_address {
+                    closed.push((open.wanted_port.port.service.clone(), *place));
                 }
             }
             wanted
         });
         self.failed
-            .retain(|place, failed| wishes.get(place) == Some(&failed.wish));
+            .retain(|place, failed| wanted_ports.get(place) == Some(&failed.wanted_port));
         for (service, place) in closed {
             self.notify(PublishEvent::Closed { service, place });
         }
     }
 
-    fn try_open(&mut self, place: Place, wish: WantedPort) {
-        let service = wish.port.service.clone();
-        let error = match self.start(place, &wish) {
+    fn try_open(&mut self, place: Place, wanted_port: WantedPort) {
+        let service = wanted_port.port.service.clone();
+        let error = match self.start(place, &wanted_port) {
             Ok(open) => {
                 self.failed.remove(&place);
-                if !wish.virtual_address {
+                if !wanted_port.virtual_address {
                     self.notify(PublishEvent::Opened { service, place });
                 }
                 self.open.insert(place, open);
@@ -242,13 +242,13 @@ impl Ports {
         let again = Instant::now() + pause;
         let reason = match error.kind() {
             // Ranges of virtual addresses are ours alone, so it is not this address that is taken.
-            io::ErrorKind::AddrInUse if wish.virtual_address => {
+            io::ErrorKind::AddrInUse if wanted_port.virtual_address => {
                 format!("a program of this host listens there on all addresses: {error}")
             }
             _ => error.to_string(),
         };
         let failed = Failed {
-            wish,
+            wanted_port,
             failures,
             reason: reason.clone(),
             again,
@@ -263,7 +263,7 @@ impl Ports {
         }
     }
 
-    fn start(&mut self, place: Place, wish: &WantedPort) -> io::Result<Open> {
+    fn start(&mut self, place: Place, wanted_port: &WantedPort) -> io::Result<Open> {
         if self.open.len() >= MAX_LISTENERS {
             return Err(io::Error::other(format!(
                 "this node has {MAX_LISTENERS} listeners, and no more"
@@ -271,10 +271,10 @@ impl Ports {
         }
         let pool = {
             let pools = self.publisher.views.pools();
-            pools.get(&wish.port).cloned()
+            pools.get(&wanted_port.port).cloned()
         };
         let pool = pool.ok_or_else(|| io::Error::other("its service is gone"))?;
-        let guarded = wish.virtual_address;
+        let guarded = wanted_port.virtual_address;
         let inherited = &mut self.publisher.inherited;
         let guard = match guarded {
             true => None,
@@ -284,17 +284,17 @@ impl Ports {
             name,
             listening,
             queued,
-        } = self.listen(place, wish)?;
-        let door = Entrance {
+        } = self.listen(place, wanted_port)?;
+        let entrance = Entrance {
             pool,
             origins: self.publisher.origins.clone().filter(|_| guarded),
-            only: wish.only,
-            is_virtual: wish.virtual_address,
+            only: wanted_port.only,
+            is_virtual: wanted_port.virtual_address,
         };
         let (shared, stop) = (Arc::clone(&self.shared), self.stop.child_token());
         for (client, from) in queued {
-            let (door, shared) = (door.clone(), Arc::clone(&shared));
-            self.proxies.spawn(carry(client, from, door, shared));
+            let (entrance, shared) = (entrance.clone(), Arc::clone(&shared));
+            self.proxies.spawn(carry(client, from, entrance, shared));
         }
         match listening.clone() {
             Listening::Tcp(listener) => {
@@ -302,15 +302,16 @@ impl Ports {
                     close: stop.clone(),
                     stop: self.stop.clone(),
                 };
-                self.proxies.spawn(serve_tcp(listener, door, shared, ends));
+                self.proxies
+                    .spawn(serve_tcp(listener, entrance, shared, ends));
             }
             Listening::Udp(listener) => {
                 self.proxies
-                    .spawn(serve_udp(listener, door, shared, stop.clone()));
+                    .spawn(serve_udp(listener, entrance, shared, stop.clone()));
             }
         }
         Ok(Open {
-            wish: wish.clone(),
+            wanted_port: wanted_port.clone(),
             stop,
             listening,
             name,
@@ -319,9 +320,9 @@ impl Ports {
     }
 
     /// Reuses the previous daemon's socket, or opens a new one.
-    fn listen(&mut self, place: Place, wish: &WantedPort) -> io::Result<Listened> {
-        let name = bind::listener_name(place, wish.only_v6);
-        let may_be_led = wish.virtual_address && place.protocol == Protocol::Tcp;
+    fn listen(&mut self, place: Place, wanted_port: &WantedPort) -> io::Result<Listened> {
+        let name = bind::listener_name(place, wanted_port.only_v6);
+        let may_be_led = wanted_port.virtual_address && place.protocol == Protocol::Tcp;
         let led = may_be_led.then(|| self.listen_led(place)).flatten();
         let taken = self.publisher.inherited.remove(&name);
         if let Some((name, listening)) = led {
@@ -338,8 +339,8 @@ impl Ports {
             open.protocol == place.protocol && open.address.port() == place.address.port()
         });
         let how = bind::How {
-            only_v6: wish.only_v6,
-            virtual_address: wish.virtual_address,
+            only_v6: wanted_port.only_v6,
+            virtual_address: wanted_port.virtual_address,
             beside,
         };
         let listening = match place.protocol {

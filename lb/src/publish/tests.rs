@@ -540,8 +540,8 @@ async fn call_from(from: IpAddr, address: SocketAddr) -> io::Result<u8> {
 #[tokio::test]
 async fn replicas_of_other_networks_are_turned_away_from_virtual_addresses() {
     let (routes, receiver) = watch::channel(Arc::new(RouteTable::default()));
-    let stranger: IpAddr = [127, 9, 9, 9].into();
-    let publisher = Publisher::new(LOCAL, drop).origins(Arc::new(OfFront(stranger)));
+    let outsider: IpAddr = [127, 9, 9, 9].into();
+    let publisher = Publisher::new(LOCAL, drop).origins(Arc::new(OfFront(outsider)));
     let views = publisher.views();
     let stop = CancellationToken::new();
     let task = tokio::spawn(publisher.run(receiver, stop.clone()));
@@ -559,15 +559,15 @@ async fn replicas_of_other_networks_are_turned_away_from_virtual_addresses() {
         }
     }
     for place in places {
-        assert!(call_from(stranger, place).await.is_err(), "{place}");
+        assert!(call_from(outsider, place).await.is_err(), "{place}");
         assert!(call_from([127, 9, 9, 8].into(), place).await.is_ok());
     }
-    assert!(call_from(stranger, everybodys).await.is_ok());
+    assert!(call_from(outsider, everybodys).await.is_ok());
     assert_eq!(views.ports(None)[0].tally.isolated, 2);
     let web = table.services.values_mut().next().unwrap();
     web.networks.insert("default/front".to_owned());
     routes.send_replace(Arc::new(table));
-    while call_from(stranger, places[0]).await.is_err() {
+    while call_from(outsider, places[0]).await.is_err() {
         tokio::task::yield_now().await;
     }
     stop.cancel();

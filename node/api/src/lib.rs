@@ -26,7 +26,7 @@ mod error;
 mod exec;
 #[cfg(feature = "fake")]
 pub mod fake;
-mod front;
+mod http_proxy;
 mod image;
 mod insight;
 mod item;
@@ -78,7 +78,7 @@ pub use exec::{
     BadFrame, EXEC_TYPE, ExecFrame, ExecStart, ExecStarted, FileAct, FrameReader, MAX_FRAME,
     PING_EVERY, SILENCE, TerminalSize,
 };
-pub use front::{FrontCertificate, FrontDoor, FrontPort, FrontRoute};
+pub use http_proxy::{HttpCertificate, HttpPort, HttpProxyRoute, HttpProxyStatus};
 pub use image::{
     ImageContent, ImageList, ImageLook, ImageQuestion, ImagesRequest, LayersFound, LayersRequest,
     LoginCheck, LoginVerdict, PruneImages, StoredImage, StoredImageList, StoredImages,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use dunlin_model::{Networks, NodeId, Phase, PortSpec, Protocol, ServiceKey, Slot, TrafficPolicy};
 use serde::{Deserialize, Serialize};
 
-use crate::FrontDoor;
+use crate::HttpProxyStatus;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
@@ -32,8 +32,8 @@ pub struct RouteList {
     /// Ordered by namespace and name.
     pub services: Vec<ServiceRoutes>,
     /// The HTTP proxy, where one of these services names a host.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub front: Option<FrontDoor>,
+    #[serde(rename = "front", default, skip_serializing_if = "Option::is_none")]
+    pub http_proxy: Option<HttpProxyStatus>,
 }
 
 /// The routes of one service.

@@ -9,7 +9,7 @@ use dunlin_state::model::{
 };
 
 use super::deploy::labels;
-use super::life::lifecycle;
+use super::lifecycle::lifecycle;
 use super::names::{self, Names};
 use super::read::View;
 use super::report::Report;

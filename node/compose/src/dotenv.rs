@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_letters_of_values_are_told() {
+    fn lost_letters_of_values_are_reported() {
         let text = "# f\u{fffd}r\nA=1 # f\u{fffd}r\nB=f\u{fffd}r\n";
         let source = Source::new("a.env", text);
         let mut report = Report::new(&source);

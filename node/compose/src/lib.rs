@@ -34,7 +34,7 @@ mod interpolate;
 mod items;
 mod job;
 mod layers;
-mod life;
+mod lifecycle;
 mod load;
 mod mount_options;
 mod names;
@@ -47,6 +47,7 @@ mod placement;
 mod policy;
 mod ports;
 mod pre_start;
+mod preferences;
 mod project;
 mod read;
 mod report;
@@ -63,7 +64,6 @@ mod traffic;
 mod tree;
 pub mod units;
 mod volumes;
-mod wishes;
 mod words;
 
 #[cfg(test)]

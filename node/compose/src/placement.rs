@@ -4,11 +4,11 @@ use dunlin_state::desired::MAX_REPLICAS;
 use dunlin_state::model::{BadConstraint, Constraint, Placement, contradiction};
 
 use super::fault::Position;
+use super::preferences::preferences;
 use super::read::View;
 use super::report::Report;
 use super::suggest::closest;
 use super::support::PLACEMENT;
-use super::wishes::preferences;
 
 /// Most placement constraints of a service; each is checked on every node for every bid.
 const MAX_CONSTRAINTS: usize = 64;

@@ -12,7 +12,7 @@ use dunlin_state::model::{
     Placement, RestartCondition, RestartPolicy, RuntimeKind, ServiceKey, ServiceSpec,
 };
 
-use super::life::hook_field;
+use super::lifecycle::hook_field;
 use super::read::View;
 use super::report::Report;
 use super::service::{Read, image};

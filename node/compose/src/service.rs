@@ -22,7 +22,7 @@ use super::traffic;
 use super::volumes::{backups, drivers, mounts, standbys};
 use super::{
     ProjectService, Scope, Written, autoscale, container, depend, http, items, job, mount_options,
-    names, networks, policy, pre_start, wishes,
+    names, networks, policy, pre_start, preferences,
 };
 use crate::units::bytes;
 
@@ -358,7 +358,7 @@ impl<'n> Reader<'n> {
                 "schedule" => self.schedule = Some(job::schedule(report, &field)),
                 "http" => self.spec.traffic.http = http::routes(report, &field),
                 name if policy::read(report, name, &field, &mut self.spec.policy) => {}
-                name if wishes::read(report, key, name, &field, &mut self.spec.placement) => {}
+                name if preferences::read(report, key, name, &field, &mut self.spec.placement) => {}
                 name if traffic::read(report, key, name, &field, &mut self.spec.traffic) => {}
                 _ => report.unhandled(&field),
             }

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_fine_or_hopeless_is_left_alone() {
+    fn what_is_fine_or_beyond_repair_is_left_alone() {
         for text in ["a: [b]\n", "a: [b\n", "\ta: b\n", ""] {
             assert!(Tidy::of(text).shifted.is_empty(), "{text}");
         }

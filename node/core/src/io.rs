@@ -115,7 +115,7 @@ pub enum Input {
     /// Whom to believe from now on, and in whose name to write.
     Rules(Box<Rules>),
     /// What a person has made of a volume's data on this node.
-    Volume(VolumeNews),
+    Volume(VolumeEvent),
     /// The whole copies that this node has of volumes whose data counts elsewhere, ordered.
     Copies(Vec<StandbyCopy>),
     /// What has become of data that goes to another node; answers [`Effect::Handover`].
@@ -160,7 +160,7 @@ pub enum Input {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum VolumeNews {
+pub enum VolumeEvent {
     /// It has come from elsewhere, or been begun anew by a person.
     Put(VolumeId),
     /// A copy of data of this generation counts from now on, in place of its original.

@@ -36,13 +36,13 @@ pub(crate) fn settle(
         }
         return Ok(None);
     }
-    let scene = DeployContext {
+    let deploy = DeployContext {
         project,
         is_named: options.is_named,
         snapshot,
         known: &known(project, snapshot),
     };
-    Ok(match judge::place(&scene)? {
+    Ok(match judge::place(&deploy)? {
         Place::Own => None,
         Place::Default => Some(default.to_owned()),
     })

@@ -1,7 +1,7 @@
 //! One service: its replicas, why some are missing, its logs, its history, and what can be done with it.
 
 use dunlin_api::{
-    Explanation, FrontRoute, HistoryEntry, LogRecord, Replica, RevisionEntry, ServiceDetail,
+    Explanation, HistoryEntry, HttpProxyRoute, LogRecord, Replica, RevisionEntry, ServiceDetail,
     ServiceProgress, StatsRecord, Verdict,
 };
 use dunlin_model::{Mode, Phase, Slot};
@@ -39,7 +39,7 @@ pub struct Service {
     pub progress: Option<ServiceProgress>,
     pub past: Past,
     /// Where it answers by name.
-    pub routes: Vec<FrontRoute>,
+    pub routes: Vec<HttpProxyRoute>,
     /// Oldest first.
     pub logs: Vec<LogRecord>,
     pub filter: LogFilter,
@@ -471,7 +471,7 @@ fn slot_value(replica: &Replica) -> String {
     }
 }
 
-fn link(route: &FrontRoute) -> Option<String> {
+fn link(route: &HttpProxyRoute) -> Option<String> {
     let scheme = match &route.certificate {
         Some(certificate) if certificate.by != "internal" => "https",
         Some(_) | None => "http",

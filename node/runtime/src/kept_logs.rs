@@ -39,7 +39,7 @@ pub(crate) struct KeptLogs {
 
 /// A line that a replica has written which is gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FormerLine {
+pub struct KeptLine {
     pub slot: Slot,
     pub line: LogLine,
 }
@@ -139,7 +139,7 @@ impl KeptLogs {
     }
 
     /// Lines of replicas of a service that are gone.
-    pub(crate) fn read(&self, service: &ServiceKey, wanted: &LogFilter) -> Vec<FormerLine> {
+    pub(crate) fn read(&self, service: &ServiceKey, wanted: &LogFilter) -> Vec<KeptLine> {
         let folder = fs::read_dir(self.folder(service)).into_iter().flatten();
         let mut found = Vec::new();
         for path in folder.filter_map(|entry| Some(entry.ok()?.path())) {
@@ -148,19 +148,19 @@ impl KeptLogs {
                 continue;
             };
             let text = fs::read(&path).unwrap_or_default();
-            wanted.scan(&text, |line| found.push(FormerLine { slot, line }));
+            wanted.scan(&text, |line| found.push(KeptLine { slot, line }));
         }
         found
     }
 }
 
 /// As many of the newest lines as fit into an answer, oldest first.
-fn newest(mut found: Vec<FormerLine>) -> Vec<FormerLine> {
-    found.sort_by_key(|former| former.line.at);
+fn newest(mut found: Vec<KeptLine>) -> Vec<KeptLine> {
+    found.sort_by_key(|previous| previous.line.at);
     let mut room = MAX_ANSWER;
-    let fitting = found.iter().rev().take_while(|former| {
+    let fitting = found.iter().rev().take_while(|previous| {
         // JSON adds names and numbers to each.
-        let left = room.checked_sub(former.line.text.len() + 64);
+        let left = room.checked_sub(previous.line.text.len() + 64);
         room = left.unwrap_or(0);
         left.is_some()
     });
@@ -198,14 +198,14 @@ impl Shared {
 
 impl RuntimesHandle {
     /// The newest lines of attempts of a service that are gone from this node, or were replaced, oldest first.
-    pub async fn former_logs(&self, service: ServiceKey, wanted: LogFilter) -> Vec<FormerLine> {
+    pub async fn kept_lines(&self, service: ServiceKey, wanted: LogFilter) -> Vec<KeptLine> {
         let wanted = Arc::new(wanted);
         let mut found = Vec::new();
         for runtime in self.shared.all() {
             for id in runtime.replaced(&service).await {
                 let lines = end_of_log(&id, &*runtime, Some(wanted.clone())).await;
                 let slot = id.slot.slot;
-                found.extend(lines.into_iter().map(|line| FormerLine { slot, line }));
+                found.extend(lines.into_iter().map(|line| KeptLine { slot, line }));
             }
         }
         let kept = self.shared.kept_logs.clone();
@@ -294,10 +294,10 @@ mod tests {
                 pattern: None,
             };
             let lines = newest(kept.read(&service, &wanted));
-            let text = |former: &FormerLine| String::from_utf8(former.line.text.clone()).unwrap();
+            let text = |previous: &KeptLine| String::from_utf8(previous.line.text.clone()).unwrap();
             lines
                 .iter()
-                .map(|former| (former.slot.to_string(), text(former)))
+                .map(|previous| (previous.slot.to_string(), text(previous)))
                 .collect()
         };
         let both = [("0", "first o e"), ("1", "second")].map(|(a, b)| (a.to_owned(), b.to_owned()));

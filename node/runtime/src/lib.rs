@@ -70,7 +70,7 @@ pub use images::{
     spared_files as spared_image_files,
 };
 use kept_logs::KeptLogs;
-pub use kept_logs::{FormerLine, KEEP_LOGS, forget_logs};
+pub use kept_logs::{KEEP_LOGS, KeptLine, forget_logs};
 pub use logs::{LogChunk, LogError, LogFilter, LogLine, LogQuery, LogStream};
 pub use rate::Rate;
 
@@ -86,7 +86,7 @@ use process::ProcessRuntime;
 pub use secrets::SecretVault;
 use select::Choice;
 use snapshot::{Freezer, Freezes};
-pub use snapshot::{NoSnapshot, Snapshot, Writers, times_tell};
+pub use snapshot::{NoSnapshot, Snapshot, Writers, times_are_reliable};
 use supervisor::freezer::Target;
 use transfer::{Source, Spool};
 pub use volumes::VolumeRoot;
@@ -279,7 +279,7 @@ trait Runtime: Send + Sync {
         &'a self,
         id: &'a WorkloadId,
         order: &'a ExecOrder,
-        wires: &'a mut ExecStdio,
+        stdio: &'a mut ExecStdio,
     ) -> BoxFuture<'a, Option<Result<i32, String>>>;
 
     /// What an attempt that lives has used. `None` when no such attempt runs here.
@@ -419,10 +419,10 @@ impl RuntimesHandle {
         &self,
         id: &WorkloadId,
         order: &ExecOrder,
-        mut wires: ExecStdio,
+        mut stdio: ExecStdio,
     ) -> Result<i32, String> {
         for runtime in self.shared.all() {
-            if let Some(ended) = runtime.exec(id, order, &mut wires).await {
+            if let Some(ended) = runtime.exec(id, order, &mut stdio).await {
                 return ended;
             }
         }

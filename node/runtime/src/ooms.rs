@@ -70,11 +70,11 @@ pub async fn watch(
         }
         let folder = root.clone();
         let looked = tokio::task::spawn_blocking(move || {
-            let news = look(&folder, &mut seen);
-            (seen, news)
+            let event = look(&folder, &mut seen);
+            (seen, event)
         });
-        let news;
-        (seen, news) = match looked.await {
+        let event;
+        (seen, event) = match looked.await {
             Ok(looked) => looked,
             Err(error) => {
                 tracing::error!(%error, "the look for what was killed for its memory failed");
@@ -83,7 +83,7 @@ pub async fn watch(
         };
         let containers = runtimes.oom_kills().await.into_iter();
         let containers = containers.map(|(slot, count)| killed(&slot, count, None));
-        news.into_iter().chain(containers).for_each(&report);
+        event.into_iter().chain(containers).for_each(&report);
     }
 }
 
@@ -92,7 +92,7 @@ fn look(root: &Path, seen: &mut BTreeMap<PathBuf, Seen>) -> Vec<Event> {
     let below = |folders: Vec<PathBuf>| folders.iter().flat_map(|f| children(f)).collect();
     let attempts: Vec<PathBuf> = below(below(children(root)));
     seen.retain(|path, _| attempts.contains(path));
-    let mut news = Vec::new();
+    let mut event = Vec::new();
     for path in attempts.into_iter().take(MAX_WATCHED) {
         if let Some(known) = seen.get_mut(&path) {
             let limited = known.limited.as_ref();
@@ -100,7 +100,7 @@ fn look(root: &Path, seen: &mut BTreeMap<PathBuf, Seen>) -> Vec<Event> {
             let new = kills.saturating_sub(known.kills);
             known.kills = kills.max(known.kills);
             if new > 0 {
-                news.push(killed(&known.slot, new, Some(limit)));
+                event.push(killed(&known.slot, new, Some(limit)));
             }
         } else if let Ok(spec) = read_json::<LaunchSpec>(&Paths::new(&path).spec()) {
             let limited = spec.cgroup.filter(|group| group.memory > 0);
@@ -114,7 +114,7 @@ fn look(root: &Path, seen: &mut BTreeMap<PathBuf, Seen>) -> Vec<Event> {
             seen.insert(path, found);
         }
     }
-    news
+    event
 }
 
 fn killed(slot: &SlotId, count: u64, limit: Option<u64>) -> Event {

@@ -112,7 +112,7 @@ impl Session {
             self.stream.flush().await
         };
         let written: std::io::Result<()> = written.await;
-        written.map_err(|error| Undelivered::passing(format!("{}: {error}", self.host)))?;
+        written.map_err(|error| Undelivered::transient(format!("{}: {error}", self.host)))?;
         self.answer(wanted).await
     }
 
@@ -125,12 +125,12 @@ impl Session {
                 .take(MAX_LINE)
                 .read_until(b'\n', &mut line)
                 .await;
-            read.map_err(|error| Undelivered::passing(format!("{}: {error}", self.host)))?;
+            read.map_err(|error| Undelivered::transient(format!("{}: {error}", self.host)))?;
             let line = String::from_utf8_lossy(&line).trim_end().to_owned();
             let code = line.get(..3).and_then(|code| code.parse::<u16>().ok());
             let Some(code) = code else {
                 let reason = format!("{} ends the connection, or does not speak SMTP", self.host);
-                return Err(Undelivered::passing(reason));
+                return Err(Undelivered::transient(reason));
             };
             texts.push(line.get(4..).unwrap_or_default().to_owned());
             if line.as_bytes().get(3) == Some(&b'-') {
@@ -143,7 +143,7 @@ impl Session {
             let reason = format!("{} answers {line}", self.host);
             return Err(match code {
                 500.. => Undelivered::permanent(reason),
-                _ => Undelivered::passing(reason),
+                _ => Undelivered::transient(reason),
             });
         }
         Err(Undelivered::permanent(format!(

@@ -236,14 +236,14 @@ impl Disk {
 
 /// Certificates of the HTTP proxy that should have been renewed.
 fn certificates(context: &Context) -> Vec<Problem> {
-    let Some(front) = &context.traffic.front else {
+    let Some(http_proxy) = &context.traffic.http_proxy else {
         return Vec::new();
     };
     let routes = context.traffic.routes.borrow().clone();
-    let door = front.show(&routes, |_service| true);
+    let shown = http_proxy.show(&routes, |_service| true);
     let now = wall_millis();
     let mut found: BTreeMap<String, Problem> = BTreeMap::new();
-    for route in door.into_iter().flat_map(|door| door.hosts) {
+    for route in shown.into_iter().flat_map(|shown| shown.hosts) {
         let Some(certificate) = &route.certificate else {
             continue;
         };

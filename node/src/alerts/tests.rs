@@ -106,7 +106,7 @@ async fn serve(listener: TcpListener, status: &'static str) -> (String, Value) {
 }
 
 #[tokio::test]
-async fn a_webhook_gets_json_and_its_refusal_is_told_from_a_bad_moment() {
+async fn a_webhook_gets_json_and_its_refusal_differs_from_a_transient_fault() {
     for (status, permanent) in [
         ("200 OK", None),
         ("404 Not Found", Some(true)),
@@ -134,11 +134,11 @@ async fn take_mail(listener: TcpListener, refuses: bool) -> Vec<String> {
     let (stream, _) = listener.accept().await.unwrap();
     let mut stream = BufReader::new(stream);
     stream.write_all(b"220 mock\r\n").await.unwrap();
-    let (mut told, mut in_mail) = (Vec::new(), false);
+    let (mut reported, mut in_mail) = (Vec::new(), false);
     loop {
         let mut line = String::new();
         if stream.read_line(&mut line).await.unwrap() == 0 {
-            return told;
+            return reported;
         }
         let line = line.trim_end().to_owned();
         let answer: &[u8] = match line.split([' ', ':']).next().unwrap_or_default() {
@@ -157,7 +157,7 @@ async fn take_mail(listener: TcpListener, refuses: bool) -> Vec<String> {
             "QUIT" => b"221 bye\r\n",
             _ => b"250 fine\r\n",
         };
-        told.push(line);
+        reported.push(line);
         stream.write_all(answer).await.unwrap();
     }
 }
@@ -170,23 +170,29 @@ async fn mail_arrives_as_one_mail_whatever_is_in_it() {
         let url =
             format!("smtp://u:p@127.0.0.1:{port}/?to=a@b.example,c@d.example&from=x@y.example");
         let (address, letter) = (address(&url), letter(&[NASTY]));
-        let (sent, told) = tokio::join!(send(&address, &letter), take_mail(listener, refuses));
+        let (sent, reported) = tokio::join!(send(&address, &letter), take_mail(listener, refuses));
         assert_eq!(sent.is_err(), refuses, "{sent:?}");
-        assert!(told.contains(&"AUTH PLAIN AHUAcA==".to_owned()), "{told:?}");
         assert!(
-            told.contains(&"RCPT TO:<a@b.example>".to_owned()),
-            "{told:?}"
+            reported.contains(&"AUTH PLAIN AHUAcA==".to_owned()),
+            "{reported:?}"
         );
-        assert!(!told.iter().any(|line| line.starts_with("Bcc")), "{told:?}");
+        assert!(
+            reported.contains(&"RCPT TO:<a@b.example>".to_owned()),
+            "{reported:?}"
+        );
+        assert!(
+            !reported.iter().any(|line| line.starts_with("Bcc")),
+            "{reported:?}"
+        );
         assert_eq!(
-            told.iter().filter(|line| *line == ".").count(),
+            reported.iter().filter(|line| *line == ".").count(),
             usize::from(!refuses)
         );
     }
 }
 
 #[tokio::test]
-async fn nobody_listening_is_a_bad_moment() {
+async fn a_closed_port_is_a_transient_fault() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     drop(listener);

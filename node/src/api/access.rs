@@ -77,7 +77,7 @@ impl Caller {
     }
 
     /// A caller without any rights; `reason` says why.
-    pub(crate) fn stranger(key: Option<PublicKey>, reason: impl Into<String>) -> Self {
+    pub(crate) fn anonymous(key: Option<PublicKey>, reason: impl Into<String>) -> Self {
         Self {
             author: "nobody".to_owned(),
             rights: Rights::None(reason.into()),
@@ -85,7 +85,7 @@ impl Caller {
         }
     }
 
-    pub(crate) fn is_stranger(&self) -> bool {
+    pub(crate) fn is_anonymous(&self) -> bool {
         matches!(self.rights, Rights::None(_))
     }
 
@@ -173,18 +173,18 @@ impl Caller {
         }
     }
 
-    fn refuse(&self, wish: &str) -> Failure {
+    fn refuse(&self, action: &str) -> Failure {
         let body = match &self.rights {
             Rights::None(reason) => ErrorBody::new(ErrorCode::Forbidden, reason),
             Rights::Role(role) => ErrorBody::new(
                 ErrorCode::Forbidden,
-                format!("your certificate is for the role '{role}', which may not {wish}"),
+                format!("your certificate is for the role '{role}', which may not {action}"),
             )
             .with_hint(
                 "ask an admin for a ticket (`dunlin ticket --role ROLE`) and add it with `dunlin context add`",
             ),
             // Never asked for: local users may do everything.
-            Rights::Local => ErrorBody::new(ErrorCode::Forbidden, format!("you may not {wish}")),
+            Rights::Local => ErrorBody::new(ErrorCode::Forbidden, format!("you may not {action}")),
         };
         Failure(body)
     }

@@ -14,7 +14,7 @@ use dunlin_runtime::RuntimesHandle;
 pub(super) enum PeerQuestion {
     Log(logs::PeerQuery),
     /// Logs of replicas that are gone.
-    FormerLogs(logs::FormerQuery),
+    KeptLogs(logs::KeptQuery),
     Usage(stats::UsageQuery),
     Events(events::PastQuery),
     /// What was used since some time.
@@ -37,7 +37,7 @@ pub(crate) async fn answer_peer(
 ) -> Bytes {
     match serde_json::from_slice(request) {
         Ok(PeerQuestion::Log(query)) => line(&logs::read_here(runtimes, query).await),
-        Ok(PeerQuestion::FormerLogs(query)) => line(&logs::read_former(runtimes, query).await),
+        Ok(PeerQuestion::KeptLogs(query)) => line(&logs::read_kept(runtimes, query).await),
         Ok(PeerQuestion::Usage(query)) => {
             let used = stats::read_here(runtimes, engine, query).await;
             line(&Ok::<_, String>(used))

@@ -29,14 +29,14 @@ pub(crate) fn judge(
     now: Seconds,
 ) -> Caller {
     let Some(presented) = presented else {
-        return Caller::stranger(
+        return Caller::anonymous(
             None,
             "this API answers holders of a certificate only: get a ticket (`dunlin ticket --role viewer`) and add it with `dunlin context add`",
         );
     };
     match role(authority, presented, now) {
         Ok(caller) => caller,
-        Err(reason) => Caller::stranger(Some(presented.key), reason),
+        Err(reason) => Caller::anonymous(Some(presented.key), reason),
     }
 }
 

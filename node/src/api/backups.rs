@@ -96,7 +96,7 @@ async fn may_add(
     address: &Address,
 ) -> Result<(Option<NodeId>, BTreeSet<NodeId>), Failure> {
     let secret = key(name).map_err(Failure)?;
-    let keeper = match address {
+    let member = match address {
         Address::Node(node) => Some(node.clone()),
         _ => None,
     };
@@ -104,7 +104,7 @@ async fn may_add(
     let found = context.engine.ask(move |engine| {
         let known = engine.desired().items.secrets.contains_key(&asked);
         let may = chain(engine, BACKUP_TARGETS).is_some();
-        let node = keeper.map(|text| nodes::resolve(engine, &text)).transpose();
+        let node = member.map(|text| nodes::resolve(engine, &text)).transpose();
         (known, may, node, engine.secret_recipients(&asked))
     });
     let (known, may, node, recipients) = found.await?;
@@ -210,11 +210,11 @@ pub(super) async fn check(
         .engine
         .ask(|engine| place(engine, engine.me().node, "this node"))
         .await?;
-    let wish = BackupRequest::Check {
+    let purpose = BackupRequest::Check {
         target,
         all: check.all,
     };
-    pass(&context, caller.author(), request, (to, None), wish).await
+    pass(&context, caller.author(), request, (to, None), purpose).await
 }
 
 /// Takes up where a lost cluster has ended, on this node.
@@ -273,10 +273,10 @@ async fn pass(
     author: String,
     request: Request,
     (to, chain): (Destination, Option<String>),
-    wish: BackupRequest,
+    purpose: BackupRequest,
 ) -> Result<Response, Failure> {
     let opening = Opening {
-        wish: StreamRequest::Backup(wish),
+        purpose: StreamRequest::Backup(purpose),
         author,
         chain,
     };

@@ -40,7 +40,7 @@ const GATHER: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub(crate) struct EventLog {
     /// Distinguishes this log from that of an earlier life of the daemon.
-    life: u64,
+    epoch: u64,
     recent: Arc<Mutex<Recent>>,
     /// Held while it is read or written, and taken before the lock of `recent`: so that nothing is read
     /// twice, or missed, while it is on its way to the disk.
@@ -60,7 +60,8 @@ struct Recent {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cursor {
-    life: u64,
+    #[serde(rename = "life")]
+    epoch: u64,
     next: u64,
 }
 
@@ -81,7 +82,7 @@ impl EventLog {
     /// A log with what earlier lives have left in this directory.
     pub(crate) fn open(dir: &Path) -> Self {
         Self {
-            life: wall_millis(),
+            epoch: wall_millis(),
             recent: Arc::default(),
             journal: Arc::new(Mutex::new(Some(Journal::new(file(dir), FILE_BYTES)))),
             unwritten: Arc::default(),
@@ -162,7 +163,7 @@ impl EventLog {
     /// What this life has seen since the last question.
     fn follow(&self, query: &PastQuery) -> Past {
         let recent = lock(&self.recent);
-        let known = query.after.filter(|after| after.life == self.life);
+        let known = query.after.filter(|after| after.epoch == self.epoch);
         let new = recent.next - known.map_or(0, |after| after.next.min(recent.next));
         let new = usize::try_from(new).unwrap_or(usize::MAX);
         let newest = recent.records.iter().rev().take(new).cloned();
@@ -194,7 +195,7 @@ impl EventLog {
 
     fn cursor(&self, recent: &Recent) -> Cursor {
         Cursor {
-            life: self.life,
+            epoch: self.epoch,
             next: recent.next,
         }
     }

@@ -54,7 +54,7 @@ pub(super) async fn exec(
     let confined = caller.confined().is_some();
     let start = Box::new(start);
     let opening = Opening {
-        wish: StreamRequest::Exec {
+        purpose: StreamRequest::Exec {
             slot,
             start,
             confined,

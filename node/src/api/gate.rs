@@ -10,7 +10,7 @@ use dunlin_state::model::NodeId;
 use dunlin_trust::{Admission, Chain, PublicKey, Seconds, SecretKey, Signature};
 
 use super::authority::Authority;
-use crate::front::{Members, Membership};
+use crate::http_proxy::{Members, Membership};
 
 /// Judges by the gate, once that is there: the API is bound before the network starts.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl Members for GateAuthority {
             let known = gate.knowledge();
             Membership {
                 admins: nodes(&known.admins),
-                removed: nodes(&known.former_nodes),
+                removed: nodes(&known.removed_nodes),
             }
         })
     }

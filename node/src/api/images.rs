@@ -177,7 +177,7 @@ pub(super) async fn load(
         address: None,
     };
     let opening = Opening {
-        wish: StreamRequest::LoadImage { namespace },
+        purpose: StreamRequest::LoadImage { namespace },
         author: caller.author(),
         chain: None,
     };

@@ -19,12 +19,12 @@ pub(crate) struct Group {
 
 /// Decides what each local user may do through the API socket.
 #[derive(Debug, Clone)]
-pub(crate) struct Doorman {
+pub(crate) struct LocalAuthenticator {
     own: u32,
     group: Option<Group>,
 }
 
-impl Doorman {
+impl LocalAuthenticator {
     pub(crate) fn new(group: Option<Group>) -> Self {
         let own = rustix::process::geteuid().as_raw();
         Self { own, group }
@@ -34,7 +34,7 @@ impl Doorman {
     pub(crate) fn caller(&self, stream: &UnixStream) -> Caller {
         match stream.peer_cred() {
             Ok(peer) => self.judge(peer.uid(), peer.gid()),
-            Err(error) => Caller::stranger(
+            Err(error) => Caller::anonymous(
                 None,
                 format!("the kernel does not say who you are: {error}"),
             ),
@@ -51,7 +51,7 @@ impl Doorman {
             return Caller::local(author);
         }
         let Some(group) = &self.group else {
-            return Caller::stranger(
+            return Caller::anonymous(
                 None,
                 format!(
                     "{author} may not use this daemon: only root and its own user may; start it with --api-group to let a group in"
@@ -63,7 +63,7 @@ impl Doorman {
         if gid == group.id || name.is_some_and(|name| members(&group.name).any(|m| m == name)) {
             return Caller::local(author);
         }
-        Caller::stranger(
+        Caller::anonymous(
             None,
             format!(
                 "{author} is not in the group '{}', whose members may use this daemon",
@@ -113,22 +113,22 @@ mod tests {
     use super::*;
 
     /// A user id that no host gives out.
-    const STRANGER: u32 = 3_999_999_999;
+    const ANONYMOUS: u32 = 3_999_999_999;
 
     // docs/security.md: exposed API
     #[test]
     fn root_and_the_daemons_own_user_are_let_in_and_named() {
-        let doorman = Doorman {
+        let authenticator = LocalAuthenticator {
             own: 4_242_424,
             group: None,
         };
-        let root = doorman.judge(0, 0);
-        assert!(!root.is_stranger());
+        let root = authenticator.judge(0, 0);
+        assert!(!root.is_anonymous());
         assert_eq!(root.author(), "root (uid 0)");
-        let own = doorman.judge(4_242_424, 1);
-        assert!(!own.is_stranger());
+        let own = authenticator.judge(4_242_424, 1);
+        assert!(!own.is_anonymous());
         assert_eq!(own.author(), "uid 4242424");
-        assert!(doorman.judge(STRANGER, 0).is_stranger());
+        assert!(authenticator.judge(ANONYMOUS, 0).is_anonymous());
     }
 
     #[test]
@@ -139,12 +139,12 @@ mod tests {
             name: "nobody-is-in-this".into(),
             id: 4_141_414,
         };
-        let doorman = Doorman {
+        let authenticator = LocalAuthenticator {
             own: 1,
             group: Some(other),
         };
-        assert!(!doorman.judge(STRANGER, 4_141_414).is_stranger());
-        assert!(doorman.judge(STRANGER, 4_141_415).is_stranger());
+        assert!(!authenticator.judge(ANONYMOUS, 4_141_414).is_anonymous());
+        assert!(authenticator.judge(ANONYMOUS, 4_141_415).is_anonymous());
         assert_eq!(group("no-such-group-here"), None);
     }
 }

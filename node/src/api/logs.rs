@@ -3,7 +3,7 @@
 //! Reading is by pulling: each replica's node is asked for the piece after a cursor. A node that
 //! does not answer is named in the stream once, and the others go on.
 
-mod former;
+mod previous;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ use super::failure::{Failure, Query};
 use super::{Context, jobs, services};
 use crate::daemon::clock::wall_millis;
 use dunlin_runtime::{LogChunk, LogFilter, LogLine, LogQuery, LogStream as From, RuntimesHandle};
-pub(super) use former::{FormerQuery, read_former};
+pub(super) use previous::{KeptQuery, read_kept};
 
 const PEER_DEADLINE: Duration = Duration::from_secs(3);
 const FOLLOW_EVERY: Duration = Duration::from_millis(250);
@@ -174,7 +174,7 @@ struct Holder {
     name: String,
     address: Option<SocketAddr>,
     /// Whether it only may have run a replica: the service has none now.
-    is_former: bool,
+    is_previous: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -250,8 +250,8 @@ impl Reader {
         if !known {
             // What it has written may outlive it.
             self.asked.follow = false;
-            if std::mem::take(&mut self.asked.former) {
-                self.earlier = self.former().await;
+            if std::mem::take(&mut self.asked.previous) {
+                self.earlier = self.previous().await;
             }
             let mut earlier = self.earlier.iter();
             return match earlier.any(|record| matches!(record, LogRecord::Line { .. })) {
@@ -273,8 +273,8 @@ impl Reader {
     /// The next lines, in the order of their time; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
-            if std::mem::take(&mut self.asked.former) {
-                self.earlier = self.former().await;
+            if std::mem::take(&mut self.asked.previous) {
+                self.earlier = self.previous().await;
             }
             let (mut records, more) = self.round().await;
             self.add_earlier(&mut records, more);
@@ -326,7 +326,7 @@ impl Reader {
 
     async fn read(&self, holder: &Holder, position: Position) -> Option<Result<Piece, Unread>> {
         let was_asked = self.complained.contains(&(holder.slot, holder.node));
-        if (position.ended && !self.asked.follow) || (holder.is_former && was_asked) {
+        if (position.ended && !self.asked.follow) || (holder.is_previous && was_asked) {
             return None;
         }
         let slot = SlotId {
@@ -413,7 +413,7 @@ impl Reader {
     /// Reports once that a replica's log is unavailable.
     fn complain(&mut self, holder: &Holder, unread: Unread) -> Option<LogRecord> {
         let is_new = self.complained.insert((holder.slot, holder.node));
-        let had_none = holder.is_former && matches!(unread, Unread::Refused(_));
+        let had_none = holder.is_previous && matches!(unread, Unread::Refused(_));
         if !is_new || had_none {
             return None;
         }
@@ -455,13 +455,13 @@ fn holders(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Vec<Hol
                     node: register.node,
                     name: register.report.name.clone(),
                     address: register.report.address,
-                    is_former: false,
+                    is_previous: false,
                 });
             }
         }
     }
     if holders.is_empty() {
-        holders = former(engine, service, slot);
+        holders = previous(engine, service, slot);
     }
     holders.sort_by_key(|h| (h.slot, h.node));
     holders.truncate(MAX_SOURCES);
@@ -469,7 +469,7 @@ fn holders(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Vec<Hol
 }
 
 /// Where the last replicas of a stopped service may have left their logs: only the nodes know.
-fn former(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Vec<Holder> {
+fn previous(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Vec<Holder> {
     let desired = engine.desired();
     let Some(known) = desired.services.get(service).filter(|s| !s.running) else {
         return Vec::new();
@@ -495,7 +495,7 @@ fn former(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Vec<Hold
                     node: register.node,
                     name: name.clone(),
                     address: register.report.address,
-                    is_former: true,
+                    is_previous: true,
                 }),
         );
     }

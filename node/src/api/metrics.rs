@@ -14,7 +14,7 @@ use dunlin_core::engine::Engine;
 use dunlin_dns::DnsTally;
 use dunlin_gossip::replication::Metrics as Replication;
 use dunlin_lb::balance::Health;
-use dunlin_lb::proxy::hop::HopView;
+use dunlin_lb::proxy::node_link::NodeLinkView;
 use dunlin_lb::{LATENCY_BUCKETS, PortView, Tally};
 
 use super::failure::Failure;
@@ -22,8 +22,8 @@ use super::{Caller, Context, views};
 use crate::host as system;
 
 mod copies;
-mod front;
 mod host;
+mod http_proxy;
 mod replicas;
 #[cfg(test)]
 mod tests;
@@ -70,14 +70,14 @@ pub(crate) async fn metrics_text(context: &Context, caller: &Caller) -> Result<S
     replicas::of_replicas(&mut text, &used);
     of_replication(&mut text, &node);
     of_proxies(&mut text, &ports);
-    of_hop(&mut text, &context.traffic.hop.view());
+    of_node_link(&mut text, &context.traffic.node_link.view());
     if let Some(names) = &context.traffic.names {
         of_names(&mut text, &names.tally());
     }
-    if let Some(door) = &context.traffic.front {
-        let mut tallies = door.tallies();
+    if let Some(shown) = &context.traffic.http_proxy {
+        let mut tallies = shown.tallies();
         tallies.retain(|tally| caller.sees(tally.service.namespace()));
-        front::of_front(&mut text, &tallies);
+        http_proxy::of_http_proxy(&mut text, &tallies);
     }
     Ok(text.finish())
 }
@@ -219,7 +219,7 @@ fn of_replication(text: &mut Text, node: &Node) {
         (
             "dunlin_replication_offences_total",
             "Messages of peers that were malformed or broke a bound.",
-            counts.offences,
+            counts.misbehaviour,
         ),
         (
             "dunlin_disk_refusals_total",
@@ -401,44 +401,44 @@ fn of_names(text: &mut Text, names: &DnsTally) {
     );
 }
 
-fn of_hop(text: &mut Text, hop: &HopView) {
+fn of_node_link(text: &mut Text, node_link: &NodeLinkView) {
     text.one(
         "dunlin_hop_links",
         Kind::Gauge,
         "Other nodes that this node has a data connection with.",
-        hop.links.len(),
+        node_link.links.len(),
     );
     text.one(
         "dunlin_hop_streams_open",
         Kind::Gauge,
         "Connections of other nodes' clients to replicas here that are open.",
-        hop.served.active,
+        node_link.served.active,
     );
     let counters: [(&str, &str, u64); 5] = [
         (
             "dunlin_hop_streams_total",
             "Connections that other nodes have brought to replicas here.",
-            hop.served.connections,
+            node_link.served.connections,
         ),
         (
             "dunlin_hop_refused_total",
             "Those that no replica here took.",
-            hop.served.unserved + hop.served.overflowed,
+            node_link.served.unserved + node_link.served.overflowed,
         ),
         (
             "dunlin_hop_broken_total",
             "Those that broke.",
-            hop.served.broken,
+            node_link.served.broken,
         ),
         (
             "dunlin_hop_received_bytes_total",
             "Bytes of TCP from other nodes' clients.",
-            hop.served.received,
+            node_link.served.received,
         ),
         (
             "dunlin_hop_sent_bytes_total",
             "Bytes of TCP to other nodes' clients.",
-            hop.served.sent,
+            node_link.served.sent,
         ),
     ];
     for (name, help, count) in counters {

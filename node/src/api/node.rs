@@ -18,8 +18,8 @@ use super::failure::Answer;
 use super::{Context, ports, roles, views};
 use crate::daemon::KnownSources;
 use crate::daemon::clock::wall_millis;
-use crate::front::FrontView;
 use crate::host;
+use crate::http_proxy::HttpProxyView;
 use dunlin_runtime::{RoutingRules, RuntimesHandle, engines_of_users};
 
 /// How long replicas may take to end when their node leaves; what is left is killed by nobody.
@@ -143,9 +143,9 @@ pub(super) async fn doctor(State(context): State<Context>) -> Answer<DoctorRepor
     checks.insert(0, joined(&context.info, alone));
     checks.extend(host_checks(&context.info, &node));
     checks.push(routing(&context.info.runtimes.routing_rules().await));
-    let front = context.traffic.front.as_ref();
-    checks.extend(front.and_then(FrontView::check));
-    checks.extend(front.and_then(FrontView::check_certificates));
+    let http_proxy = context.traffic.http_proxy.as_ref();
+    checks.extend(http_proxy.and_then(HttpProxyView::check));
+    checks.extend(http_proxy.and_then(HttpProxyView::check_certificates));
     Ok(Json(DoctorReport {
         node: node.id,
         name: node.name,

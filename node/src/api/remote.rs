@@ -41,7 +41,7 @@ const RATE: RateLimit = RateLimit {
 /// Time for the handshake: two round trips, also on a bad path and on a slow host.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 /// How long somebody without a certificate may stay: a probe, or a ticket to redeem.
-const STRANGER: Duration = Duration::from_secs(10);
+const ANONYMOUS: Duration = Duration::from_secs(10);
 /// How often it is checked that a connected client may still be there.
 const RECHECK: Duration = Duration::from_secs(1);
 /// After a failure to accept, which lasts as long as all descriptors are in use.
@@ -83,7 +83,7 @@ impl RemoteApi {
         authority: Arc<dyn Authority>,
         stop: CancellationToken,
     ) -> Result<(), TlsError> {
-        let desk = TlsServer {
+        let server = TlsServer {
             acceptor: TlsAcceptor::from(Arc::new(config(Arc::clone(&authority))?)),
             router,
             authority,
@@ -101,9 +101,9 @@ impl RemoteApi {
                 accepted = self.listener.accept(), if connections.len() < MAX_CONNECTIONS => {
                     match accepted {
                         Ok((stream, from)) if shares.reserve(from.ip(), began.elapsed()) => {
-                            let desk = desk.clone();
+                            let server = server.clone();
                             connections.spawn(async move {
-                                desk.attend(stream, from).await;
+                                server.attend(stream, from).await;
                                 from.ip()
                             });
                         }
@@ -149,9 +149,9 @@ impl TlsServer {
         // The handshake has failed already if it cannot be read.
         let client = certificate.and_then(|der| Presented::read(der).ok());
         let caller = self.judge(client.as_ref());
-        if caller.is_stranger() {
+        if caller.is_anonymous() {
             let served = converse(stream, self.router, caller, self.stop);
-            if tokio::time::timeout(STRANGER, served).await.is_err() {
+            if tokio::time::timeout(ANONYMOUS, served).await.is_err() {
                 tracing::debug!(%from, "an API connection without a certificate is closed");
             }
             return;
@@ -172,7 +172,7 @@ impl TlsServer {
     async fn until_unwelcome(&self, client: Option<&Presented>) {
         loop {
             tokio::time::sleep(RECHECK).await;
-            if self.judge(client).is_stranger() {
+            if self.judge(client).is_anonymous() {
                 return;
             }
         }

@@ -21,7 +21,7 @@ use crate::host::listen;
 const MAX_CONNECTIONS: usize = 32;
 
 /// The longest life of a connection, so that none is kept by a client that has forgotten it.
-const LIFE: Duration = Duration::from_secs(300);
+const LIFETIME: Duration = Duration::from_secs(300);
 
 /// After a failure to accept, which lasts as long as all descriptors are in use.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -57,7 +57,7 @@ impl Scrapes {
                         Ok((stream, _)) => {
                             let caller = Caller::local("prometheus".to_owned());
                             let served = converse(stream, router.clone(), caller, stop.clone());
-                            connections.spawn(timeout(LIFE, served));
+                            connections.spawn(timeout(LIFETIME, served));
                         }
                         Err(error) => {
                             tracing::warn!(%error, "cannot accept a connection for metrics");

@@ -17,7 +17,7 @@ use tokio::net::UnixListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::local::{Doorman, Group, group};
+use super::local::{Group, LocalAuthenticator, group};
 use super::remote::{RemoteApi, TlsError};
 use super::scrape::Scrapes;
 use super::{Authority, Caller, Context, People, panel, router};
@@ -57,7 +57,7 @@ pub enum BindError {
 pub(crate) struct ApiServer {
     listener: UnixListener,
     path: PathBuf,
-    doorman: Doorman,
+    authenticator: LocalAuthenticator,
     remote: Option<(RemoteApi, Arc<dyn Authority>)>,
     scrapes: Option<Scrapes>,
     /// Judges who logs in to the panel.
@@ -89,7 +89,7 @@ impl ApiServer {
         Ok(Self {
             listener,
             path: path.to_owned(),
-            doorman: Doorman::new(group),
+            authenticator: LocalAuthenticator::new(group),
             remote: None,
             scrapes: None,
             people,
@@ -128,10 +128,10 @@ impl ApiServer {
         let scraped = serve_scrapes(scrapes, context.clone(), stop.clone());
         let api = router(context.clone(), people);
         let router = api.clone().merge(panel::router(context.clone(), api));
-        let front = context.traffic.front.clone();
-        if let Some(front) = &front {
+        let http_proxy = context.traffic.http_proxy.clone();
+        if let Some(http_proxy) = &http_proxy {
             let site = panel::site(context.clone(), router.clone(), Arc::clone(&self.people));
-            front.publish(Some(site));
+            http_proxy.publish(Some(site));
         }
         let local = self.serve_local(router.clone(), stop.clone());
         let local = async { tokio::join!(local, scraped) };
@@ -146,8 +146,8 @@ impl ApiServer {
             }
         };
         // The site holds all that the node is made of, its sockets too, and the proxy holds the site.
-        if let Some(front) = front {
-            front.publish(None);
+        if let Some(http_proxy) = http_proxy {
+            http_proxy.publish(None);
         }
         ended
     }
@@ -161,7 +161,7 @@ impl ApiServer {
                 accepted = self.listener.accept(), if connections.len() < MAX_CONNECTIONS => {
                     match accepted {
                         Ok((stream, _)) => {
-                            let caller = self.doorman.caller(&stream);
+                            let caller = self.authenticator.caller(&stream);
                             connections.spawn(converse(stream, router.clone(), caller, stop.clone()));
                         }
                         Err(error) => {

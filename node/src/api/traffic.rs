@@ -16,7 +16,7 @@ use dunlin_core::liveness::NodeHealth;
 use dunlin_dns::Counters;
 use dunlin_lb::PortView;
 use dunlin_lb::balance::{Health, TargetView};
-use dunlin_lb::proxy::hop::NodeLink;
+use dunlin_lb::proxy::node_link::NodeLink;
 use dunlin_lb::publish::{Listeners, Views};
 use dunlin_state::model::{NodeId, Phase, PortSpec, ServiceKey, Slot};
 use dunlin_state::route::{Backend, RouteTable, ServiceRoute};
@@ -24,16 +24,16 @@ use tokio::sync::watch;
 
 use super::failure::{Answer, Failure, Query};
 use super::{Caller, Context, views};
-use crate::front::FrontView;
+use crate::http_proxy::HttpProxyView;
 
 /// The parts of the node that carry traffic, as far as they show something.
 #[derive(Clone)]
 pub(crate) struct Traffic {
     pub(crate) routes: watch::Receiver<Arc<RouteTable>>,
     pub(crate) proxies: Views,
-    pub(crate) hop: Arc<NodeLink>,
+    pub(crate) node_link: Arc<NodeLink>,
     pub(crate) names: Option<Counters>,
-    pub(crate) front: Option<FrontView>,
+    pub(crate) http_proxy: Option<HttpProxyView>,
 }
 
 /// What the engine knows of the services that are asked for.
@@ -76,7 +76,7 @@ pub(super) async fn list(
         return Err(Failure::no_such_service(service));
     }
     let suffix = context.info.dns.as_ref().map(|dns| dns.suffix.as_str());
-    let scene = TrafficView {
+    let view = TrafficView {
         known: &known,
         table: &table,
         ports: &traffic.proxies.ports(query.service.as_ref()),
@@ -90,13 +90,13 @@ pub(super) async fn list(
             && query.service.as_ref().is_none_or(|s| s == key)
     };
     let services = table.services.iter().filter(|(key, _)| wanted(key));
-    let front = traffic.front.as_ref();
+    let http_proxy = traffic.http_proxy.as_ref();
     Ok(Json(RouteList {
-        front: front.and_then(|front| front.show(&table, wanted)),
+        http_proxy: http_proxy.and_then(|http_proxy| http_proxy.show(&table, wanted)),
         node: known.node,
         node_name: known.node_name.clone(),
         services: services
-            .map(|(key, route)| scene.service(key, route))
+            .map(|(key, route)| view.service(key, route))
             .collect(),
     }))
 }

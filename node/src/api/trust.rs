@@ -111,8 +111,8 @@ pub(super) async fn remove(
         reason: query.reason.unwrap_or_default(),
         root,
     });
-    let front = context.traffic.front.as_ref();
-    let had_authority = front.is_some_and(|front| front.has_key_of_authority(node));
+    let http_proxy = context.traffic.http_proxy.as_ref();
+    let had_authority = http_proxy.is_some_and(|http_proxy| http_proxy.has_key_of_authority(node));
     let changed = context
         .engine
         .propose(vec![command], caller.author())

@@ -213,9 +213,9 @@ impl Found {
         !self.present.contains(volume) && self.services.iter().any(is_of)
     }
 
-    fn opening(&self, wish: BackupRequest, namespace: &str, author: &str) -> Opening {
+    fn opening(&self, purpose: BackupRequest, namespace: &str, author: &str) -> Opening {
         Opening {
-            wish: StreamRequest::Backup(wish),
+            purpose: StreamRequest::Backup(purpose),
             author: author.to_owned(),
             chain: self.chains.get(namespace).cloned().flatten(),
         }
@@ -231,10 +231,10 @@ async fn put_back(
     let mut kept: BTreeMap<VolumeId, (KeptData, &Destination)> = BTreeMap::new();
     for node in &found.nodes {
         for namespace in &found.namespaces {
-            let wish = BackupRequest::Removed {
+            let purpose = BackupRequest::Removed {
                 namespace: namespace.clone(),
             };
-            let asked = ask(context, node, found.opening(wish, namespace, author));
+            let asked = ask(context, node, found.opening(purpose, namespace, author));
             // Earlier releases keep nothing.
             let listed: Vec<KeptData> = asked.await.unwrap_or_default();
             for data in listed.into_iter().filter(|data| found.wants(&data.volume)) {
@@ -247,8 +247,8 @@ async fn put_back(
     }
     let mut volumes = Vec::new();
     for (volume, (data, node)) in kept {
-        let wish = BackupRequest::PutBack(data);
-        let opening = found.opening(wish, volume.namespace(), author);
+        let purpose = BackupRequest::PutBack(data);
+        let opening = found.opening(purpose, volume.namespace(), author);
         ask::<()>(context, node, opening).await?;
         volumes.push(volume);
     }
@@ -270,7 +270,7 @@ pub(super) async fn forget(
     let mut had = Vec::new();
     for node in nodes {
         let opening = Opening {
-            wish: StreamRequest::Backup(BackupRequest::Forget(volume.clone())),
+            purpose: StreamRequest::Backup(BackupRequest::Forget(volume.clone())),
             author: author.to_owned(),
             chain: chain.clone(),
         };

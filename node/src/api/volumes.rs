@@ -305,7 +305,7 @@ pub(super) async fn relocate(
     });
     let (to, from, chain) = found.await??;
     let opening = Opening {
-        wish: StreamRequest::Move {
+        purpose: StreamRequest::Move {
             volume,
             to,
             limit: target.limit,
@@ -326,7 +326,7 @@ pub(super) fn id(path: VolumePath) -> Result<VolumeId, Failure> {
 
 fn opening(volume: &VolumeId, act: VolumeAct, author: &str, chain: Option<String>) -> Opening {
     Opening {
-        wish: StreamRequest::Volume {
+        purpose: StreamRequest::Volume {
             volume: volume.clone(),
             act,
         },

@@ -75,7 +75,7 @@ fn a_removed_node_does_not_start() {
 }
 
 #[test]
-fn a_certificate_is_renewed_after_half_of_its_life() {
+fn a_certificate_is_renewed_after_half_of_its_lifetime() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = settle(dir.path(), None).unwrap();
     let half = NOW + dunlin_trust::NODE_SECONDS / 2;

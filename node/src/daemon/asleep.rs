@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn ports_are_there_in_the_next_life() {
+    async fn ports_are_there_in_the_next_epoch() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join(FILE), "nonsense").unwrap();
         let ports = SleepersPorts::open(folder.path());

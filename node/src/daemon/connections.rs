@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dunlin_lb::proxy::hop::NodeLink;
+use dunlin_lb::proxy::node_link::NodeLink;
 use dunlin_lb::publish::Views;
 use dunlin_state::model::{NodeId, Protocol, SlotId};
 
@@ -12,22 +12,22 @@ use dunlin_state::model::{NodeId, Protocol, SlotId};
 pub(crate) struct Connections {
     node: NodeId,
     proxies: Views,
-    hop: Arc<NodeLink>,
+    node_link: Arc<NodeLink>,
 }
 
 impl Connections {
-    pub(super) fn new(node: NodeId, proxies: &Views, hop: &Arc<NodeLink>) -> Self {
+    pub(super) fn new(node: NodeId, proxies: &Views, node_link: &Arc<NodeLink>) -> Self {
         Self {
             node,
             proxies: proxies.clone(),
-            hop: Arc::clone(hop),
+            node_link: Arc::clone(node_link),
         }
     }
 
     /// Those of these replicas of this node that have any. Of TCP: when a UDP client has finished cannot
     /// be known.
     pub(super) fn among(&self, mut slots: BTreeSet<SlotId>) -> BTreeSet<SlotId> {
-        slots.retain(|slot| self.hop.is_used(slot) || self.has_own(slot));
+        slots.retain(|slot| self.node_link.is_used(slot) || self.has_own(slot));
         slots
     }
 

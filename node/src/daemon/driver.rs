@@ -30,12 +30,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use super::call_limiter::CallLimiter;
 use super::clock::{Clock, wall_millis};
 use super::closed::ClosedPorts;
 use super::connections::Connections;
 use super::handle::Request;
 use super::measuring::Followed;
-use super::strangers::CallLimiter;
 use super::trust::{TrustAction, TrustManager};
 use crate::api::EventLog;
 use crate::host;
@@ -55,7 +55,7 @@ const LONGEST_SLEEP: Duration = Duration::from_secs(1);
 /// How often certificates and keyrings are looked at without a reason.
 const TRUST_TICK: Duration = Duration::from_secs(1);
 /// Maximum members asked for the keyring at the same time.
-const DOORS: usize = 4;
+const MAX_CONTACTS: usize = 4;
 /// Addresses of the local network that a newcomer remembers until it is let in.
 const MAX_DISCOVERED: usize = 32;
 /// The id of a write that only asks whether the disk works. The engine never gives it out.
@@ -127,9 +127,9 @@ pub(crate) struct Driver {
     devices: BTreeMap<String, u32>,
     /// Whether there is room on the disk for more replicas.
     has_room: bool,
-    strangers: CallLimiter,
+    call_limiter: CallLimiter,
     elsewhere: Elsewhere,
-    trustee: TrustManager,
+    trust_manager: TrustManager,
     /// Seen on the local network before this node was let in.
     discovered: BTreeSet<SocketAddr>,
     /// Whether desired state changed since the trust manager last checked it.
@@ -146,7 +146,7 @@ impl Driver {
         clock: Clock,
         inbox: Inbox,
         outbox: Outbox,
-        trustee: TrustManager,
+        trust_manager: TrustManager,
     ) -> Self {
         let sources = Sources::new(outbox.sources.clone());
         let mut driver = Self {
@@ -161,9 +161,9 @@ impl Driver {
             disk_ok: true,
             devices: BTreeMap::new(),
             has_room: true,
-            strangers: CallLimiter::default(),
+            call_limiter: CallLimiter::default(),
             elsewhere: Elsewhere::default(),
-            trustee,
+            trust_manager,
             discovered: BTreeSet::new(),
             look: true,
             numbers: ReplicaNumbers::new(dunlin_lb::publish::replica_listeners()),
@@ -252,13 +252,13 @@ impl Driver {
                 }
                 event = self.inbox.gate.recv() => {
                     let event = event.ok_or(DriverError::Ended("the gate"))?;
-                    let duties = self.trustee.at_the_gate(event, wall_millis() / 1_000);
-                    self.fulfil(duties)?;
+                    let actions = self.trust_manager.at_the_gate(event, wall_millis() / 1_000);
+                    self.fulfil(actions)?;
                 }
                 _ = trust_tick.tick() => {
                     let desired = self.engine.desired();
-                    let duties = self.trustee.tick(desired, wall_millis() / 1_000);
-                    self.fulfil(duties)?;
+                    let actions = self.trust_manager.tick(desired, wall_millis() / 1_000);
+                    self.fulfil(actions)?;
                     self.call_missed()?;
                 }
                 event = self.inbox.runtime.recv() => {
@@ -340,7 +340,7 @@ impl Driver {
                 question(&self.engine);
                 Ok(())
             }
-            Request::Volume(news) => self.input(Input::Volume(news)),
+            Request::Volume(event) => self.input(Input::Volume(event)),
             Request::Handover(change) => self.input(Input::Handover(change)),
             Request::Copies(copies) => self.input(Input::Copies(copies)),
             Request::Measured(samples) => self.input(Input::Measured(samples)),
@@ -357,15 +357,15 @@ impl Driver {
     fn look_at_desired(&mut self) -> Result<(), DriverError> {
         while std::mem::take(&mut self.look) {
             let desired = self.engine.desired();
-            let duties = self.trustee.desired(desired, wall_millis() / 1_000);
-            self.fulfil(duties)?;
+            let actions = self.trust_manager.desired(desired, wall_millis() / 1_000);
+            self.fulfil(actions)?;
         }
         Ok(())
     }
 
-    fn fulfil(&mut self, duties: Vec<TrustAction>) -> Result<(), DriverError> {
-        for duty in duties {
-            match duty {
+    fn fulfil(&mut self, actions: Vec<TrustAction>) -> Result<(), DriverError> {
+        for action in actions {
+            match action {
                 TrustAction::Rules(rules) => self.input(Input::Rules(rules))?,
                 TrustAction::Propose(command) => {
                     let id = ProposalId(self.next_proposal);
@@ -378,7 +378,7 @@ impl Driver {
                 }
                 TrustAction::Expel(node) => self.outbox.control.expel(node),
                 TrustAction::Joined => {
-                    for address in self.trustee.invited() {
+                    for address in self.trust_manager.invited() {
                         self.input(Input::Join(address))?;
                     }
                     for address in std::mem::take(&mut self.discovered) {
@@ -387,7 +387,7 @@ impl Driver {
                 }
                 TrustAction::AskForKeyring => {
                     let members = self.engine.members();
-                    for member in members.iter().take(DOORS) {
+                    for member in members.iter().take(MAX_CONTACTS) {
                         self.outbox.control.knock(member.id.address);
                     }
                 }
@@ -434,12 +434,12 @@ impl Driver {
                 Ok(())
             }
             ControlEvent::Stream { from, stream } => {
-                let visitor = IncomingStream {
+                let incoming = IncomingStream {
                     from: Some(from),
                     stream: Box::new(stream),
                 };
                 // Dropping it notifies the opener.
-                if self.outbox.streams.try_send(visitor).is_err() {
+                if self.outbox.streams.try_send(incoming).is_err() {
                     tracing::debug!(%from, "too many streams from peers");
                 }
                 Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_core::engine::Engine;
 use dunlin_core::handover::Change;
-use dunlin_core::io::VolumeNews;
+use dunlin_core::io::VolumeEvent;
 use dunlin_runtime::MemberAddresses;
 use dunlin_state::desired::{Command, Rejection};
 use dunlin_state::model::{Load, Problem, ServiceKey, StandbyCopy};
@@ -37,7 +37,7 @@ pub(crate) enum Request {
         reply: oneshot::Sender<Result<bool, Rejection>>,
     },
     Ask(Question),
-    Volume(VolumeNews),
+    Volume(VolumeEvent),
     Handover(Change),
     Copies(Vec<StandbyCopy>),
     /// Measured load of autoscaled services.
@@ -185,8 +185,8 @@ impl EngineHandle {
         self.ask(addresses).await.unwrap_or_default()
     }
 
-    pub(crate) fn volume(&self, news: VolumeNews) -> Result<(), Unanswered> {
-        self.send(Request::Volume(news))
+    pub(crate) fn volume(&self, event: VolumeEvent) -> Result<(), Unanswered> {
+        self.send(Request::Volume(event))
     }
 
     /// Reports what has become of data that goes to another node.

@@ -33,7 +33,7 @@ const KNOCK: Duration = Duration::from_secs(2);
 /// How often a member knocks that hears nobody: the others may be gone for days.
 const KNOCK_ALONE: Duration = Duration::from_secs(10);
 /// Maximum addresses tried in one round.
-const DOORS: usize = 8;
+const MAX_CONTACTS: usize = 8;
 
 /// Contacts members while no other node hears this one.
 pub(super) struct Joining {
@@ -133,24 +133,24 @@ impl Joining {
 
     /// Contacts some addresses per round, in turn, starting with the ticket's.
     fn knock(&self, known: &[SocketAddr], own: SocketAddr, round: usize) {
-        let mut doors: Vec<SocketAddr> = self.asked.clone();
-        doors.extend(known.iter().filter(|address| !self.asked.contains(address)));
-        doors.retain(|address| *address != own);
-        let start = (round * DOORS) % doors.len().max(1);
-        for door in doors
+        let mut contacts: Vec<SocketAddr> = self.asked.clone();
+        contacts.extend(known.iter().filter(|address| !self.asked.contains(address)));
+        contacts.retain(|address| *address != own);
+        let start = (round * MAX_CONTACTS) % contacts.len().max(1);
+        for contact in contacts
             .iter()
             .cycle()
             .skip(start)
-            .take(DOORS.min(doors.len()))
+            .take(MAX_CONTACTS.min(contacts.len()))
         {
-            self.control.knock(*door);
+            self.control.knock(*contact);
         }
     }
 
     fn warn(&self) {
         let event = Event {
             warning: true,
-            text: nobody_answers(&self.asked),
+            text: no_member_answers(&self.asked),
             slot: None,
             node: None,
         };
@@ -158,7 +158,7 @@ impl Joining {
     }
 }
 
-fn nobody_answers(asked: &[SocketAddr]) -> String {
+fn no_member_answers(asked: &[SocketAddr]) -> String {
     let list: Vec<String> = asked.iter().map(ToString::to_string).collect();
     format!(
         "nobody answers at {}; still trying: is a member running there, and do UDP and TCP pass both ways?",

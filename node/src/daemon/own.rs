@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use dunlin_gossip::membership::{MemberId, Profile};
-use dunlin_lb::proxy::hop::PORT_OFFSET;
+use dunlin_lb::proxy::node_link::PORT_OFFSET;
 use dunlin_trust::{SecretKey, Ticket};
 
 use super::clock::wall_millis;
@@ -144,14 +144,16 @@ fn bind_membership(
 /// Binds the membership address, with the port raised by `PORT_OFFSET`.
 fn bind_data_plane(membership: &UdpSocket) -> Result<UdpSocket, UpError> {
     let unknown = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
-    let mut address = membership.local_addr().map_err(|source| UpError::BindHop {
-        address: unknown,
-        source,
-    })?;
+    let mut address = membership
+        .local_addr()
+        .map_err(|source| UpError::BindNodeLink {
+            address: unknown,
+            source,
+        })?;
     address.set_port(address.port().saturating_add(PORT_OFFSET));
     let bound = match address.ip().is_unspecified() {
         true => listen::everywhere(address.port()),
         false => UdpSocket::bind(address),
     };
-    bound.map_err(|source| UpError::BindHop { address, source })
+    bound.map_err(|source| UpError::BindNodeLink { address, source })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_gossip::net::Control;
-use dunlin_lb::proxy::hop::NodeLink;
+use dunlin_lb::proxy::node_link::NodeLink;
 use dunlin_state::model::NodeId;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -62,28 +62,28 @@ pub(super) async fn ask_for_calls(
 }
 
 /// Answers requests from other nodes.
-pub(crate) struct PeerDesk {
+pub(crate) struct PeerServer {
     pub(super) requests: mpsc::Receiver<PeerRequest>,
     pub(super) runtimes: RuntimesHandle,
     pub(super) engine: EngineHandle,
     pub(super) events: EventLog,
     pub(super) authority: Arc<GateAuthority>,
     pub(super) node: NodeId,
-    pub(super) hop: Arc<NodeLink>,
+    pub(super) node_link: Arc<NodeLink>,
 }
 
-impl PeerDesk {
+impl PeerServer {
     /// Answers until `stop` is cancelled. What is being answered then is refused.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let answer = |PeerRequest { from, bytes, reply }| {
             let (runtimes, engine) = (self.runtimes.clone(), self.engine.clone());
-            let (events, hop) = (self.events.clone(), Arc::clone(&self.hop));
+            let (events, node_link) = (self.events.clone(), Arc::clone(&self.node_link));
             let people = Arc::clone(&self.authority);
             async move {
                 if bytes == CALL_ME {
                     // It waits for the connection, not for this.
                     let _gone = reply.send(Bytes::from_static(b"null"));
-                    return hop.call(from).await;
+                    return node_link.call(from).await;
                 }
                 // The asker may have given up; then nobody misses the answer.
                 let answer = answer_peer(&runtimes, &engine, (&events, &*people), &bytes).await;

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_told_as_deeds() {
+    fn keys_are_reported_as_deeds() {
         let cases = [
             ("svc/default/web/scale", false, "change services"),
             (

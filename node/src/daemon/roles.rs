@@ -57,12 +57,12 @@ impl TrustManager {
         let (before, after) = (role(held), role(best));
         let best = best.cloned();
         self.belonging.set_role(best);
-        let mut duties = self.changed();
+        let mut actions = self.changed();
         if before != after {
             let text = format!("the role of this node is '{after}' now; it was '{before}'");
-            duties.push(report(false, text));
+            actions.push(report(false, text));
         }
-        duties
+        actions
     }
 
     /// As an admin's, has the record say what this node may do, and whether the root key lies here. It may have

@@ -1,6 +1,6 @@
 //! Building the parts of a node, in the order in which they depend on each other.
 
-mod desks;
+mod servers;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use dunlin_core::io::{Effect, RuntimeCommand, RuntimeEvent};
 use dunlin_dns::{DnsServer, Suffix};
 use dunlin_gossip::net::{ControlEvent, Datagram, Net, NetConfig, NetTasks, NodeSeed, TrustEvent};
 use dunlin_lb::Publisher;
-use dunlin_lb::proxy::hop::{HopConfig, HopTask, NodeLink};
+use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig, NodeLinkTask};
 use dunlin_lb::publish::Sockets;
 use dunlin_state::model::NodeId;
 use dunlin_state::route::RouteTable;
@@ -32,7 +32,7 @@ use super::joining::Joining;
 use super::measuring::Measuring;
 use super::naming::{self, Naming};
 use super::own::{Own, absolute, found, invitation, of_this_host_only, settle};
-use super::peers::PeerDesk;
+use super::peers::PeerServer;
 use super::publishing;
 use super::recovery::recover;
 use super::rejoin;
@@ -40,21 +40,23 @@ use super::trust::{CertificateWriter, TrustManager};
 use crate::api::{ApiServer, Context, EventLog, GateAuthority, LogSource, NodeInfo, Traffic};
 use crate::backups::Backups;
 use crate::config::UpConfig;
-use crate::front::{self, Certificates, Front, FrontConfig, Setup as CertificateSetup};
 use crate::handover::{self, Handover};
+use crate::http_proxy::{
+    self, Certificates, HttpProxyConfig, HttpProxyTask, Setup as CertificateSetup,
+};
 use crate::identity::Identity;
 use crate::store::{Store, Written};
 use crate::streams::{StreamServerTask, Streams};
 use crate::vips::{Owner, Vips};
-use desks::Desks;
-use dunlin_runtime::secrets::{KeyKeeper, SecretVault};
+use dunlin_runtime::secrets::{KeyWriter, SecretVault};
 use dunlin_runtime::supervisor;
 use dunlin_runtime::{Runtimes, RuntimesConfig, RuntimesHandle, VolumeRoot};
+use servers::Servers;
 
 /// Commands that may wait for the runtimes: a node with thousands of replicas starts them all.
 const COMMANDS: usize = 8_192;
 /// Maximum runtime events that may wait for the engine.
-const NEWS: usize = 1_024;
+const MAX_EVENTS: usize = 1_024;
 /// Maximum disk confirmations that may wait for the engine.
 const WRITTEN: usize = 1_024;
 /// Time for the leave message to go out before the sockets close.
@@ -69,17 +71,17 @@ pub(super) struct BuiltNode {
     pub(super) runtimes: Runtimes,
     pub(super) commands: mpsc::Receiver<RuntimeCommand>,
     pub(super) events: mpsc::Sender<RuntimeEvent>,
-    pub(super) desks: (PeerDesk, StreamServerTask),
+    pub(super) servers: (PeerServer, StreamServerTask),
     pub(super) joining: Joining,
-    pub(super) keeper: CertificateWriter,
-    pub(super) key_keeper: KeyKeeper,
+    pub(super) writer: CertificateWriter,
+    pub(super) key_writer: KeyWriter,
     pub(super) measuring: Measuring,
     pub(super) net: NetTasks,
     pub(super) routes: watch::Receiver<Arc<RouteTable>>,
     pub(super) dns: Option<(DnsServer, Suffix)>,
     pub(super) publisher: Publisher,
-    pub(super) hop: HopTask,
-    pub(super) front: Front,
+    pub(super) node_link: NodeLinkTask,
+    pub(super) http_proxy: HttpProxyTask,
     pub(super) vips: Vips,
     pub(super) handover: Arc<Handover>,
     pub(super) identity: Identity,
@@ -108,7 +110,7 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
         succession.handover.keep(naming.sockets());
     }
     let (written_tx, written) = mpsc::channel(WRITTEN);
-    let (vault, key_keeper) = vault(&config, &me);
+    let (vault, key_writer) = vault(&config, &me);
     let transparent = Transparent::new(vips.range);
     let (runtimes, runtimes_handle) = Runtimes::open(RuntimesConfig {
         // The rules for it are one daemon's of a host.
@@ -148,11 +150,11 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
         written,
         net,
         vips,
-        secrets: (vault, key_keeper),
+        secrets: (vault, key_writer),
         authority,
         succession,
         transparent,
-        front: config.front.clone(),
+        http_proxy: config.http_proxy.clone(),
     };
     assemble(built, info, invitation.as_ref())
 }
@@ -162,7 +164,7 @@ fn start_net(config: &UpConfig, me: &Own, membership: UdpSocket) -> Result<Net, 
     Ok(Net::start(NetConfig {
         seed: NodeSeed(me.seed),
         boot: me.member.boot,
-        gatekeeper: gatekeeper.ok_or(UpError::Nobody)?,
+        gatekeeper: gatekeeper.ok_or(UpError::NoIdentity)?,
         membership,
         mdns: config.mdns && !of_this_host_only(config),
     })?)
@@ -179,11 +181,11 @@ struct Built {
     written: mpsc::Receiver<Written>,
     net: Net,
     vips: Vips,
-    secrets: (Arc<SecretVault>, KeyKeeper),
+    secrets: (Arc<SecretVault>, KeyWriter),
     authority: Arc<GateAuthority>,
     succession: Succession,
     transparent: Transparent,
-    front: FrontConfig,
+    http_proxy: HttpProxyConfig,
 }
 
 /// What the daemon before has left, and what is left to the next one.
@@ -225,70 +227,86 @@ fn assemble(
 ) -> Result<BuiltNode, UpError> {
     let (me, net, mut succession) = (built.me, built.net, built.succession);
     let ((engine, first), (runtimes, runtimes_handle)) = (built.engine, built.runtimes);
-    let (vault, key_keeper) = built.secrets;
+    let (vault, key_writer) = built.secrets;
     let (node, dir) = (me.member.node, info.data_dir.clone());
     let ends = (CancellationToken::new(), succession.handover.left());
     let (barred, refusal) = watch::channel(None);
     let (handle, requests) = handle_that_joins(invitation, me.member.address);
     let (commands_tx, commands) = mpsc::channel(COMMANDS);
-    let (events_tx, events) = mpsc::channel(NEWS);
+    let (events_tx, events) = mpsc::channel(MAX_EVENTS);
     let (routes_tx, routes) = watch::channel(Arc::new(RouteTable::default()));
     let event_log = EventLog::open(&dir);
     let own = (node, me.seed, me.publish_ip);
     let seen = (&event_log, &runtimes_handle, built.naming.as_ref());
-    let kept = (&built.front, me.belonging.name(), dir.as_path(), &vault);
+    let kept = (
+        &built.http_proxy,
+        me.belonging.name(),
+        dir.as_path(),
+        &vault,
+    );
     let places = (me.data_plane, &routes, built.transparent);
-    let doors = doors(own, places, seen, kept, &mut succession)?;
-    let (mut hop, traffic) = (doors.hop, doors.traffic);
+    let listeners = listeners(own, places, seen, kept, &mut succession)?;
+    let (mut node_link, traffic) = (listeners.node_link, listeners.traffic);
     let (place, gate) = ((me.belonging, dir.clone()), net.trust.clone());
-    let (trustee, belonging) = TrustManager::new(place, gate, ends.0.clone(), barred);
+    let (trust_manager, belonging) = TrustManager::new(place, gate, ends.0.clone(), barred);
     let (followed, measuring) = Measuring::new(&handle, &runtimes_handle, &traffic.proxies);
     let own_side = (node, me.name, runtimes_handle.clone(), handle.clone());
-    let held = (built.authority, VolumeRoot::below(&dir), doors.certificates);
-    let links = (&net.control, &traffic.hop);
-    let desks = Desks::new(own_side, held, &event_log, links, (&vault, &dir));
+    let held = (
+        built.authority,
+        VolumeRoot::below(&dir),
+        listeners.certificates,
+    );
+    let links = (&net.control, &traffic.node_link);
+    let servers = Servers::new(own_side, held, &event_log, links, (&vault, &dir));
     let heard = (net.received, net.events, net.gate);
-    let news = (requests, events, built.written);
-    let inbox = inbox(node, heard, news, &runtimes_handle, &traffic);
+    let inputs = (requests, events, built.written);
+    let inbox = inbox(node, heard, inputs, &runtimes_handle, &traffic);
     let outbox = Outbox {
         datagrams: net.datagrams,
         control: net.control.clone(),
         runtime: commands_tx,
         store: built.store,
-        peer_requests: desks.requests,
-        streams: desks.visitors,
+        peer_requests: servers.requests,
+        streams: servers.incoming_streams,
         routes: routes_tx,
         followed,
         events: event_log.clone(),
         vault: Arc::clone(&vault),
         data_dir: dir.clone(),
         sources: info.sources.clone(),
-        handovers: desks.handovers,
+        handovers: servers.handovers,
     };
     let (handles, asked) = ((&handle, &event_log), info.asked.clone());
     let joining = Joining::new(handles, &net.control, net.trust, me.follows, asked);
     let dns = (built.naming).map(|n| n.serving(routes.clone(), runtimes_handle.clone()));
-    let context = context(handle, info, desks.reach, (event_log, traffic), ends, vault);
+    let context = context(
+        handle,
+        info,
+        servers.reach,
+        (event_log, traffic),
+        ends,
+        vault,
+    );
     Ok(BuiltNode {
         handover: succession.handover,
         context,
         api: built.api,
-        driver: Driver::new(engine, built.clock, inbox, outbox, trustee),
+        driver: Driver::new(engine, built.clock, inbox, outbox, trust_manager),
         first,
         runtimes,
         commands,
         events: events_tx,
         dns,
-        desks: desks.tasks,
-        joining: joining.asking(hop.unreached()),
-        keeper: CertificateWriter { belonging, dir },
-        key_keeper,
+        servers: servers.tasks,
+        joining: joining.asking(node_link.unreached()),
+        writer: CertificateWriter { belonging, dir },
+        key_writer,
         measuring,
         net: net.tasks,
         routes,
-        publisher: doors.publisher,
-        hop,
-        front: doors.front,
+        publisher: listeners.publisher,
+        node_link,
+        http_proxy: listeners.http_proxy,
         vips: built.vips,
         identity: me.identity,
         refusal,
@@ -319,50 +337,50 @@ fn inbox(
         runtime,
         written,
         offer: runtimes.watch(),
-        connections: Connections::new(node, &traffic.proxies, &traffic.hop),
+        connections: Connections::new(node, &traffic.proxies, &traffic.node_link),
         closed_ports: ClosedPorts::new(&traffic.proxies),
     }
 }
 
 /// Everything through which clients and other nodes reach replicas.
-struct Doors {
+struct Listeners {
     publisher: Publisher,
-    hop: HopTask,
-    front: Front,
+    node_link: NodeLinkTask,
+    http_proxy: HttpProxyTask,
     certificates: Arc<Certificates>,
     traffic: Traffic,
 }
 
-fn doors(
+fn listeners(
     own: (NodeId, [u8; 32], IpAddr),
     (socket, routes, transparent): (UdpSocket, &watch::Receiver<Arc<RouteTable>>, Transparent),
     seen: (&EventLog, &RuntimesHandle, Option<&Naming>),
-    (config, cluster, dir, vault): (&FrontConfig, String, &Path, &Arc<SecretVault>),
+    (config, cluster, dir, vault): (&HttpProxyConfig, String, &Path, &Arc<SecretVault>),
     succession: &mut Succession,
-) -> Result<Doors, UpError> {
-    let left = front::succeed(&mut succession.inherited, &succession.handover);
-    let (publisher, hop, mut traffic) = proxies(own, socket, routes, seen, succession)?;
+) -> Result<Listeners, UpError> {
+    let left = http_proxy::succeed(&mut succession.inherited, &succession.handover);
+    let (publisher, node_link, mut traffic) = proxies(own, socket, routes, seen, succession)?;
     let publisher = publisher.transparent(transparent.clone());
     let kept = (config, cluster, dir);
     let shown = (seen.0, &mut traffic);
-    let (front, certificates) = front_door(own, kept, (&publisher, left), vault, shown)?;
-    Ok(Doors {
+    let (http_proxy, certificates) = start_http_proxy(own, kept, (&publisher, left), vault, shown)?;
+    Ok(Listeners {
         publisher,
-        hop: hop.transparent(transparent),
-        front,
+        node_link: node_link.transparent(transparent),
+        http_proxy,
         certificates,
         traffic,
     })
 }
 
 /// The HTTP proxy, which leads where this publisher does, and the certificates that it shows.
-fn front_door(
+fn start_http_proxy(
     (node, seed, publish_ip): (NodeId, [u8; 32], IpAddr),
-    (config, cluster, dir): (&FrontConfig, String, &Path),
-    publisher: (&Publisher, [front::Succession; 2]),
+    (config, cluster, dir): (&HttpProxyConfig, String, &Path),
+    publisher: (&Publisher, [http_proxy::Succession; 2]),
     vault: &Arc<SecretVault>,
     (events, traffic): (&EventLog, &mut Traffic),
-) -> Result<(Front, Arc<Certificates>), UpError> {
+) -> Result<(HttpProxyTask, Arc<Certificates>), UpError> {
     let routes = traffic.routes.clone();
     let certificates = Certificates::open(CertificateSetup {
         own: SecretKey::from_seed(seed),
@@ -374,9 +392,10 @@ fn front_door(
     });
     let certificates = certificates.map_err(UpError::Certificates)?;
     let (place, shown) = ((config, publish_ip), (node, events.clone()));
-    let (front, view) = Front::new(place, publisher, Arc::clone(&certificates), routes, shown);
-    traffic.front = Some(view);
-    Ok((front, certificates))
+    let (http_proxy, view) =
+        HttpProxyTask::new(place, publisher, Arc::clone(&certificates), routes, shown);
+    traffic.http_proxy = Some(view);
+    Ok((http_proxy, certificates))
 }
 
 fn dns_status(naming: &Naming) -> DnsStatus {
@@ -395,12 +414,12 @@ fn proxies(
     routes: &watch::Receiver<Arc<RouteTable>>,
     (events, runtimes, names): (&EventLog, &RuntimesHandle, Option<&Naming>),
     succession: &mut Succession,
-) -> Result<(Publisher, HopTask, Traffic), UpError> {
+) -> Result<(Publisher, NodeLinkTask, Traffic), UpError> {
     let places = dunlin_lb::publish::room();
-    let config = HopConfig { node, seed, socket };
-    let (hop, task) = NodeLink::new(config, routes.clone(), Arc::clone(&places))?;
+    let config = NodeLinkConfig { node, seed, socket };
+    let (node_link, task) = NodeLink::new(config, routes.clone(), Arc::clone(&places))?;
     let publisher = publishing::publisher(publish_ip, node, events.clone());
-    let publisher = publisher.hop(node, Arc::clone(&hop), places);
+    let publisher = publisher.node_link(node, Arc::clone(&node_link), places);
     let handover = Arc::clone(&succession.handover);
     let publisher = publisher
         .origins(Arc::new(runtimes.clone()))
@@ -409,9 +428,9 @@ fn proxies(
     let traffic = Traffic {
         routes: routes.clone(),
         proxies: publisher.views(),
-        hop,
+        node_link,
         names: names.map(Naming::counters),
-        front: None,
+        http_proxy: None,
     };
     Ok((publisher, task, traffic))
 }
@@ -521,7 +540,7 @@ async fn api_for_others(
     }
 }
 
-fn vault(config: &UpConfig, me: &Own) -> (Arc<SecretVault>, KeyKeeper) {
+fn vault(config: &UpConfig, me: &Own) -> (Arc<SecretVault>, KeyWriter) {
     SecretVault::open(SecretKey::from_seed(me.seed), &config.data_dir)
 }
 

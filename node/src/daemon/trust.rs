@@ -81,8 +81,8 @@ impl TrustManager {
         removal: CancellationToken,
         barred: watch::Sender<Option<String>>,
     ) -> (Self, watch::Receiver<Belonging>) {
-        let (saved, keeper) = watch::channel(belonging.clone());
-        let trustee = Self {
+        let (saved, writer) = watch::channel(belonging.clone());
+        let trust_manager = Self {
             belonging,
             data_dir,
             trust,
@@ -97,7 +97,7 @@ impl TrustManager {
             removal,
             barred,
         };
-        (trustee, keeper)
+        (trust_manager, writer)
     }
 
     /// Member addresses from the ticket.
@@ -128,9 +128,9 @@ impl TrustManager {
                 let granted = chain.map(|chain| role_record(key, &chain, false));
                 let records = std::iter::once(used).chain(granted);
                 let records = records.map(|record| TrustAction::Propose(Command::Trust(record)));
-                let mut duties = vec![report(false, format!("let {} in as {role}", node.short()))];
-                duties.extend(records);
-                duties
+                let mut actions = vec![report(false, format!("let {} in as {role}", node.short()))];
+                actions.extend(records);
+                actions
             }
             TrustEvent::Redeemed {
                 person,
@@ -151,13 +151,13 @@ impl TrustManager {
                 self.belonging.welcome(&welcome);
                 let role = self.belonging.credential();
                 let role = role.map_or("node".to_owned(), |c| c.verified().power.to_string());
-                let mut duties = self.changed();
-                duties.push(report(
+                let mut actions = self.changed();
+                actions.push(report(
                     false,
                     format!("joined cluster {} as {role}", self.belonging.name()),
                 ));
-                duties.push(TrustAction::Joined);
-                duties
+                actions.push(TrustAction::Joined);
+                actions
             }
             TrustEvent::NewKeyring(keyring) => self.take_keyring(*keyring, now),
             TrustEvent::Removed => self.removed(),
@@ -182,22 +182,22 @@ impl TrustManager {
         let records = &desired.trust;
         self.trust
             .update(|gate| gate.set_knowledge(knowledge(records)));
-        let mut duties = Vec::new();
+        let mut actions = Vec::new();
         for key in records.revoked.keys() {
             if self.revoked.insert(*key) && *key != self.belonging.key().public() {
-                duties.push(TrustAction::Expel(NodeId::from_bytes(key.0)));
+                actions.push(TrustAction::Expel(NodeId::from_bytes(key.0)));
             }
         }
         if records.revoked.contains_key(&self.belonging.key().public()) {
             self.ends.get_or_insert_with(|| Instant::now() + LAST_WORDS);
-            return duties;
+            return actions;
         }
-        duties.extend(self.follow_role(records, now));
+        actions.extend(self.follow_role(records, now));
         if let Some(keyring) = self.our_box(records) {
-            duties.extend(self.take_keyring(keyring, now));
+            actions.extend(self.take_keyring(keyring, now));
         }
-        duties.extend(self.consider_rotation(records, now));
-        duties
+        actions.extend(self.consider_rotation(records, now));
+        actions
     }
 
     pub(super) fn tick(&mut self, desired: &Desired, now: Seconds) -> Vec<TrustAction> {
@@ -206,19 +206,19 @@ impl TrustManager {
             return self.removed();
         }
         let has_role = self.belonging.renew_role(&self.data_dir, now);
-        let mut duties = match self.belonging.renew(now) || has_role {
+        let mut actions = match self.belonging.renew(now) || has_role {
             true => self.changed(),
             false => Vec::new(),
         };
         if self.is_behind(&desired.trust) && self.asked.is_none_or(|at| at.elapsed() >= ASK_EVERY) {
             self.asked = Some(Instant::now());
-            duties.push(TrustAction::AskForKeyring);
+            actions.push(TrustAction::AskForKeyring);
         }
-        duties.extend(self.consider_rotation(&desired.trust, now));
+        actions.extend(self.consider_rotation(&desired.trust, now));
         // Who has joined again has a role on record, and no certificate for it.
-        duties.extend(self.follow_role(&desired.trust, now));
-        duties.extend(self.keep_records(&desired.trust, now));
-        duties
+        actions.extend(self.follow_role(&desired.trust, now));
+        actions.extend(self.keep_records(&desired.trust, now));
+        actions
     }
 
     /// Whether the newest keyring is newer than ours, for longer than it takes to open a box.
@@ -390,7 +390,7 @@ fn knowledge(records: &TrustRecords) -> Knowledge {
         uses: records.uses.clone(),
         members: records.members(),
         admins: records.admins().copied().collect(),
-        former_nodes: records.former_nodes().copied().collect(),
+        removed_nodes: records.removed_nodes().copied().collect(),
     }
 }
 
@@ -434,17 +434,17 @@ mod tests {
 
     #[test]
     fn a_newcomer_gives_up_only_when_its_own_cluster_refuses_it() {
-        let [member, other, stranger] = [1, 2, 9].map(|n| SocketAddr::from(([10, 0, 0, n], 7400)));
+        let [member, other, outsider] = [1, 2, 9].map(|n| SocketAddr::from(([10, 0, 0, n], 7400)));
         let foreign = "the ticket is for another cluster (jkvd)";
         let used = "the ticket has been used 1 times, which is all it was made for";
         assert!(is_final(used, Some(member), &[member, other]));
         assert!(is_final(foreign, Some(member), &[member]));
         assert!(!is_final(foreign, Some(member), &[member, other]));
         for refusal in [foreign, used] {
-            assert!(!is_final(refusal, Some(stranger), &[member]));
+            assert!(!is_final(refusal, Some(outsider), &[member]));
             assert!(!is_final(refusal, None, &[member]));
         }
-        let passing = "this node has not been let in itself yet";
-        assert!(!is_final(passing, Some(member), &[member]));
+        let transient = "this node has not been let in itself yet";
+        assert!(!is_final(transient, Some(member), &[member]));
     }
 }

@@ -34,7 +34,7 @@ pub fn main(data_dir: &Path) -> ExitCode {
     match hold(data_dir) {
         Ok(()) => ExitCode::SUCCESS,
         // No process would get the error.
-        Err(_nobody_is_served) => ExitCode::FAILURE,
+        Err(_not_served) => ExitCode::FAILURE,
     }
 }
 
@@ -42,10 +42,10 @@ fn hold(data_dir: &Path) -> io::Result<()> {
     let daemon = rustix::io::dup(rustix::stdio::stdin())?;
     patient(&daemon, PATIENCE)?;
     let (head, sockets) = receive_all(&daemon)?;
-    let desk = HandoverSocket::open(data_dir.join(SOCKET))?;
+    let handover = HandoverSocket::open(data_dir.join(SOCKET))?;
     acknowledge(&daemon)?;
-    let taken = desk.serve(&daemon, &head, &sockets);
-    drop(desk);
+    let taken = handover.serve(&daemon, &head, &sockets);
+    drop(handover);
     if !taken && head.has_routes {
         forget_routes(&head);
     }

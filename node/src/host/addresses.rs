@@ -192,13 +192,14 @@ fn lasting(message: &AddressMessage) -> Option<IpAddr> {
         }
     }
     let ip = local.or(address)?;
-    let mut passing = AddressFlags::Tentative | AddressFlags::Dadfailed | AddressFlags::Deprecated;
+    let mut temporary =
+        AddressFlags::Tentative | AddressFlags::Dadfailed | AddressFlags::Deprecated;
     if ip.is_ipv6() {
         // Of IPv6 this marks addresses that change every day, for privacy.
-        passing |= AddressFlags::Secondary;
+        temporary |= AddressFlags::Secondary;
     }
     let is_global = message.header.scope == AddressScope::Universe;
-    (is_global && !flags.intersects(passing)).then_some(ip)
+    (is_global && !flags.intersects(temporary)).then_some(ip)
 }
 
 /// The interfaces through which default routes lead, by the tables of `/proc/net`.

@@ -32,7 +32,7 @@ pub(super) async fn send(url: &Url, messages: &[String]) -> Result<(), Undeliver
         framed.push_str(&format!("{} {message}", message.len()));
     }
     let sent = write(&mut stream, framed.as_bytes()).await;
-    sent.map_err(|error| Undelivered::passing(format!("{host}:{port}: {error}")))
+    sent.map_err(|error| Undelivered::transient(format!("{host}:{port}: {error}")))
 }
 
 async fn write(stream: &mut impl Connection, bytes: &[u8]) -> std::io::Result<()> {
@@ -48,11 +48,11 @@ async fn write(stream: &mut impl Connection, bytes: &[u8]) -> std::io::Result<()
 }
 
 async fn datagrams(host: &str, port: u16, messages: &[String]) -> Result<(), Undelivered> {
-    let lost = |error: std::io::Error| Undelivered::passing(format!("{host}:{port}: {error}"));
+    let lost = |error: std::io::Error| Undelivered::transient(format!("{host}:{port}: {error}"));
     let mut found = tokio::net::lookup_host((host, port)).await.map_err(lost)?;
     let to = found
         .next()
-        .ok_or_else(|| Undelivered::passing(format!("{host} has no address")))?;
+        .ok_or_else(|| Undelivered::transient(format!("{host} has no address")))?;
     let own = match to.is_ipv4() {
         true => "0.0.0.0:0",
         false => "[::]:0",

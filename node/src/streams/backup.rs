@@ -13,7 +13,7 @@ use dunlin_api::{
     Backup, BackupChecked, ErrorBody, ErrorCode, EventRecord, ExecFrame, PING_EVERY, RestoredVolume,
 };
 use dunlin_backup::{Restored, Subject};
-use dunlin_core::io::{VolumeNews, WorkloadId};
+use dunlin_core::io::{VolumeEvent, WorkloadId};
 use dunlin_state::model::{BACKUP_TARGETS, BackupMark, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -21,13 +21,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::desk::StreamServer;
+use super::server::StreamServer;
 use super::volume::{failed, unanswered};
 use super::{Stream, VolumeAct, copies, frames, removed, volume};
 use crate::backups::{Target, due_of, key, name_of, shown, tag};
 use crate::daemon::clock::wall_millis;
 use dunlin_runtime::archive::{KeptData, PIECE, discard, scratch, sync};
-use dunlin_runtime::{Snapshot, times_tell};
+use dunlin_runtime::{Snapshot, times_are_reliable};
 
 pub(super) use schedule::follow;
 
@@ -88,7 +88,7 @@ impl BackupRequest {
 }
 
 pub(super) async fn serve(
-    desk: &StreamServer,
+    server: &StreamServer,
     stream: Stream,
     request: BackupRequest,
     author: String,
@@ -96,7 +96,7 @@ pub(super) async fn serve(
     stop: CancellationToken,
 ) {
     if let BackupRequest::Files { target } = &request {
-        return files(desk, stream, target, refused.is_none(), stop).await;
+        return files(server, stream, target, refused.is_none(), stop).await;
     }
     let (_from, mut to) = tokio::io::split(stream);
     let last = match refused {
@@ -107,7 +107,7 @@ pub(super) async fn serve(
                 return;
             }
             let done = tokio::select! {
-                done = act(desk, &request, &author, &mut to) => done,
+                done = act(server, &request, &author, &mut to) => done,
                 () = stop.cancelled() => Err(failed(&"the daemon stops")),
             };
             match done {
@@ -129,7 +129,7 @@ pub(super) async fn serve(
 
 /// Every member may use the repository of a target that the cluster has; a new one needs the right to add it.
 async fn files(
-    desk: &StreamServer,
+    server: &StreamServer,
     stream: Stream,
     target: &str,
     may_add: bool,
@@ -138,13 +138,13 @@ async fn files(
     let Ok(secret) = key(target) else {
         return;
     };
-    let known = desk
+    let known = server
         .engine
         .ask(move |engine| engine.desired().items.secrets.contains_key(&secret));
     if !may_add && !known.await.unwrap_or(false) {
         return;
     }
-    let folder = desk.backups.kept(target);
+    let folder = server.backups.kept(target);
     tokio::select! {
         served = dunlin_backup::serve(Box::new(stream), &folder) => {
             if let Err(error) = served {
@@ -156,61 +156,61 @@ async fn files(
 }
 
 async fn act(
-    desk: &StreamServer,
+    server: &StreamServer,
     request: &BackupRequest,
     author: &str,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Vec<u8>, ErrorBody> {
     let answer = match request {
         BackupRequest::Save { volume, target } => {
-            let saved = save(desk, volume, target, None, to).await;
+            let saved = save(server, volume, target, None, to).await;
             record(
-                desk,
+                server,
                 &format!("{author} backs up volume {volume} to {target}"),
                 &saved,
             );
             serde_json::to_vec(&saved?)
         }
         BackupRequest::Restore(order) => {
-            let restored = restore(desk, order, author, to).await;
+            let restored = restore(server, order, author, to).await;
             let (volume, backup) = (&order.volume, &order.backup);
             let text = format!(
                 "{author} restores volume {volume} from backup {} of {}",
                 backup.id, backup.target
             );
-            record(desk, &text, &restored);
+            record(server, &text, &restored);
             serde_json::to_vec(&restored?)
         }
         BackupRequest::Check { target, all } => {
-            let (opened, all) = (desk.backups.target(target)?, *all);
-            let work = desk.backups.with(&opened, move |open| open.check(all));
+            let (opened, all) = (server.backups.target(target)?, *all);
+            let work = server.backups.with(&opened, move |open| open.check(all));
             let faults = patiently(to, work).await?;
             let target = target.clone();
             serde_json::to_vec(&BackupChecked { target, faults })
         }
         BackupRequest::Recover { target } => {
-            let recovered = recover::recover(desk, target, author, to).await;
+            let recovered = recover::recover(server, target, author, to).await;
             record(
-                desk,
+                server,
                 &format!("{author} recovers the cluster from {target}"),
                 &recovered,
             );
             serde_json::to_vec(&recovered?)
         }
         BackupRequest::Removed { namespace } => {
-            serde_json::to_vec(&removed::list(desk, namespace).await?)
+            serde_json::to_vec(&removed::list(server, namespace).await?)
         }
         BackupRequest::PutBack(copy) => {
-            let back = removed::put_back(desk, copy, author).await;
+            let back = removed::put_back(server, copy, author).await;
             record(
-                desk,
+                server,
                 &format!("{author} brings volume {} back", copy.volume),
                 &back,
             );
             serde_json::to_vec(&back?)
         }
         BackupRequest::Forget(volume) => {
-            serde_json::to_vec(&patiently(to, removed::delete(desk, volume)).await?)
+            serde_json::to_vec(&patiently(to, removed::delete(server, volume)).await?)
         }
         BackupRequest::Files { .. } => return Err(failed(&"that is no question")),
     };
@@ -232,40 +232,40 @@ async fn patiently<T>(to: &mut (impl AsyncWrite + Unpin), work: impl Future<Outp
 
 /// Saves a volume of this node as it is at one moment. `due` is when the schedule has asked for it.
 async fn save(
-    desk: &StreamServer,
+    server: &StreamServer,
     volume: &VolumeId,
     target: &str,
     due: Option<u64>,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Backup, ErrorBody> {
-    let opened = desk.backups.target(target)?;
-    if let Some(made) = made_elsewhere(desk, &opened, volume, due).await? {
-        mark(desk, volume, &made)?;
+    let opened = server.backups.target(target)?;
+    if let Some(made) = made_elsewhere(server, &opened, volume, due).await? {
+        mark(server, volume, &made)?;
         return Ok(made);
     }
-    let path = desk.volumes.path(volume);
+    let path = server.volumes.path(volume);
     loop {
         let settled = settled(&path).await?;
-        let writers = copies::writers(&desk.engine, volume).await?;
+        let writers = copies::writers(&server.engine, volume).await?;
         let copy = match writers.first() {
             None => None,
-            Some(writer) => Some(take(desk, volume, writer, &path, to).await?),
+            Some(writer) => Some(take(server, volume, writer, &path, to).await?),
         };
         let (name, tag, path) = (name_of(volume), tag(due), path.clone());
-        let work = desk.backups.with(&opened, move |open| {
+        let work = server.backups.with(&opened, move |open| {
             let folder = copy.as_ref().map_or(&*path, |copy| copy.directory());
             open.save(folder, &Subject { name, tag, settled })
         });
         let saved = patiently(to, work).await?;
         // It was read where it is, and may have changed meanwhile.
-        if writers.is_empty() && !copies::writers(&desk.engine, volume).await?.is_empty() {
+        if writers.is_empty() && !copies::writers(&server.engine, volume).await?.is_empty() {
             let id = saved.id;
-            let work = desk.backups.with(&opened, move |open| open.forget(&id));
+            let work = server.backups.with(&opened, move |open| open.forget(&id));
             patiently(to, work).await?;
             continue;
         }
         let saved = shown(saved, target).ok_or_else(|| failed(&"it has no name"))?;
-        mark(desk, volume, &saved)?;
+        mark(server, volume, &saved)?;
         return Ok(saved);
     }
 }
@@ -276,18 +276,18 @@ async fn settled(directory: &Path) -> Result<Option<u64>, ErrorBody> {
         directory.to_owned(),
         wall_millis().saturating_sub(UNSETTLED),
     );
-    let told = spawn_blocking(move || {
+    let reported = spawn_blocking(move || {
         // What was written through memory may show only then.
         sync(&directory)?;
-        times_tell(&directory)
+        times_are_reliable(&directory)
     });
-    let told = told.await.map_err(|panic| failed(&panic))?;
-    Ok(told.map_err(|error| failed(&error))?.then_some(before))
+    let reported = reported.await.map_err(|panic| failed(&panic))?;
+    Ok(reported.map_err(|error| failed(&error))?.then_some(before))
 }
 
 /// The backup that another node has made for this time, before the data came here.
 async fn made_elsewhere(
-    desk: &StreamServer,
+    server: &StreamServer,
     target: &Target,
     volume: &VolumeId,
     due: Option<u64>,
@@ -296,7 +296,7 @@ async fn made_elsewhere(
         return Ok(None);
     }
     let name = name_of(volume);
-    let work = desk.backups.list(target);
+    let work = server.backups.list(target);
     let mut found = work.await?.into_iter();
     let found = found.find(|backup| backup.name == name && due_of(&backup.tag) >= due);
     Ok(found.and_then(|found| shown(found, &target.name)))
@@ -304,52 +304,52 @@ async fn made_elsewhere(
 
 /// Copies what replicas write to, between the commands that the service has for that.
 async fn take(
-    desk: &StreamServer,
+    server: &StreamServer,
     volume: &VolumeId,
     writer: &WorkloadId,
     path: &Path,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Snapshot, ErrorBody> {
     let asked = volume.clone();
-    let policy = desk
+    let policy = server
         .engine
         .ask(move |engine| engine.backup_policy(&asked).cloned());
     let policy = policy.await.map_err(unanswered)?.unwrap_or_default();
-    let ready = patiently(to, run(desk, writer, &policy.before)).await;
+    let ready = patiently(to, run(server, writer, &policy.before)).await;
     let copy = match ready {
-        Ok(()) => copies::take(desk, volume, path, to).await,
+        Ok(()) => copies::take(server, volume, path, to).await,
         Err(body) => Err(body),
     };
-    let after = patiently(to, run(desk, writer, &policy.after)).await;
+    let after = patiently(to, run(server, writer, &policy.after)).await;
     let copy = copy?;
     after.map(|()| copy)
 }
 
 /// Runs a command that a service has for its backups.
 async fn run(
-    desk: &StreamServer,
+    server: &StreamServer,
     beside: &WorkloadId,
     command: &[String],
 ) -> Result<(), ErrorBody> {
     let Some(program) = command.first() else {
         return Ok(());
     };
-    let ran = desk.runtimes.execute(beside, command, COMMAND).await;
+    let ran = server.runtimes.execute(beside, command, COMMAND).await;
     ran.map_err(|why| failed(&format!("'{program}' has failed in {}: {why}", beside.slot)))
 }
 
-fn mark(desk: &StreamServer, volume: &VolumeId, backup: &Backup) -> Result<(), ErrorBody> {
+fn mark(server: &StreamServer, volume: &VolumeId, backup: &Backup) -> Result<(), ErrorBody> {
     let mark = BackupMark {
         at: backup.at,
         due: backup.due,
         target: backup.target.clone(),
     };
-    let news = VolumeNews::Saved(volume.clone(), mark);
-    desk.engine.volume(news).map_err(unanswered)
+    let event = VolumeEvent::Saved(volume.clone(), mark);
+    server.engine.volume(event).map_err(unanswered)
 }
 
 async fn restore(
-    desk: &StreamServer,
+    server: &StreamServer,
     order: &Restore,
     author: &str,
     to: &mut (impl AsyncWrite + Unpin),
@@ -364,10 +364,10 @@ async fn restore(
         act: VolumeAct::Import { force: true },
         author: author.to_owned(),
     };
-    volume::allows(desk, &import).await?;
-    let opened = desk.backups.target(&backup.target)?;
-    let (asked, me) = (volume.clone(), desk.node);
-    let here = desk.engine.ask(move |engine| {
+    volume::allows(server, &import).await?;
+    let opened = server.backups.target(&backup.target)?;
+    let (asked, me) = (volume.clone(), server.node);
+    let here = server.engine.ask(move |engine| {
         let mut copies = engine.volumes().into_iter();
         copies.any(|copy| copy.node == me && copy.held.volume == asked && copy.held.used)
     });
@@ -375,37 +375,37 @@ async fn restore(
     // Nothing is lost, whatever was meant: all of the old data is kept for a day, and a part of it is saved.
     let part = path.as_ref().filter(|_| here);
     let before = match part {
-        Some(_) => Some(save(desk, volume, &backup.target, None, to).await?),
+        Some(_) => Some(save(server, volume, &backup.target, None, to).await?),
         None => None,
     };
-    let (new, Restored { files, bytes }) = fetch(desk, &opened, order, to).await?;
+    let (new, Restored { files, bytes }) = fetch(server, &opened, order, to).await?;
     // A replica may have started meanwhile.
-    if let Err(body) = volume::allows(desk, &import).await {
+    if let Err(body) = volume::allows(server, &import).await {
         volume::delete(new, volume).await;
         return Err(body);
     }
     let mut kept = false;
     match part {
         Some(path) => {
-            let (place, path) = (desk.volumes.path(volume), path.clone());
+            let (place, path) = (server.volumes.path(volume), path.clone());
             let put = spawn_blocking(move || part::put(&place, Path::new(&path), &new)).await;
             put.map_err(|panic| failed(&panic))?
                 .map_err(|error| failed(&format!("nothing was changed: {error}")))?;
         }
         None => {
-            let as_copy = removed::name(desk, volume).await?;
-            if let Some(old) = volume::place(desk, volume, new).await? {
-                removed::put_away(desk, old, as_copy).await?;
+            let as_copy = removed::name(server, volume).await?;
+            if let Some(old) = volume::place(server, volume, new).await? {
+                removed::put_away(server, old, as_copy).await?;
                 kept = true;
             }
         }
     }
     if *volume == backup.volume {
-        mark(desk, volume, before.as_ref().unwrap_or(backup))?;
+        mark(server, volume, before.as_ref().unwrap_or(backup))?;
     }
     Ok(RestoredVolume {
         volume: volume.clone(),
-        node_name: desk.name.clone(),
+        node_name: server.name.clone(),
         backup: backup.clone(),
         files,
         bytes,
@@ -416,17 +416,17 @@ async fn restore(
 
 /// Writes what is to be restored to a new folder beside the volumes.
 async fn fetch(
-    desk: &StreamServer,
+    server: &StreamServer,
     target: &Target,
     order: &Restore,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(PathBuf, Restored), ErrorBody> {
-    let root = desk.volumes.root().to_owned();
+    let root = server.volumes.root().to_owned();
     let (id, part) = (
         order.backup.id.clone(),
         order.path.clone().unwrap_or_default(),
     );
-    let work = desk.backups.with(target, move |open| {
+    let work = server.backups.with(target, move |open| {
         let broken = |error: std::io::Error| dunlin_backup::Fault::Failed(error.to_string());
         let new = scratch(&root).map_err(broken)?;
         let restored = open.restore(&id, Path::new(&part), &new);
@@ -442,17 +442,17 @@ async fn fetch(
     patiently(to, work).await
 }
 
-fn record<T>(desk: &StreamServer, what: &str, done: &Result<T, ErrorBody>) {
+fn record<T>(server: &StreamServer, what: &str, done: &Result<T, ErrorBody>) {
     let text = match done {
         Ok(_) => what.to_owned(),
         Err(body) => format!("{what}, which failed: {}", body.message),
     };
     tracing::info!("{text}");
-    desk.events.push(EventRecord {
+    server.events.push(EventRecord {
         at: wall_millis(),
         warning: done.is_err(),
         text,
-        node: Some(desk.node),
+        node: Some(server.node),
         ..EventRecord::default()
     });
 }

@@ -10,8 +10,8 @@ use dunlin_state::model::VolumeId;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::desk::StreamServer;
 use super::frames;
+use super::server::StreamServer;
 use super::volume::{failed, unanswered};
 use crate::daemon::handle::EngineHandle;
 
@@ -57,19 +57,19 @@ pub(super) async fn writers(
 
 /// Copies a directory of a volume, and tells the other side how long replicas were paused for it.
 pub(super) async fn take(
-    desk: &StreamServer,
+    server: &StreamServer,
     volume: &VolumeId,
     directory: &Path,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Snapshot, ErrorBody> {
     let asked = || -> futures::future::BoxFuture<'_, _> {
         Box::pin(async {
-            writers(&desk.engine, volume)
+            writers(&server.engine, volume)
                 .await
                 .map_err(|body| body.message)
         })
     };
-    let mut taking = std::pin::pin!(desk.runtimes.snapshot(directory, &asked));
+    let mut taking = std::pin::pin!(server.runtimes.snapshot(directory, &asked));
     let taken = loop {
         match timeout(PING_EVERY, &mut taking).await {
             Ok(taken) => break taken,
@@ -88,17 +88,19 @@ pub(super) async fn take(
             frames::note(to, text).await.map_err(|e| failed(&e))?;
             Ok(copy)
         }
-        Err(error) => Err(explain(desk, volume, &error).await),
+        Err(error) => Err(explain(server, volume, &error).await),
     }
 }
 
-async fn explain(desk: &StreamServer, volume: &VolumeId, error: &NoSnapshot) -> ErrorBody {
+async fn explain(server: &StreamServer, volume: &VolumeId, error: &NoSnapshot) -> ErrorBody {
     let body = ErrorBody::new(ErrorCode::Refused, error.to_string());
     if matches!(error, NoSnapshot::Stopped) {
         return body;
     }
     let volume = volume.clone();
-    let users = desk.engine.ask(move |engine| engine.volume_users(&volume));
+    let users = server
+        .engine
+        .ask(move |engine| engine.volume_users(&volume));
     match users.await.unwrap_or_default().first() {
         Some(slot) => body.with_hint(format!(
             "stop what writes to it first: `dunlin stop {}`",

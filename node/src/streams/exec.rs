@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::desk::StreamServer;
 use super::frames::{self, Frames};
+use super::server::StreamServer;
 use super::{Stream, files};
 use crate::daemon::clock::wall_millis;
 use dunlin_runtime::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
@@ -33,7 +33,7 @@ pub(super) struct Order {
 
 /// Runs the command to its end, or until the other side or the daemon has gone.
 pub(super) async fn serve(
-    desk: &StreamServer,
+    server: &StreamServer,
     stream: Stream,
     order: Order,
     refused: Option<ErrorBody>,
@@ -42,7 +42,7 @@ pub(super) async fn serve(
     let (from, mut to) = tokio::io::split(stream);
     let begun = match refused {
         Some(body) => Err(body),
-        None => find(desk, &order).await,
+        None => find(server, &order).await,
     };
     let id = match begun {
         Ok(id) => id,
@@ -54,8 +54,8 @@ pub(super) async fn serve(
     };
     let started = ExecStarted {
         slot: order.slot.slot,
-        node: desk.node,
-        node_name: desk.name.clone(),
+        node: server.node,
+        node_name: server.name.clone(),
     };
     let started = ExecFrame::Started(Box::new(started));
     if frames::write(&mut to, &started).await.is_err() {
@@ -63,31 +63,31 @@ pub(super) async fn serve(
     }
     let command = describe(&order);
     record_event(
-        desk,
+        server,
         &order.slot,
         format!("{} runs {command}", order.author),
     );
-    let last = match files::read(desk, &id, order.start.files.as_ref(), &mut to, &stop).await {
+    let last = match files::read(server, &id, order.start.files.as_ref(), &mut to, &stop).await {
         Some(last) => last,
-        None => converse(desk, &id, order.start, (from, &mut to), &stop).await,
+        None => converse(server, &id, order.start, (from, &mut to), &stop).await,
     };
     let how = match &last {
         ExecFrame::Exit(code) => format!("exit code {code}"),
         ExecFrame::Failed(body) => body.message.clone(),
         _ => String::new(),
     };
-    record_event(desk, &order.slot, format!("{command} has ended: {how}"));
+    record_event(server, &order.slot, format!("{command} has ended: {how}"));
     // The other side may have gone.
     let _gone = frames::write(&mut to, &last).await;
     let _gone = tokio::io::AsyncWriteExt::shutdown(&mut to).await;
 }
 
-async fn find(desk: &StreamServer, order: &Order) -> Result<WorkloadId, ErrorBody> {
+async fn find(server: &StreamServer, order: &Order) -> Result<WorkloadId, ErrorBody> {
     if order.start.command.is_empty() {
         return Err(ErrorBody::new(ErrorCode::BadRequest, "no command is named"));
     }
     let slot = order.slot.clone();
-    let running = desk.engine.ask(move |engine| {
+    let running = server.engine.ask(move |engine| {
         let id = engine.running(&slot)?;
         Some((id, engine.running_spec(&slot)))
     });
@@ -98,7 +98,7 @@ async fn find(desk: &StreamServer, order: &Order) -> Result<WorkloadId, ErrorBod
         },
         Ok(None) => Err(ErrorBody::new(
             ErrorCode::NoSuchSlot,
-            format!("{} does not run on {} any more", order.slot, desk.name),
+            format!("{} does not run on {} any more", order.slot, server.name),
         )),
         Err(error) => Err(ErrorBody::new(ErrorCode::Unavailable, error.to_string())),
     }
@@ -128,22 +128,22 @@ fn describe(order: &Order) -> String {
     format!("'{}{more}' in {}", cut.escape_debug(), order.slot)
 }
 
-fn record_event(desk: &StreamServer, slot: &SlotId, text: String) {
+fn record_event(server: &StreamServer, slot: &SlotId, text: String) {
     tracing::info!("{text}");
-    desk.events.push(EventRecord {
+    server.events.push(EventRecord {
         at: wall_millis(),
         warning: false,
         text,
         service: Some(slot.service.clone()),
         slot: Some(slot.slot),
-        node: Some(desk.node),
+        node: Some(server.node),
         ..EventRecord::default()
     });
 }
 
 /// Runs the command. Returns the last frame.
 async fn converse(
-    desk: &StreamServer,
+    server: &StreamServer,
     id: &WorkloadId,
     start: ExecStart,
     (from, to): (impl AsyncRead + Unpin, &mut (impl AsyncWrite + Unpin)),
@@ -152,13 +152,13 @@ async fn converse(
     let (sender, input) = mpsc::channel(PIECES);
     let (output, mut printed) = mpsc::channel(PIECES);
     let cut = CancellationToken::new();
-    let wires = ExecStdio {
+    let stdio = ExecStdio {
         input,
         output,
         cut: cut.clone(),
     };
     let order = order(start);
-    let mut running = std::pin::pin!(desk.runtimes.exec(id, &order, wires));
+    let mut running = std::pin::pin!(server.runtimes.exec(id, &order, stdio));
     let mut listening = std::pin::pin!(listen(from, &sender));
     let mut writing = std::pin::pin!(print(&mut printed, to));
     let (mut listens, mut writes) = (true, true);

@@ -13,7 +13,7 @@ use tokio::io::AsyncWrite;
 use tokio_util::sync::CancellationToken;
 
 use super::copies;
-use super::desk::StreamServer;
+use super::server::StreamServer;
 use super::volume::{failed, send};
 
 /// A directory within a volume.
@@ -26,7 +26,7 @@ struct Place {
 
 /// Sends a directory of a volume, and returns the last frame; `None` when something else is wanted.
 pub(super) async fn read(
-    desk: &StreamServer,
+    server: &StreamServer,
     id: &WorkloadId,
     act: Option<&FileAct>,
     to: &mut (impl AsyncWrite + Unpin),
@@ -35,9 +35,9 @@ pub(super) async fn read(
     let Some(FileAct::Read(path)) = act else {
         return None;
     };
-    let place = find(desk, id, path).await?;
+    let place = find(server, id, path).await?;
     let sent = tokio::select! {
-        sent = copy(desk, &place, to) => sent,
+        sent = copy(server, &place, to) => sent,
         () = stop.cancelled() => Err(failed("the daemon stops")),
     };
     Some(match sent {
@@ -47,23 +47,23 @@ pub(super) async fn read(
 }
 
 async fn copy(
-    desk: &StreamServer,
+    server: &StreamServer,
     place: &Place,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     // The directory itself, wherever its name leads by now.
     let path = PathBuf::from(format!("/proc/self/fd/{}/.", place.directory.as_raw_fd()));
-    if copies::writers(&desk.engine, &place.volume)
+    if copies::writers(&server.engine, &place.volume)
         .await?
         .is_empty()
     {
         return send(&place.name, path, to).await;
     }
-    let copy = copies::take(desk, &place.volume, &path, to).await?;
+    let copy = copies::take(server, &place.volume, &path, to).await?;
     send(&place.name, copy.directory().to_owned(), to).await
 }
 
-async fn find(desk: &StreamServer, id: &WorkloadId, path: &str) -> Option<Place> {
+async fn find(server: &StreamServer, id: &WorkloadId, path: &str) -> Option<Place> {
     let path = Path::new(path);
     let is_content = path.as_os_str().as_encoded_bytes().ends_with(b"/.");
     let is_plain = |part| matches!(part, Component::RootDir | Component::Normal(_));
@@ -71,14 +71,14 @@ async fn find(desk: &StreamServer, id: &WorkloadId, path: &str) -> Option<Place>
         return None;
     }
     let slot = id.slot.clone();
-    let spec = desk.engine.ask(move |engine| engine.running_spec(&slot));
+    let spec = server.engine.ask(move |engine| engine.running_spec(&slot));
     let spec = spec.await.ok()??;
-    let as_process = desk.runtimes.is_process(id).await;
+    let as_process = server.runtimes.is_process(id).await;
     let (volume, below) = within(&spec, id, path, |volume| {
-        as_process.then(|| desk.volumes.path(volume))
+        as_process.then(|| server.volumes.path(volume))
     })?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let root = rustix::fs::open(desk.volumes.path(&volume), flags, Mode::empty()).ok()?;
+    let root = rustix::fs::open(server.volumes.path(&volume), flags, Mode::empty()).ok()?;
     // A link means something in the replica alone.
     let mut parts = below.components();
     let directory = parts.try_fold(root, |above, part| {

@@ -21,8 +21,8 @@ use tokio::io::{AsyncRead, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::desk::StreamServer;
 use super::frames::{self, Frames};
+use super::server::StreamServer;
 use super::spares;
 use super::{Destination, Opening, Stream, StreamRequest, Streams};
 use crate::daemon::handle::EngineHandle;
@@ -64,13 +64,13 @@ pub(super) struct Order {
 
 /// Sends the image, to its end, or until the other side or the daemon has gone.
 pub(super) async fn serve(
-    desk: &StreamServer,
+    server: &StreamServer,
     mut stream: Stream,
     order: (Order, ImagePiles, u64),
     stop: CancellationToken,
 ) {
     let last = tokio::select! {
-        sent = send(desk, &mut stream, order) => match sent {
+        sent = send(server, &mut stream, order) => match sent {
             Ok(()) => ExecFrame::Exit(0),
             Err(body) => ExecFrame::Failed(body),
         },
@@ -82,11 +82,11 @@ pub(super) async fn serve(
 }
 
 /// Checks that the asking node needs the image of its order, and returns the namespace for which it does.
-async fn check(desk: &StreamServer, order: &Order) -> Result<String, ErrorBody> {
+async fn check(server: &StreamServer, order: &Order) -> Result<String, ErrorBody> {
     let Order { from, slot, image } = order;
     let (from, slot, image) = (*from, slot.clone(), image.clone());
     let namespace = slot.service.namespace().to_owned();
-    let needs = desk.engine.ask(move |engine| {
+    let needs = server.engine.ask(move |engine| {
         let from = from.unwrap_or(engine.me().node);
         needs(engine, from, &slot, &image)
     });
@@ -111,10 +111,13 @@ fn refused(not: ImageNotLent) -> ErrorBody {
 }
 
 /// Answers what an image holds.
-pub(super) async fn describe(desk: &StreamServer, mut stream: Stream, order: Order) {
+pub(super) async fn describe(server: &StreamServer, mut stream: Stream, order: Order) {
     let described = async {
-        let namespace = check(desk, &order).await?;
-        let described = desk.runtimes.describe_image(&order.image, &namespace).await;
+        let namespace = check(server, &order).await?;
+        let described = server
+            .runtimes
+            .describe_image(&order.image, &namespace)
+            .await;
         let described = described.map_err(refused)?;
         serde_json::to_vec(&described)
             .map_err(|error| ErrorBody::new(ErrorCode::Internal, error.to_string()))
@@ -129,13 +132,13 @@ pub(super) async fn describe(desk: &StreamServer, mut stream: Stream, order: Ord
 }
 
 async fn send(
-    desk: &StreamServer,
+    server: &StreamServer,
     stream: &mut Stream,
     (order, there, after): (Order, ImagePiles, u64),
 ) -> Result<(), ErrorBody> {
-    let namespace = check(desk, &order).await?;
+    let namespace = check(server, &order).await?;
     let gone = |error: io::Error| ErrorBody::new(ErrorCode::PeerUnreachable, error.to_string());
-    let lending = desk
+    let lending = server
         .runtimes
         .lend_image(&order.image, &namespace, (&there, after));
     let mut lending = std::pin::pin!(lending);
@@ -176,8 +179,8 @@ async fn send(
 }
 
 /// Answers whether the engine has an image.
-pub(super) async fn find(desk: &StreamServer, mut stream: Stream, image: &str) {
-    let answer = match desk.runtimes.has_image(image).await {
+pub(super) async fn find(server: &StreamServer, mut stream: Stream, image: &str) {
+    let answer = match server.runtimes.has_image(image).await {
         true => ExecFrame::Exit(0),
         false => ExecFrame::Exit(1),
     };
@@ -188,12 +191,12 @@ pub(super) async fn find(desk: &StreamServer, mut stream: Stream, image: &str) {
 
 /// Answers what became of a service whose tag may mean something else by now.
 pub(super) async fn look_at_tag(
-    desk: &StreamServer,
+    server: &StreamServer,
     mut stream: Stream,
     service: ServiceKey,
     author: String,
 ) {
-    let looked = look_here((&desk.engine, &desk.runtimes), service, author);
+    let looked = look_here((&server.engine, &server.runtimes), service, author);
     let answer = match looked.await {
         Ok(looked) => ExecFrame::Exit(looked.code()),
         Err(reason) => ExecFrame::Failed(ErrorBody::new(ErrorCode::Refused, reason)),
@@ -215,7 +218,7 @@ pub(crate) async fn may_be_elsewhere(
     };
     let answers = stream::iter(others).map(async |other| {
         let opening = Opening {
-            wish: StreamRequest::HasImage {
+            purpose: StreamRequest::HasImage {
                 image: image.to_owned(),
             },
             author: String::new(),
@@ -238,7 +241,7 @@ pub(crate) async fn may_be_elsewhere(
 
 /// Gives the archive that comes to the engine, to its end, or until the other side or the daemon has gone.
 pub(super) async fn load(
-    desk: &StreamServer,
+    server: &StreamServer,
     (stream, namespace): (Stream, String),
     refused: Option<ErrorBody>,
     stop: CancellationToken,
@@ -247,7 +250,7 @@ pub(super) async fn load(
     let last = match refused {
         Some(body) => ExecFrame::Failed(body),
         None => {
-            let loading = desk
+            let loading = server
                 .runtimes
                 .load_image(offered(Frames::new(from)), &namespace);
             let mut loading = std::pin::pin!(loading);
@@ -377,7 +380,7 @@ impl Peers {
         slot: &SlotId,
     ) -> Option<ImageDescription> {
         let opening = Opening {
-            wish: StreamRequest::DescribeImage {
+            purpose: StreamRequest::DescribeImage {
                 image: image.to_owned(),
                 slot: slot.clone(),
             },
@@ -475,7 +478,7 @@ impl Peers {
         after: u64,
     ) -> Result<(Bytes, Frames<Stream>), Option<ErrorCode>> {
         let opening = Opening {
-            wish: StreamRequest::Image {
+            purpose: StreamRequest::Image {
                 image: image.clone(),
                 slot: slot.clone(),
                 there: there.clone(),

@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::VolumeAct;
-use super::desk::StreamServer;
+use super::server::StreamServer;
 use super::volume::{self, failed, unanswered};
 use crate::daemon::clock::wall_millis;
 
@@ -19,9 +19,9 @@ const AGE: u64 = 24 * 3_600_000;
 const LOOK: Duration = Duration::from_secs(600);
 
 /// What this node calls a copy of a volume that it gives up now.
-pub(super) async fn name(desk: &StreamServer, volume: &VolumeId) -> Result<KeptData, ErrorBody> {
-    let (asked, me) = (volume.clone(), desk.node);
-    let generation = desk.engine.ask(move |engine| {
+pub(super) async fn name(server: &StreamServer, volume: &VolumeId) -> Result<KeptData, ErrorBody> {
+    let (asked, me) = (volume.clone(), server.node);
+    let generation = server.engine.ask(move |engine| {
         let copies = engine.volumes().into_iter();
         let mut own = copies.filter(|copy| copy.node == me && copy.held.volume == asked);
         own.next().map_or(0, |copy| copy.held.generation)
@@ -35,19 +35,22 @@ pub(super) async fn name(desk: &StreamServer, volume: &VolumeId) -> Result<KeptD
 
 /// Keeps data that has left its place.
 pub(super) async fn put_away(
-    desk: &StreamServer,
+    server: &StreamServer,
     data: PathBuf,
     as_copy: KeptData,
 ) -> Result<(), ErrorBody> {
-    let root = desk.volumes.root().to_owned();
+    let root = server.volumes.root().to_owned();
     let done = spawn_blocking(move || keep(&root, &data, &as_copy)).await;
     let done = done.map_err(|panic| failed(&panic))?;
     done.map_err(|e| failed(&format!("its data cannot be kept: {e}")))
 }
 
 /// What this node keeps of a namespace.
-pub(super) async fn list(desk: &StreamServer, namespace: &str) -> Result<Vec<KeptData>, ErrorBody> {
-    let root = desk.volumes.root().to_owned();
+pub(super) async fn list(
+    server: &StreamServer,
+    namespace: &str,
+) -> Result<Vec<KeptData>, ErrorBody> {
+    let root = server.volumes.root().to_owned();
     let found = spawn_blocking(move || kept(&root)).await;
     let mut found = found
         .map_err(|panic| failed(&panic))?
@@ -58,7 +61,7 @@ pub(super) async fn list(desk: &StreamServer, namespace: &str) -> Result<Vec<Kep
 
 /// Makes removed data the data of its volume again. What is there now is kept in its stead.
 pub(super) async fn put_back(
-    desk: &StreamServer,
+    server: &StreamServer,
     copy: &KeptData,
     author: &str,
 ) -> Result<(), ErrorBody> {
@@ -67,30 +70,30 @@ pub(super) async fn put_back(
         act: VolumeAct::Import { force: true },
         author: author.to_owned(),
     };
-    volume::allows(desk, &order).await?;
-    let present = name(desk, &copy.volume).await?;
-    let data = copy.path(desk.volumes.root());
-    match volume::place(desk, &copy.volume, data).await? {
-        Some(old) => put_away(desk, old, present).await,
+    volume::allows(server, &order).await?;
+    let present = name(server, &copy.volume).await?;
+    let data = copy.path(server.volumes.root());
+    match volume::place(server, &copy.volume, data).await? {
+        Some(old) => put_away(server, old, present).await,
         None => Ok(()),
     }
 }
 
 /// Deletes what is kept of a volume. Returns whether there was anything.
-pub(super) async fn delete(desk: &StreamServer, volume: &VolumeId) -> Result<bool, ErrorBody> {
-    let (root, volume) = (desk.volumes.root().to_owned(), volume.clone());
+pub(super) async fn delete(server: &StreamServer, volume: &VolumeId) -> Result<bool, ErrorBody> {
+    let (root, volume) = (server.volumes.root().to_owned(), volume.clone());
     let deleted = spawn_blocking(move || forget(&root, &volume)).await;
     let deleted = deleted.map_err(|panic| failed(&panic))?;
     deleted.map_err(|e| failed(&format!("not all of it could be deleted: {e}")))
 }
 
 /// Deletes what is too old, for as long as it is polled.
-pub(super) async fn follow(desk: &StreamServer) {
+pub(super) async fn follow(server: &StreamServer) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let root = desk.volumes.root().to_owned();
+        let root = server.volumes.root().to_owned();
         let before = wall_millis().saturating_sub(AGE);
         let expired = spawn_blocking(move || expire(&root, before)).await;
         if !matches!(expired, Ok(Ok(()))) {

@@ -11,7 +11,7 @@ use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::{ImageRef, NodeId, NodeRegister, Phase, RuntimeKind, ServiceKey, SlotId};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::desk::StreamServer;
+use super::server::StreamServer;
 
 const LOOK: Duration = Duration::from_secs(60);
 
@@ -22,7 +22,7 @@ const RECHECK: Duration = Duration::from_secs(3_600);
 const HOSTS: [&str; 2] = ["node.id", "node.hostname"];
 
 /// Gets the copies that this node should have, for as long as it is polled.
-pub(super) async fn follow(desk: &StreamServer) {
+pub(super) async fn follow(server: &StreamServer) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // What has just begun may move yet.
@@ -33,14 +33,14 @@ pub(super) async fn follow(desk: &StreamServer) {
         if since.elapsed() > RECHECK {
             (seen, since) = (BTreeSet::new(), Instant::now());
         }
-        let Ok(wanted) = desk.engine.ask(wanted).await else {
+        let Ok(wanted) = server.engine.ask(wanted).await else {
             return;
         };
         for (image, slot) in wanted {
             if !seen.insert(image.clone()) {
                 continue;
             }
-            match desk.runtimes.keep_image(&image, &slot).await {
+            match server.runtimes.keep_image(&image, &slot).await {
                 Ok(true) => tracing::info!(image, "keeping a copy of an image for another node"),
                 Ok(false) => {}
                 Err(reason) => {

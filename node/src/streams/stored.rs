@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::desk::StreamServer;
 use super::frames::{self, Frames};
+use super::server::StreamServer;
 use super::{Destination, Opening, Stream, StreamRequest, Streams};
 use crate::daemon::clock::wall_millis;
 use crate::daemon::handle::EngineHandle;
@@ -41,8 +41,8 @@ pub(crate) enum StoredAct {
 }
 
 /// Answers with the images that are there, or that were removed.
-pub(super) async fn serve(desk: &StreamServer, mut stream: Stream, act: StoredAct) {
-    let last = match answer(desk, &mut stream, act).await {
+pub(super) async fn serve(server: &StreamServer, mut stream: Stream, act: StoredAct) {
+    let last = match answer(server, &mut stream, act).await {
         Ok(()) => ExecFrame::Exit(0),
         Err(reason) => ExecFrame::Failed(ErrorBody::new(ErrorCode::Unavailable, reason)),
     };
@@ -51,12 +51,17 @@ pub(super) async fn serve(desk: &StreamServer, mut stream: Stream, act: StoredAc
     let _gone = stream.shutdown().await;
 }
 
-async fn answer(desk: &StreamServer, stream: &mut Stream, act: StoredAct) -> Result<(), String> {
-    let needed = needed(&desk.engine).await;
+async fn answer(server: &StreamServer, stream: &mut Stream, act: StoredAct) -> Result<(), String> {
+    let needed = needed(&server.engine).await;
     let needed = needed.ok_or("the daemon stops")?;
     let images = match act {
-        StoredAct::List => desk.runtimes.stored_images(&needed, wall_millis()).await?,
-        StoredAct::Prune { keep } => sweep(desk, &needed, Some(keep)).await?,
+        StoredAct::List => {
+            server
+                .runtimes
+                .stored_images(&needed, wall_millis())
+                .await?
+        }
+        StoredAct::Prune { keep } => sweep(server, &needed, Some(keep)).await?,
     };
     let list = serde_json::to_vec(&images).map_err(|error| error.to_string())?;
     for piece in list.chunks(PIECE) {
@@ -68,11 +73,11 @@ async fn answer(desk: &StreamServer, stream: &mut Stream, act: StoredAct) -> Res
 }
 
 async fn sweep(
-    desk: &StreamServer,
+    server: &StreamServer,
     needed: &BTreeSet<String>,
     keep: Option<u64>,
 ) -> Result<Vec<StoredImage>, String> {
-    let removed = desk.runtimes.sweep_images(needed, wall_millis(), keep);
+    let removed = server.runtimes.sweep_images(needed, wall_millis(), keep);
     let removed = removed.await?;
     for image in &removed {
         let name = image.names.first().unwrap_or(&image.id);
@@ -82,17 +87,17 @@ async fn sweep(
 }
 
 /// Removes what nothing needs, for as long as it is polled.
-pub(super) async fn follow(desk: &StreamServer) {
+pub(super) async fn follow(server: &StreamServer) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The daemon has just started: services may not be known yet.
     ticks.tick().await;
     loop {
         ticks.tick().await;
-        let Some(needed) = needed(&desk.engine).await else {
+        let Some(needed) = needed(&server.engine).await else {
             return;
         };
-        if let Err(reason) = sweep(desk, &needed, None).await {
+        if let Err(reason) = sweep(server, &needed, None).await {
             tracing::debug!(reason, "images were not looked at");
         }
     }
@@ -141,7 +146,7 @@ pub(crate) async fn ask(
     act: StoredAct,
 ) -> Result<Vec<StoredImage>, String> {
     let opening = Opening {
-        wish: StreamRequest::StoredImages { act },
+        purpose: StreamRequest::StoredImages { act },
         author: String::new(),
         chain: None,
     };

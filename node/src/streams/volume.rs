@@ -7,7 +7,7 @@ use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
 use dunlin_api::{ErrorBody, ErrorCode, EventRecord, ExecFrame, PING_EVERY, SILENCE};
-use dunlin_core::io::VolumeNews;
+use dunlin_core::io::VolumeEvent;
 use dunlin_state::model::{MAX_VOLUMES, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::desk::StreamServer;
 use super::frames::{self, Frames};
+use super::server::StreamServer;
 use super::{Stream, VolumeAct, copies, removed, standby};
 use crate::daemon::clock::wall_millis;
 use crate::daemon::handle::Unanswered;
@@ -33,7 +33,7 @@ pub(super) struct Order {
 
 /// Does what is wanted, to its end, or until the other side or the daemon has gone.
 pub(super) async fn serve(
-    desk: &StreamServer,
+    server: &StreamServer,
     stream: Stream,
     order: Order,
     refused: Option<ErrorBody>,
@@ -42,7 +42,7 @@ pub(super) async fn serve(
     let (from, mut to) = tokio::io::split(stream);
     let allowed = match refused {
         Some(body) => Err(body),
-        None => allows(desk, &order).await,
+        None => allows(server, &order).await,
     };
     let last = match allowed {
         Err(body) => ExecFrame::Failed(body),
@@ -52,7 +52,7 @@ pub(super) async fn serve(
                 return;
             }
             let done = tokio::select! {
-                done = act(desk, &order, from, &mut to) => done,
+                done = act(server, &order, from, &mut to) => done,
                 () = stop.cancelled() => Err(failed(&"the daemon stops")),
             };
             match done {
@@ -61,7 +61,7 @@ pub(super) async fn serve(
             }
         }
     };
-    record_event(desk, &order, &last);
+    record_event(server, &order, &last);
     // The other side may have gone.
     let _gone = frames::write(&mut to, &last).await;
     let _gone = to.shutdown().await;
@@ -76,9 +76,9 @@ pub(super) fn unanswered(error: Unanswered) -> ErrorBody {
 }
 
 /// Whether this node has what is wanted, and nobody uses what would go.
-pub(super) async fn allows(desk: &StreamServer, order: &Order) -> Result<(), ErrorBody> {
-    let (volume, me) = (order.volume.clone(), desk.node);
-    let asked = desk.engine.ask(move |engine| {
+pub(super) async fn allows(server: &StreamServer, order: &Order) -> Result<(), ErrorBody> {
+    let (volume, me) = (order.volume.clone(), server.node);
+    let asked = server.engine.ask(move |engine| {
         let copies = engine.volumes().into_iter();
         let mine: Vec<_> = copies.filter(|c| c.node == me).collect();
         let here = mine.iter().any(|c| c.held.volume == volume);
@@ -86,7 +86,7 @@ pub(super) async fn allows(desk: &StreamServer, order: &Order) -> Result<(), Err
         (here, full, engine.volume_users(&volume))
     });
     let (here, full, users) = asked.await.map_err(unanswered)?;
-    let (volume, name) = (&order.volume, &desk.name);
+    let (volume, name) = (&order.volume, &server.name);
     match order.act {
         VolumeAct::Export if here => Ok(()),
         VolumeAct::Export | VolumeAct::Remove if !here => {
@@ -125,31 +125,31 @@ pub(super) async fn allows(desk: &StreamServer, order: &Order) -> Result<(), Err
 }
 
 async fn act(
-    desk: &StreamServer,
+    server: &StreamServer,
     order: &Order,
     from: impl AsyncRead + Unpin,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     match order.act {
-        VolumeAct::Export => export(desk, &order.volume, to).await,
-        VolumeAct::Remove => remove(desk, &order.volume).await,
-        VolumeAct::Import { .. } => import(desk, order, from, to).await,
-        VolumeAct::Create => create(desk, &order.volume).await,
-        VolumeAct::Promote => standby::promote(desk, &order.volume).await,
+        VolumeAct::Export => export(server, &order.volume, to).await,
+        VolumeAct::Remove => remove(server, &order.volume).await,
+        VolumeAct::Import { .. } => import(server, order, from, to).await,
+        VolumeAct::Create => create(server, &order.volume).await,
+        VolumeAct::Promote => standby::promote(server, &order.volume).await,
     }
 }
 
 /// Sends the data as it is at one moment. While replicas write to it, that takes a copy.
 async fn export(
-    desk: &StreamServer,
+    server: &StreamServer,
     volume: &VolumeId,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
-    let path = desk.volumes.path(volume);
-    if copies::writers(&desk.engine, volume).await?.is_empty() {
+    let path = server.volumes.path(volume);
+    if copies::writers(&server.engine, volume).await?.is_empty() {
         send(Path::new(""), path, to).await?;
         // It was read where it is.
-        return match copies::writers(&desk.engine, volume).await?.first() {
+        return match copies::writers(&server.engine, volume).await?.first() {
             None => Ok(()),
             Some(id) => {
                 let text = format!(
@@ -160,7 +160,7 @@ async fn export(
             }
         };
     }
-    let copy = copies::take(desk, volume, &path, to).await?;
+    let copy = copies::take(server, volume, &path, to).await?;
     send(Path::new(""), copy.directory().to_owned(), to).await
 }
 
@@ -195,13 +195,13 @@ pub(super) async fn send(
 }
 
 async fn import(
-    desk: &StreamServer,
+    server: &StreamServer,
     order: &Order,
     from: impl AsyncRead + Unpin,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     let (sender, archive) = pieces();
-    let root = desk.volumes.root().to_owned();
+    let root = server.volumes.root().to_owned();
     let mut unpacking = spawn_blocking(move || {
         let new = scratch(&root)?;
         let unpacked = unpack(PieceReader::new(archive), &new).map_err(io::Error::other);
@@ -227,11 +227,11 @@ async fn import(
     let new = unpacked.map_err(|panic| failed(&panic))?;
     let new = new.map_err(|e| failed(&format!("nothing was changed: {e}")))?;
     // A replica may have started meanwhile.
-    if let Err(body) = allows(desk, order).await {
+    if let Err(body) = allows(server, order).await {
         delete(new, &order.volume).await;
         return Err(body);
     }
-    let old = place(desk, &order.volume, new).await?;
+    let old = place(server, &order.volume, new).await?;
     let mut deleting = std::pin::pin!(async {
         if let Some(old) = old {
             delete(old, &order.volume).await;
@@ -253,8 +253,8 @@ pub(super) async fn delete(data: PathBuf, volume: &VolumeId) {
 }
 
 /// Creates an empty volume directory, which becomes the current copy.
-async fn create(desk: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
-    let root = desk.volumes.root().to_owned();
+async fn create(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let root = server.volumes.root().to_owned();
     let made = spawn_blocking(move || {
         use std::os::unix::fs::PermissionsExt as _;
         let new = scratch(&root)?;
@@ -265,21 +265,24 @@ async fn create(desk: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody>
     let made = made.await.map_err(|panic| failed(&panic))?;
     let new = made.map_err(|e| failed(&format!("nothing was changed: {e}")))?;
     // There was no data here.
-    place(desk, volume, new).await.map(drop)
+    place(server, volume, new).await.map(drop)
 }
 
 /// Makes this the data of the volume. Returns where the data is that it replaces.
 pub(super) async fn place(
-    desk: &StreamServer,
+    server: &StreamServer,
     volume: &VolumeId,
     new: PathBuf,
 ) -> Result<Option<PathBuf>, ErrorBody> {
-    let (root, place) = (desk.volumes.root().to_owned(), desk.volumes.path(volume));
+    let (root, place) = (
+        server.volumes.root().to_owned(),
+        server.volumes.path(volume),
+    );
     let placed = spawn_blocking(move || put_in_place(&root, &new, &place));
     let old = placed.await.map_err(|panic| failed(&panic))?;
     let old = old.map_err(|e| failed(&e))?;
-    let news = VolumeNews::Put(volume.clone());
-    desk.engine.volume(news).map_err(unanswered)?;
+    let event = VolumeEvent::Put(volume.clone());
+    server.engine.volume(event).map_err(unanswered)?;
     Ok(old)
 }
 
@@ -301,17 +304,17 @@ pub(super) async fn take(from: impl AsyncRead + Unpin, to: mpsc::Sender<Piece>) 
 }
 
 /// The data leaves its place at once, and is kept for a day.
-async fn remove(desk: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
-    let as_copy = removed::name(desk, volume).await?;
-    match take_out(desk, volume).await? {
-        Some(data) => removed::put_away(desk, data, as_copy).await,
+async fn remove(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let as_copy = removed::name(server, volume).await?;
+    match take_out(server, volume).await? {
+        Some(data) => removed::put_away(server, data, as_copy).await,
         None => Ok(()),
     }
 }
 
 /// The data leaves its place at once, and is deleted when this node has reported that it has none.
-pub(super) async fn erase(desk: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
-    let Some(data) = take_out(desk, volume).await? else {
+pub(super) async fn erase(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let Some(data) = take_out(server, volume).await? else {
         return Ok(());
     };
     let deleted = spawn_blocking(move || discard(&data)).await;
@@ -320,18 +323,21 @@ pub(super) async fn erase(desk: &StreamServer, volume: &VolumeId) -> Result<(), 
 }
 
 /// Returns where the data is then.
-async fn take_out(desk: &StreamServer, volume: &VolumeId) -> Result<Option<PathBuf>, ErrorBody> {
-    let (root, place) = (desk.volumes.root().to_owned(), desk.volumes.path(volume));
+async fn take_out(server: &StreamServer, volume: &VolumeId) -> Result<Option<PathBuf>, ErrorBody> {
+    let (root, place) = (
+        server.volumes.root().to_owned(),
+        server.volumes.path(volume),
+    );
     let aside = spawn_blocking(move || set_aside(&root, &place)).await;
     let aside = aside.map_err(|panic| failed(&panic))?;
     let aside = aside.map_err(|e| failed(&format!("nothing was deleted: {e}")))?;
-    let news = VolumeNews::Dropped(volume.clone());
-    desk.engine.volume(news).map_err(unanswered)?;
-    desk.runtimes.forget_volume(volume).await;
+    let event = VolumeEvent::Dropped(volume.clone());
+    server.engine.volume(event).map_err(unanswered)?;
+    server.runtimes.forget_volume(volume).await;
     Ok(aside)
 }
 
-fn record_event(desk: &StreamServer, order: &Order, last: &ExecFrame) {
+fn record_event(server: &StreamServer, order: &Order, last: &ExecFrame) {
     let Order { volume, author, .. } = order;
     let word = match order.act {
         VolumeAct::Export => "exports",
@@ -346,11 +352,11 @@ fn record_event(desk: &StreamServer, order: &Order, last: &ExecFrame) {
     };
     let text = format!("{author} {word} volume {volume}{how}");
     tracing::info!("{text}");
-    desk.events.push(EventRecord {
+    server.events.push(EventRecord {
         at: wall_millis(),
         warning: matches!(last, ExecFrame::Failed(_)),
         text,
-        node: Some(desk.node),
+        node: Some(server.node),
         ..EventRecord::default()
     });
 }

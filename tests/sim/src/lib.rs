@@ -17,11 +17,11 @@ pub mod scenario;
 pub mod world;
 
 mod digest;
-mod herd;
 mod load;
 mod node;
 mod queue;
 mod story;
+mod test_cluster;
 mod workload;
 mod worst;
 

@@ -27,7 +27,7 @@ pub struct Host {
     /// When the daemon started, in microseconds.
     pub started_at: u64,
     /// Counts starts of the daemon; events for an earlier life die.
-    pub life: u64,
+    pub boot: u64,
     /// Survives crashes and power loss.
     pub disk: Disk,
     /// Survives a crash of the daemon, but not a power loss.
@@ -126,7 +126,7 @@ impl Host {
             id: identity(index, seed),
             engine: None,
             started_at: 0,
-            life: 0,
+            boot: 0,
             disk: Disk::default(),
             runtime: Runtime::new(index, temper),
             skew: 0,
@@ -148,10 +148,10 @@ impl Host {
 
     /// Starts the daemon from what is on disk.
     pub(super) fn start(&mut self, micros: u64, seed: u64) -> Result<Vec<Effect>, String> {
-        self.life += 1;
+        self.boot += 1;
         self.started_at = micros;
         self.timer = None;
-        let salt = seed ^ (self.life << 32) ^ self.index as u64;
+        let salt = seed ^ (self.boot << 32) ^ self.index as u64;
         let boot = self.disk.next_boot();
         let config = config(self.index, self.id, boot, salt);
         let mut recovered = self.disk.recover();

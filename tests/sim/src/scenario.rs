@@ -9,11 +9,11 @@ use rand::RngExt as _;
 
 use super::check;
 use super::faults::Fault;
-use super::herd;
 use super::load;
 use super::network::Weather;
 use super::report::Outcome;
 use super::runtime::Temper;
+use super::test_cluster;
 use super::workload::{Op, Variety};
 use super::world::{SECOND, Simulation};
 use people::plan_people;
@@ -374,7 +374,7 @@ pub fn run(
 ) -> Outcome {
     match scenario {
         Scenario::Scale => return run_scale(nodes, services, seed),
-        Scenario::Placement => return herd::run(nodes, services, REPLICAS, STACK, seed),
+        Scenario::Placement => return test_cluster::run(nodes, services, REPLICAS, STACK, seed),
         Scenario::Calm
         | Scenario::Crash
         | Scenario::Partition

@@ -300,16 +300,18 @@ pub(super) fn answered(
         world.violation(format!("n{host} answers a write twice"));
         return;
     };
-    let wish = match &change {
-        Change::Quota => check::QuotaWish::Bounds,
-        Change::Scaled { service, replicas } => check::QuotaWish::Scale(service.clone(), *replicas),
+    let quota_change = match &change {
+        Change::Quota => check::QuotaChange::Bounds,
+        Change::Scaled { service, replicas } => {
+            check::QuotaChange::Scale(service.clone(), *replicas)
+        }
         Change::Deployed { .. }
         | Change::Removed(_)
         | Change::Stack(_)
         | Change::Steered
-        | Change::Other => check::QuotaWish::Other,
+        | Change::Other => check::QuotaChange::Other,
     };
-    check::quota_after(world, host, id, &result, &wish);
+    check::quota_after(world, host, id, &result, &quota_change);
     match result {
         Ok(changed) => {
             world.note(format!("n{host} accepts {change:?}"));

@@ -4,7 +4,7 @@ mod ends;
 mod lies;
 mod moves;
 mod standby;
-mod wires;
+mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ use super::report::Outcome;
 use super::runtime::{End, Temper, lasts};
 use super::story::{MAX_VIOLATIONS, Story};
 use super::workload::{Op, Ops};
-use wires::{Packet, pair};
+use transport::{Packet, pair};
 
 /// One second, in the unit of the world's clock.
 pub const SECOND: u64 = 1_000_000;
@@ -50,7 +50,7 @@ enum Next {
     },
     Message {
         to: usize,
-        life: u64,
+        boot: u64,
         from: NodeId,
         packet: Packet,
     },
@@ -60,40 +60,40 @@ enum Next {
     },
     LinkLost {
         at: usize,
-        life: u64,
+        boot: u64,
         peer: usize,
     },
     Synced {
         host: usize,
-        life: u64,
+        boot: u64,
         id: PersistId,
     },
     Runtime {
         host: usize,
-        life: u64,
+        boot: u64,
         event: RuntimeEvent,
     },
     Probed {
         host: usize,
-        life: u64,
+        boot: u64,
         node: NodeId,
         reachable: bool,
     },
     Timer {
         host: usize,
-        life: u64,
+        boot: u64,
         due: u64,
     },
     /// A receiver of alerts takes a message, if its sender still lives.
     Notified {
         host: usize,
-        life: u64,
+        boot: u64,
         message: Box<Message>,
     },
     /// The sender hears that.
     Acknowledged {
         host: usize,
-        life: u64,
+        boot: u64,
         id: u64,
     },
     Ends {
@@ -197,7 +197,7 @@ impl Simulation {
         let seed = self.seed;
         match self.hosts[host].start(self.now, seed) {
             Ok(effects) => {
-                self.note(format!("n{host} starts, life {}", self.hosts[host].life));
+                self.note(format!("n{host} starts, life {}", self.hosts[host].boot));
                 self.perform(host, effects, None);
                 if let Some(through) = through {
                     self.input(host, Input::Join(address(through)));
@@ -324,46 +324,46 @@ impl Simulation {
             Next::Datagram { to, from, bytes } => self.deliver(to, Input::Datagram { from, bytes }),
             Next::Message {
                 to,
-                life,
+                boot,
                 from,
                 packet,
             } => {
-                if self.hosts[to].life == life {
+                if self.hosts[to].boot == boot {
                     self.deliver(to, packet.into_input(from));
                 }
             }
             Next::Linked { a, b } => self.linked(a, b),
-            Next::LinkLost { at, life, peer } => self.link_lost(at, life, peer),
-            Next::Synced { host, life, id } => self.synced(host, life, id),
-            Next::Runtime { host, life, event } => {
-                if self.hosts[host].life == life {
+            Next::LinkLost { at, boot, peer } => self.link_lost(at, boot, peer),
+            Next::Synced { host, boot, id } => self.synced(host, boot, id),
+            Next::Runtime { host, boot, event } => {
+                if self.hosts[host].boot == boot {
                     self.note_event(host, &event);
                     self.deliver(host, Input::Runtime(event));
                 }
             }
             Next::Probed {
                 host,
-                life,
+                boot,
                 node,
                 reachable,
             } => {
-                if self.hosts[host].life == life {
+                if self.hosts[host].boot == boot {
                     self.deliver(host, Input::ProbeDone { node, reachable });
                 }
             }
             Next::Notified {
                 host,
-                life,
+                boot,
                 message,
-            } => self.take_message(host, life, *message),
-            Next::Acknowledged { host, life, id } => {
-                if self.hosts[host].life == life {
+            } => self.take_message(host, boot, *message),
+            Next::Acknowledged { host, boot, id } => {
+                if self.hosts[host].boot == boot {
                     let delivered = true;
                     self.deliver(host, Input::Notified { id, delivered });
                 }
             }
-            Next::Timer { host, life, due } => {
-                if self.hosts[host].life == life && self.hosts[host].timer == Some(due) {
+            Next::Timer { host, boot, due } => {
+                if self.hosts[host].boot == boot && self.hosts[host].timer == Some(due) {
                     self.hosts[host].timer = None;
                     self.deliver(host, Input::Timeout);
                 }
@@ -376,14 +376,14 @@ impl Simulation {
     }
 
     /// A person's receiver gets a message, and answers.
-    fn take_message(&mut self, host: usize, life: u64, message: Message) {
-        if self.hosts[host].life != life || !self.hosts[host].is_up() {
+    fn take_message(&mut self, host: usize, boot: u64, message: Message) {
+        if self.hosts[host].boot != boot || !self.hosts[host].is_up() {
             return;
         }
         let after = self.rng.random_range(5_000..50_000);
         let id = message.id;
         self.notified.push((self.now, message));
-        let next = Next::Acknowledged { host, life, id };
+        let next = Next::Acknowledged { host, boot, id };
         self.queue.push(self.now + after, next);
     }
 
@@ -422,12 +422,12 @@ impl Simulation {
         let at = lasts(due, h.drift).max(self.now + 1_000);
         if h.timer.is_none_or(|old| at < old) {
             h.timer = Some(at);
-            let life = h.life;
+            let boot = h.boot;
             self.queue.push(
                 at,
                 Next::Timer {
                     host,
-                    life,
+                    boot,
                     due: at,
                 },
             );
@@ -455,9 +455,9 @@ impl Simulation {
                     if self.hosts[host].disk.slow_until > self.now {
                         after += self.rng.random_range(SECOND / 5..3 * SECOND);
                     }
-                    let life = self.hosts[host].life;
+                    let boot = self.hosts[host].boot;
                     self.queue
-                        .push(self.now + after, Next::Synced { host, life, id });
+                        .push(self.now + after, Next::Synced { host, boot, id });
                 }
                 Effect::Proposed { id, result } => {
                     super::workload::answered(self, host, id.0, result);
@@ -467,10 +467,10 @@ impl Simulation {
                 Effect::Secret(_) => {}
                 Effect::Notify(message) => {
                     let after = self.rng.random_range(5_000..150_000);
-                    let life = self.hosts[host].life;
+                    let boot = self.hosts[host].boot;
                     let next = Next::Notified {
                         host,
-                        life,
+                        boot,
                         message,
                     };
                     self.queue.push(self.now + after, next);
@@ -481,7 +481,7 @@ impl Simulation {
                     if event.text.contains(check::PORT_CLASH) {
                         self.watch
                             .clashes_reported
-                            .insert((host, self.hosts[host].life));
+                            .insert((host, self.hosts[host].boot));
                     }
                     check::note_losses(self, host, &event.text);
                     self.note(format!("n{host} says: {}", event.text));
@@ -548,13 +548,13 @@ impl Simulation {
             | RuntimeCommand::Refresh { .. }
             | RuntimeCommand::Extend { .. } => {}
         }
-        let life = self.hosts[host].life;
+        let boot = self.hosts[host].boot;
         let answers = self.hosts[host]
             .runtime
             .command(command, self.now, &mut self.rng);
         for (after, event) in answers {
             self.queue
-                .push(self.now + after, Next::Runtime { host, life, event });
+                .push(self.now + after, Next::Runtime { host, boot, event });
         }
     }
 }

@@ -198,7 +198,7 @@ fn what_is_updated_in_its_place_is_still_there() {
 /// The old holder of a slot waited for the better one to be updated first, and the better one for a
 /// rollout that was halted: both ran for ever.
 #[test]
-fn nobody_waits_for_an_update_that_does_not_come() {
+fn nothing_waits_for_an_update_that_does_not_come() {
     assert_holds(Scenario::Churn, 719);
 }
 
@@ -238,7 +238,7 @@ fn data_of_a_node_that_forgets_it_is_not_forgotten() {
 
 /// A node dies, and a random one up to three seconds later, which may be the one that was about to say so.
 #[test]
-fn people_hear_of_every_loss_whoever_dies_next() {
+fn people_hear_of_every_loss_whichever_node_dies_next() {
     let nights: Vec<Night> = (0..100).map(Night::run).collect();
     let missing = nights.iter().map(|night| night.missing).sum::<usize>();
     let doubled = nights.iter().map(|night| night.doubled).sum::<usize>();

@@ -191,7 +191,7 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "api" => of_api(),
         "dns" => dns::encodings(),
         "upstream" => dns::replies(),
-        "hop" => of_hop(),
+        "hop" => of_node_link(),
         "secret" => of_secret(),
         "compose" => of_compose(),
         other => panic!("no seeds for {other}"),
@@ -332,8 +332,8 @@ fn of_gate() -> Vec<Vec<u8>> {
     let accepted = listener.hear(&hello, &from, SECONDS).answer;
     let cluster = ClusterId::of(&founding().root.public());
     let invited = Admission::Invited(InviteKey::of(&[5; 16]));
-    let stranger = Gatekeeper::new(key(2), cluster, invited);
-    let knock = stranger.hello(&key(1).public());
+    let outsider = Gatekeeper::new(key(2), cluster, invited);
+    let knock = outsider.hello(&key(1).public());
     let refused = listener.hear(&knock, &from, SECONDS).answer;
     vec![hello, accepted, knock, refused]
 }
@@ -390,7 +390,7 @@ fn of_api() -> Vec<Vec<u8>> {
     bodies.map(|body| body.as_bytes().to_vec()).to_vec()
 }
 
-fn of_hop() -> Vec<Vec<u8>> {
+fn of_node_link() -> Vec<Vec<u8>> {
     let request = |protocol: u8, slot: &[u8], client: &[u8]| {
         let name = b"default/web";
         let mut rest = vec![1, protocol, 11];

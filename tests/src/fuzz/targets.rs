@@ -175,9 +175,9 @@ fn document(bytes: &[u8]) {
 
 /// What is said at the gate, by who dials and by who is dialed.
 fn gate(bytes: &[u8]) {
-    let (mut keeper, from) = seeds::gatekeeper();
-    let _heard = keeper.hear(bytes, &from, seeds::SECONDS);
-    let _judged = keeper.judge(bytes, &from, seeds::SECONDS);
+    let (mut gatekeeper, from) = seeds::gatekeeper();
+    let _heard = gatekeeper.hear(bytes, &from, seeds::SECONDS);
+    let _judged = gatekeeper.judge(bytes, &from, seeds::SECONDS);
 }
 
 /// Certificates, statements and keyrings.

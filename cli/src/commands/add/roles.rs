@@ -89,7 +89,7 @@ pub(super) async fn give(
         };
         match given {
             Ok(given) => {
-                if let Some(text) = told(&name, &given, args.role.is_none())
+                if let Some(text) = report(&name, &given, args.role.is_none())
                     && !context.json
                 {
                     context.out.line(text)?;
@@ -111,7 +111,7 @@ pub(super) async fn give(
     Ok(())
 }
 
-fn told(name: &str, given: &RoleResponse, is_counted: bool) -> Option<String> {
+fn report(name: &str, given: &RoleResponse, is_counted: bool) -> Option<String> {
     match given.role.as_str() {
         "admin" if is_counted && given.admins <= EQUALS => Some(format!(
             "{name} may administer ({} of {EQUALS})",
@@ -141,7 +141,7 @@ mod tests {
             ("viewer", 3, false, Some("web2 has the role 'viewer'")),
         ];
         for (role, admins, is_counted, expected) in cases {
-            let said = told("web2", &given(role, admins), is_counted);
+            let said = report("web2", &given(role, admins), is_counted);
             assert_eq!(said.as_deref(), expected);
         }
     }

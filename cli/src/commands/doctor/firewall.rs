@@ -15,7 +15,7 @@ use super::managers::{Step, Tools};
 use super::nft::Ruleset;
 
 /// An address that stands for anybody outside (RFC 5737).
-const ANYBODY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
+const ANY_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 
 /// The device of Docker's usual network, and what the names of the others begin with.
 const OF_ENGINES: [&str; 2] = ["docker0", "br-+"];
@@ -168,7 +168,7 @@ impl Need {
             },
             Self::Port { protocol, port, .. } => Packet {
                 device: outside,
-                from: ANYBODY,
+                from: ANY_CLIENT,
                 to: Ipv4Addr::new(192, 0, 2, 1),
                 protocol,
                 port: *port,

@@ -29,7 +29,10 @@ pub(super) async fn publish(args: &PublishArgs, context: &mut Context) -> Result
         });
     }
     let routes = context.client.routes(&RouteQuery::default()).await?;
-    let mut taken = routes.front.iter().flat_map(|front| &front.hosts);
+    let mut taken = routes
+        .http_proxy
+        .iter()
+        .flat_map(|http_proxy| &http_proxy.hosts);
     if let Some(route) = taken.find(|route| route.host == host && !PanelSite::is(&route.service)) {
         return Err(Failure::Refused {
             message: format!("{host} belongs to {}", route.service),

@@ -43,7 +43,7 @@ const PASSED: [HeaderName; 5] = [
 type Answer = Response<BoxBody<Bytes, hyper::Error>>;
 
 /// Who is let in.
-pub(super) struct Door {
+pub(super) struct Access {
     address: SocketAddr,
     /// In the link; good for one session.
     key: String,
@@ -51,7 +51,7 @@ pub(super) struct Door {
     session: String,
 }
 
-impl Door {
+impl Access {
     pub(super) fn new(address: SocketAddr, key: String, session: String) -> Self {
         Self {
             address,
@@ -112,15 +112,15 @@ impl Door {
 }
 
 /// Serves until it is dropped.
-pub(super) async fn serve(listener: TcpListener, door: Door, client: &Client) {
-    let door = Arc::new(door);
+pub(super) async fn serve(listener: TcpListener, access: Access, client: &Client) {
+    let access = Arc::new(access);
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             Some(_ended) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
                 Ok((stream, _)) => {
-                    connections.spawn(attend(TokioIo::new(stream), Arc::clone(&door), client.passage()));
+                    connections.spawn(attend(TokioIo::new(stream), Arc::clone(&access), client.passage()));
                 }
                 // Out of descriptors: others have to end first.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -129,10 +129,10 @@ pub(super) async fn serve(listener: TcpListener, door: Door, client: &Client) {
     }
 }
 
-async fn attend(stream: TokioIo<tokio::net::TcpStream>, door: Arc<Door>, passage: Passage) {
-    let (door, passage) = (&*door, &passage);
+async fn attend(stream: TokioIo<tokio::net::TcpStream>, access: Arc<Access>, passage: Passage) {
+    let (access, passage) = (&*access, &passage);
     let service = service_fn(|request| async move {
-        Ok::<_, std::convert::Infallible>(answer(door, passage, request).await)
+        Ok::<_, std::convert::Infallible>(answer(access, passage, request).await)
     });
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
@@ -142,22 +142,22 @@ async fn attend(stream: TokioIo<tokio::net::TcpStream>, door: Arc<Door>, passage
     let _ended = served.await;
 }
 
-async fn answer(door: &Door, passage: &Passage, request: Request<Incoming>) -> Answer {
+async fn answer(access: &Access, passage: &Passage, request: Request<Incoming>) -> Answer {
     if let Some(key) = request.uri().path().strip_prefix(ENTER) {
-        return door.enter(key);
+        return access.enter(key);
     }
-    if !door.knows(request.headers()) {
+    if !access.knows(request.headers()) {
         let text = "This browser has no session here. Run `dunlin panel`, and open the link that it prints.";
         return refusal(StatusCode::FORBIDDEN, text);
     }
-    match pass(door, passage, request).await {
+    match pass(access, passage, request).await {
         Ok(answer) => answer.map(|body| body.boxed()),
         Err(error) => refusal(StatusCode::BAD_GATEWAY, &error.to_string()),
     }
 }
 
 async fn pass(
-    door: &Door,
+    access: &Access,
     passage: &Passage,
     request: Request<Incoming>,
 ) -> Result<Response<Incoming>, Unpassed> {
@@ -178,7 +178,7 @@ async fn pass(
         .method(head.method)
         .uri(path)
         .header(header::HOST, "dunlin")
-        .header(header::COOKIE, format!("{SESSION}={}", door.session));
+        .header(header::COOKIE, format!("{SESSION}={}", access.session));
     for name in PASSED {
         if let Some(value) = head.headers.get(&name) {
             passed = passed.header(name, value);

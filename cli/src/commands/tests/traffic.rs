@@ -76,7 +76,7 @@ fn list() -> RouteList {
         node: me.id,
         node_name: me.name,
         services: vec![web, idle],
-        front: None,
+        http_proxy: None,
     }
 }
 
@@ -84,7 +84,7 @@ fn list() -> RouteList {
 fn a_site_answers_when_a_replica_listens_on_its_port() {
     let list = list();
     let silence = |service: &str, port| {
-        let route = FrontRoute {
+        let route = HttpProxyRoute {
             host: "shop.lan".to_owned(),
             path: String::new(),
             service: service.parse().unwrap(),
@@ -93,7 +93,7 @@ fn a_site_answers_when_a_replica_listens_on_its_port() {
             problem: None,
             answers: Vec::new(),
         };
-        crate::commands::front::silence(&list, &route)
+        crate::commands::http_proxy::silence(&list, &route)
     };
     assert_eq!(silence("web", Some(80)), None);
     for port in [None, Some(3000)] {

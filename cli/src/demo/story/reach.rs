@@ -48,24 +48,24 @@ impl Story<'_, '_> {
         self.reporter
             .begins(&format!("asking every daemon for {name}"));
         let mut found = Vec::new();
-        for door in self.doors() {
-            let client = self.daemons.client(door.member);
-            let what = format!("{name} at {}", door.member.name());
+        for entry in self.entries() {
+            let client = self.daemons.client(entry.member);
+            let what = format!("{name} at {}", entry.member.name());
             let resolved = self
                 .until(&what, ANSWER, async || {
-                    stands_open(&door, &client, service, wanted).await
+                    stands_open(&entry, &client, service, wanted).await
                 })
                 .await?;
             self.reporter.summary.resolved += 1;
-            found.push((door, resolved));
+            found.push((entry, resolved));
         }
-        let mut called = call_all(found.iter().map(|(door, _)| door)).await;
+        let mut called = call_all(found.iter().map(|(entry, _)| entry)).await;
         let mut table = Table::new(["AT", "NAME GIVES", "SRV", "PUBLISHED AT", "CALLS", "SLOTS"]);
-        for (door, resolved) in found {
-            let calls = called.remove(&door.member).unwrap_or_default();
+        for (entry, resolved) in found {
+            let calls = called.remove(&entry.member).unwrap_or_default();
             self.reporter.summary.calls += CALLS;
             self.reporter.summary.failed_calls += CALLS - calls.answered;
-            table.row(row(&door, &resolved, &calls));
+            table.row(row(&entry, &resolved, &calls));
         }
         self.reporter
             .says(&format!("{name} at every daemon, and its published port:"))?;
@@ -84,25 +84,25 @@ impl Story<'_, '_> {
         }
     }
 
-    fn doors(&self) -> Vec<EntryPoint> {
+    fn entries(&self) -> Vec<EntryPoint> {
         let ports = self.daemons.ports();
-        let door = |member: Member| EntryPoint {
+        let entry = |member: Member| EntryPoint {
             member,
             dns: ports.dns(member),
             published: SocketAddr::new(member.address(), ports.published()),
         };
-        self.daemons.members().into_iter().map(door).collect()
+        self.daemons.members().into_iter().map(entry).collect()
     }
 }
 
 /// What the name gives at this daemon, once that is right and the published port is open.
 async fn stands_open(
-    door: &EntryPoint,
+    entry: &EntryPoint,
     client: &Client,
     service: &ServiceKey,
     wanted: u32,
 ) -> Result<Resolved, NotYet> {
-    let member = door.member.name();
+    let member = entry.member.name();
     let ready = ready(client, service, wanted, None).await?;
     let mut expected = BTreeSet::new();
     for replica in ready.values() {
@@ -113,15 +113,15 @@ async fn stands_open(
             }
         }
     }
-    let found = resolve(door.dns, &name_of(service))
+    let found = resolve(entry.dns, &name_of(service))
         .await
         .map_err(|e| e.to_string())?;
     if !agrees(&found, &expected) {
         return Err(format!("the names at {member} are not up to date"));
     }
-    TcpStream::connect(door.published)
+    TcpStream::connect(entry.published)
         .await
-        .map_err(|e| format!("{member} does not publish on {}: {e}", door.published))?;
+        .map_err(|e| format!("{member} does not publish on {}: {e}", entry.published))?;
     Ok(found)
 }
 
@@ -133,10 +133,10 @@ fn agrees(found: &Resolved, expected: &BTreeSet<(String, u16)>) -> bool {
 }
 
 /// Calls through all daemons at a time, through each call by call.
-async fn call_all<'d>(doors: impl Iterator<Item = &'d EntryPoint>) -> BTreeMap<Member, Calls> {
+async fn call_all<'d>(entries: impl Iterator<Item = &'d EntryPoint>) -> BTreeMap<Member, Calls> {
     let mut running = JoinSet::new();
-    for door in doors {
-        let (member, address) = (door.member, door.published);
+    for entry in entries {
+        let (member, address) = (entry.member, entry.published);
         running.spawn(async move {
             let mut calls = Calls::default();
             for _ in 0..CALLS {
@@ -156,7 +156,7 @@ async fn call_all<'d>(doors: impl Iterator<Item = &'d EntryPoint>) -> BTreeMap<M
     called
 }
 
-fn row(door: &EntryPoint, resolved: &Resolved, calls: &Calls) -> [Cell; 6] {
+fn row(entry: &EntryPoint, resolved: &Resolved, calls: &Calls) -> [Cell; 6] {
     let mut addresses: Vec<String> = resolved.given.iter().map(ToString::to_string).collect();
     if addresses.len() > SHOWN {
         addresses.truncate(SHOWN);
@@ -169,10 +169,10 @@ fn row(door: &EntryPoint, resolved: &Resolved, calls: &Calls) -> [Cell; 6] {
         Tone::Bad
     };
     [
-        door.member.name().into(),
+        entry.member.name().into(),
         addresses.join(" ").into(),
         resolved.targets.len().to_string().into(),
-        door.published.to_string().into(),
+        entry.published.to_string().into(),
         Cell::toned(format!("{} of {CALLS} answered", calls.answered), tone),
         slots.join(" ").into(),
     ]

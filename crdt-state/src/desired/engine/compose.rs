@@ -42,7 +42,7 @@ impl Engine {
                 action: put,
                 obj: ObjectId::Root,
                 key: Key::Map(key.as_str().into()),
-                pred: self.standing(key)?.into(),
+                pred: self.visible(key)?.into(),
                 insert: false,
             })
         });
@@ -104,7 +104,7 @@ impl Engine {
     }
 
     /// The operations whose values stand at a key: what a new one replaces.
-    fn standing(&self, key: &str) -> Result<Vec<OpId>, EngineFault> {
+    fn visible(&self, key: &str) -> Result<Vec<OpId>, EngineFault> {
         let values = self.am.get_all(ROOT, key).map_err(refused)?;
         let ids = values.into_iter().filter_map(|(_, id)| match id {
             ObjId::Root => None,

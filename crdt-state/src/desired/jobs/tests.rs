@@ -145,7 +145,7 @@ fn as_many_slots_are_open_as_may_run() {
 }
 
 #[test]
-fn a_run_that_gives_way_takes_its_wish_along_and_that_of_the_revision_stays() {
+fn a_run_that_gives_way_takes_its_request_along_and_that_of_the_revision_stays() {
     let own = RunId::Revision("0123456789abcdef".to_owned());
     let mut jobs = Jobs::default();
     let mut add = |id: &RunId, at: Option<u64>| {

@@ -294,7 +294,7 @@ fn faults_of_program_and_ports_are_named() {
 }
 
 #[test]
-fn faults_of_placement_and_life_are_named() {
+fn faults_of_placement_and_lifecycle_are_named() {
     assert_named(&[
         (
             |s| {

@@ -59,7 +59,7 @@ fn a_role_goes_on_without_the_admin_who_gave_it_if_it_is_on_record() {
 }
 
 #[test]
-fn a_node_gives_nobody_a_role_by_what_it_writes() {
+fn a_node_cannot_grant_roles_by_writing() {
     let mut liar = signed(1, with_role(4, "node"));
     let lie = Command::Trust(TrustCommand::Use {
         invite: secret(20).public().to_string(),

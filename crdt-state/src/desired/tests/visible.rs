@@ -29,7 +29,7 @@ fn concurrent_edits_of_different_aspects_both_win() {
 }
 
 #[test]
-fn the_loser_of_two_concurrent_edits_stays_visible_until_somebody_settles_it() {
+fn the_loser_of_two_concurrent_edits_stays_visible_until_it_is_settled() {
     let (mut a, mut b) = pair(&[deploy("web", spec("nginx:1"))]);
     let by_a = write(&mut a, scale("web", 3), 20);
     let by_b = write(&mut b, scale("web", 4), 10);

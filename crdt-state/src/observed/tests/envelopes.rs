@@ -78,8 +78,11 @@ fn changes_fit_every_node_that_knows_at_least_their_base() {
     for known in [None, Some(&steps[0])] {
         assert_eq!(open(&since_two, known), Err(Refused::NeedsBase));
     }
-    let other_life = written(2, 1, report("1", vec![]));
-    assert_eq!(open(&since_two, Some(&other_life)), Err(Refused::NeedsBase));
+    let other_epoch = written(2, 1, report("1", vec![]));
+    assert_eq!(
+        open(&since_two, Some(&other_epoch)),
+        Err(Refused::NeedsBase)
+    );
 }
 
 #[test]
@@ -107,7 +110,7 @@ fn a_node_that_missed_too_many_removals_gets_everything() {
 }
 
 #[test]
-fn parts_of_kinds_that_nobody_knows_are_carried_along() {
+fn parts_of_unknown_kinds_are_carried_along() {
     // As a newer daemon would write it.
     let known = written(1, 1, report("a", vec![claim("web")]));
     let mut envelope = Envelope::decode(&known.encode(None)).unwrap();
@@ -152,7 +155,7 @@ impl Signing {
 }
 
 #[test]
-fn nobody_writes_for_another() {
+fn no_node_writes_for_another() {
     let honest = written(1, 5, report("a", vec![claim("web")]));
     let forged = Register::first(
         node(1),

@@ -91,7 +91,7 @@ fn a_port_that_no_successor_opens_is_given_up() {
 }
 
 #[test]
-fn nobody_waits_for_what_is_not_to_run() {
+fn nothing_waits_for_a_slot_that_should_not_run() {
     let running = desired(|_| {});
     let stopped = desired(|service| service.running = false);
     let scaled_down = desired(|service| service.replicas = 0);

@@ -182,9 +182,9 @@ fn only_an_admins_node_makes_operators() {
 
 // docs/security.md: strangers among peers
 #[test]
-fn strangers_and_borrowed_certificates_are_refused() {
+fn outsiders_and_borrowed_certificates_are_refused() {
     let other = Founding::new([9; 32], [2; 32], key(9).public(), NOW);
-    let stranger = Gatekeeper::new(
+    let outsider = Gatekeeper::new(
         key(9),
         ClusterId::of(&other.root.public()),
         Admission::Member {
@@ -194,7 +194,7 @@ fn strangers_and_borrowed_certificates_are_refused() {
         },
     );
     assert!(matches!(
-        refused(&stranger, &mut member(4), NOW),
+        refused(&outsider, &mut member(4), NOW),
         Refusal::Chain(ChainError::Forged(_))
     ));
     let mut thief = member(9);
@@ -315,28 +315,28 @@ fn an_order_of_a_removed_admin_needs_a_member_who_stands_by_it() {
 
 // docs/security.md: certificates that outlive a removal
 #[test]
-fn with_a_lost_root_key_nobody_gets_in() {
+fn with_a_lost_root_key_no_host_gets_in() {
     let thief = key(9);
     let root_key = founding().root;
     // An admin of its own making, and a keyring that is newer than all others.
     let chain = issue_admin(&root_key, thief.public(), NOW);
     let own = Credential::new(thief, chain, &root()).unwrap();
     let keyring = issue_admission(cluster(), &own, KeyringSecret([6; 32]), 9, NOW);
-    let mut stranger = member(9);
-    stranger.set_admission(Admission::Member {
+    let mut outsider = member(9);
+    outsider.set_admission(Admission::Member {
         root: root(),
         chain: issue_node(cluster(), &keyring, key(9).public(), NOW),
         keyring,
     });
     let mut listener = member(4);
-    assert_eq!(meet(&stranger, &mut listener, NOW).1.verdict, Ok(None));
+    assert_eq!(meet(&outsider, &mut listener, NOW).1.verdict, Ok(None));
     let mut orders = Orders::default();
     orders.insert(key(3).public(), ending(Ends::Key, Some(1)));
     listener.set_knowledge(Knowledge {
         orders: Arc::new(orders),
         ..Knowledge::default()
     });
-    let refusal = refused(&stranger, &mut listener, NOW);
+    let refusal = refused(&outsider, &mut listener, NOW);
     assert_eq!(refusal, Refusal::RemovedIssuer);
     assert!(meet(&member(5), &mut listener, NOW).0.is_ok());
 }

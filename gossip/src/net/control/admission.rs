@@ -222,7 +222,7 @@ mod tests {
     /// The first packet of QUIC can carry any address, also a member's own.
     // docs/security.md: resource exhaustion
     #[test]
-    fn forged_packets_keep_nobody_out_who_comes_by_tcp() {
+    fn forged_packets_do_not_block_tcp_clients() {
         let mut behaviour = Behaviour::new();
         for n in 0..MAX_OPENING {
             let forged = quic(&format!("10.0.0.{}", n % 8));

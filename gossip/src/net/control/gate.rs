@@ -90,10 +90,10 @@ impl Gate {
                 }
                 Verdict::WasRemoved => self.trust.report(TrustEvent::Removed),
                 Verdict::Refused(_) | Verdict::Foreign | Verdict::Malformed(_) => {
-                    self.counters.strangers_refused.add_one();
+                    self.counters.outsiders_refused.add_one();
                 }
             },
-            GateError::KeyType(_) => self.counters.strangers_refused.add_one(),
+            GateError::KeyType(_) => self.counters.outsiders_refused.add_one(),
             GateError::TimedOut(_) | GateError::Io { .. } => {
                 tracing::debug!(%address, "{error}");
                 return;

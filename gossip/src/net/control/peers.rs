@@ -77,7 +77,7 @@ pub(super) struct Up {
 
 /// Who opened the connection that stays when both sides have opened one: the smaller node id. Both
 /// sides reckon the same.
-pub(super) fn keeper(local: &NodeId, remote: &NodeId) -> Opener {
+pub(super) fn kept_side(local: &NodeId, remote: &NodeId) -> Opener {
     if local < remote {
         Opener::Us
     } else {
@@ -292,7 +292,7 @@ impl Peers {
         let settled = |open: &Connection| now.duration_since(open.since) >= SETTLED;
         let mut doubles = Vec::new();
         for (node, peer) in &self.peers {
-            if peer.has_theirs() && keeper(&self.local, node) == Opener::Them {
+            if peer.has_theirs() && kept_side(&self.local, node) == Opener::Them {
                 doubles.extend(peer.ours().filter(|(_, open)| settled(open)));
             }
         }
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_and_the_last_connection_are_news() {
+    fn only_the_first_and_the_last_connection_are_reported() {
         let (mut peers, now) = (Peers::new(LOCAL), Instant::now());
         assert!(peers.connected(A, id(1), Opener::Us, now).first);
         assert!(!peers.connected(A, id(2), Opener::Them, now).first);

@@ -35,8 +35,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_warnings_is_cut_off_and_later_ones_are_read() {
-        let (mut seldom, now) = (WarningLimiter::default(), Instant::now());
-        let mut read = |now| (0..1_000).filter(|_| seldom.may_warn(now)).count();
+        let (mut limiter, now) = (WarningLimiter::default(), Instant::now());
+        let mut read = |now| (0..1_000).filter(|_| limiter.may_warn(now)).count();
         assert_eq!((read(now), read(now), read(now + WINDOW)), (10, 0, 10));
     }
 }

@@ -88,7 +88,7 @@ fn each_datagram_is_taken_once_in_any_order_within_the_window() {
 
 // docs/security.md: replay and rollback
 #[test]
-fn an_earlier_life_is_over_once_the_next_was_heard() {
+fn an_earlier_epoch_is_over_once_the_next_was_heard() {
     let mut opener = Opener::default();
     let (old, new) = (
         sealer(1, 7).seal(&key(1), b"old").unwrap(),

@@ -4,9 +4,9 @@ use super::*;
 
 // docs/security.md: strangers among peers
 #[tokio::test]
-async fn datagrams_arrive_and_strangers_datagrams_do_not() {
-    let (a, mut b, stranger) = (start(1, 1), start(2, 1), start(3, 9));
-    stranger.net.datagrams.send(b.address, "intruder".into());
+async fn datagrams_arrive_and_outsiders_datagrams_do_not() {
+    let (a, mut b, outsider) = (start(1, 1), start(2, 1), start(3, 9));
+    outsider.net.datagrams.send(b.address, "intruder".into());
     UdpSocket::bind("127.0.0.1:0")
         .unwrap()
         .send_to(b"not even sealed", b.address)

@@ -77,7 +77,7 @@ async fn a_ticket_that_was_used_up_is_refused_with_the_reason_on_both_sides() {
     assert_eq!(by, a.net.node);
     assert!(reason.contains("has been used 1 times"), "{reason}");
     let started = Instant::now();
-    while a.net.counters.read().strangers_refused == 0 {
+    while a.net.counters.read().outsiders_refused == 0 {
         assert!(started.elapsed() < PATIENCE);
         tokio::task::yield_now().await;
     }
@@ -121,7 +121,7 @@ async fn a_removed_node_is_cut_off_and_learns_why() {
 }
 
 #[tokio::test]
-async fn a_change_of_the_keyring_reaches_who_connects_and_splits_nobody() {
+async fn a_keyring_change_reaches_connecting_nodes_without_a_split() {
     let (a, mut b) = (start(1, 1), start(2, 1));
     let (root, id) = cluster();
     let now = trust::wall_seconds();

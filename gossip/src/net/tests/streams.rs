@@ -81,7 +81,7 @@ async fn dropping_one_end_ends_the_other() {
 }
 
 #[tokio::test]
-async fn nobody_has_more_streams_than_the_limit() {
+async fn no_peer_has_more_streams_than_the_limit() {
     let (a, mut b) = (start(1, 1), start(2, 1));
     let mut held = Vec::new();
     let refused = loop {
@@ -111,11 +111,11 @@ async fn nobody_has_more_streams_than_the_limit() {
 }
 
 #[tokio::test]
-async fn a_stream_to_nobody_says_why_there_is_none() {
+async fn a_stream_to_an_unknown_node_fails_with_a_reason() {
     let a = start(1, 1);
-    let nobody = NodeSeed([9; 32]).node();
+    let unused = NodeSeed([9; 32]).node();
     let nowhere = "127.0.0.1:1".parse().unwrap();
-    let opened = a.net.control.open_stream(nobody, nowhere, PATIENCE).await;
+    let opened = a.net.control.open_stream(unused, nowhere, PATIENCE).await;
     assert!(
         matches!(opened, Err(RpcError::Unreachable(_))),
         "{opened:?}"

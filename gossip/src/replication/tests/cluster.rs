@@ -52,7 +52,7 @@ fn concurrent_edits_of_two_sides_both_survive_a_partition() {
     let desired = world.machine(2).desired();
     assert_eq!(desired.services[&service("hello")].replicas, 7);
     assert!(desired.services.contains_key(&service("other")));
-    assert_eq!(world.offences(), 0);
+    assert_eq!(world.misbehaviour(), 0);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_node_that_joins_gets_everything_at_once() {
     world.link(1, 2);
     assert!(world.run_until(start + 200, TestCluster::agrees));
     assert_eq!(world.machine(2).desired().services.len(), 100);
-    assert_eq!(world.offences(), 0);
+    assert_eq!(world.misbehaviour(), 0);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn more_than_a_push_can_carry_travels_on_by_comparison() {
     assert_eq!(world.machine(3).desired().services.len(), 60);
     let syncs = (0..4).map(|h| world.machine(h).metrics().syncs_opened);
     assert!(syncs.sum::<u64>() >= 2, "one on each hop");
-    assert_eq!(world.offences(), 0);
+    assert_eq!(world.misbehaviour(), 0);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn two_sides_that_compacted_apart_keep_the_writes_of_both() {
         assert_eq!(disk.fingerprint(), world.machine(host).fingerprint());
         assert_eq!(world.machine(host).invalid(), []);
     }
-    assert_eq!(world.offences(), 0);
+    assert_eq!(world.misbehaviour(), 0);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn a_proposal_made_during_a_compaction_lands_in_the_new_document() {
     assert_eq!(world.machine(0).desired().services.len(), 60);
     let compactions: u64 = (0..2).map(|h| world.machine(h).metrics().compactions).sum();
     assert!(compactions >= 2, "only {compactions}");
-    assert_eq!(world.offences(), 0);
+    assert_eq!(world.misbehaviour(), 0);
 }
 
 /// One run of everything bad at once. Returns the log's hash.
@@ -228,7 +228,7 @@ fn settle(world: &mut TestCluster) {
 
 fn check(world: &TestCluster, accepted: &[(ProposalId, String)]) {
     assert!(world.agrees(), "one state after faults end");
-    assert_eq!(world.offences(), 0, "{:?}", world.warnings);
+    assert_eq!(world.misbehaviour(), 0, "{:?}", world.warnings);
     let split = world
         .warnings
         .iter()

@@ -126,7 +126,7 @@ fn a_node_without_the_base_asks_once_and_gets_everything() {
     receiver.handle(said(0, answer[0].1.clone()), at(601));
     let known = receiver.observed().get(node(0)).unwrap();
     assert_eq!(known.version, Version { boot: 1, seq: 2 });
-    assert_eq!(receiver.metrics().offences, 0);
+    assert_eq!(receiver.metrics().misbehaviour, 0);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn relays_pass_on_changes_and_late_peers_catch_up() {
     // Every node may send to every other one: whole registers would be 20 times 12 kB.
     let bytes = world.bytes - before;
     assert!(bytes < 30_000, "{bytes} bytes");
-    assert_eq!(world.offences(), 0);
+    assert_eq!(world.misbehaviour(), 0);
 }
 
 fn node_of(world: &TestCluster, host: usize) -> NodeId {
@@ -183,24 +183,24 @@ fn what_liars_send_is_refused_and_counted() {
     let mut machine = machine(0);
     machine.handle(Input::Connected(node(1)), at(0));
     machine.handle(said(1, Message::Registers(vec![whole(&first)])), at(0));
-    let mut offences = 0;
+    let mut misbehaviour = 0;
     for (lie, now) in lies.into_iter().zip(1..) {
         machine.handle(said(1, Message::Registers(vec![lie])), at(now));
-        offences += 1;
+        misbehaviour += 1;
         // One that changes the life looks like news that builds on something unknown.
-        offences -= u64::from(now == 3);
-        assert_eq!(machine.metrics().offences, offences, "lie {now}");
+        misbehaviour -= u64::from(now == 3);
+        assert_eq!(machine.metrics().misbehaviour, misbehaviour, "lie {now}");
         assert_eq!(machine.observed().version(node(9)), Some(version(1)));
     }
     // The truth still gets in, and an old truth that is repeated changes nothing.
     machine.handle(said(1, Message::Registers(vec![whole(&second)])), at(20));
     machine.handle(said(1, Message::Registers(vec![whole(&first)])), at(21));
     assert_eq!(machine.observed().version(node(9)), Some(version(2)));
-    assert_eq!(machine.metrics().offences, offences);
+    assert_eq!(machine.metrics().misbehaviour, misbehaviour);
 }
 
 #[test]
-fn nobody_else_can_make_a_node_doubt_itself() {
+fn no_other_node_can_make_a_node_doubt_itself() {
     let mut machine = machine(0);
     machine.handle(Input::Connected(node(1)), at(0));
     machine.handle(Input::Report(report(1, true)), at(0));
@@ -210,5 +210,5 @@ fn nobody_else_can_make_a_node_doubt_itself() {
     machine.handle(said(1, Message::Registers(vec![whole(&forged)])), at(1));
     machine.handle_timeout(at(5_000));
     assert_eq!(machine.observed().version(node(0)).unwrap().seq, 1);
-    assert_eq!(machine.metrics().offences, 1);
+    assert_eq!(machine.metrics().misbehaviour, 1);
 }

@@ -186,7 +186,7 @@ fn a_refused_write_is_tried_again_unasked() {
 }
 
 #[test]
-fn answers_of_the_disk_to_nobody_are_ignored() {
+fn unrequested_answers_of_the_disk_are_ignored() {
     let mut machine = lone();
     assert!(
         machine

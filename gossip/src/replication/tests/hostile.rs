@@ -207,7 +207,7 @@ proptest! {
                     Effect::Proposed { id, .. } => prop_assert!(answered.insert(id)),
                     Effect::DesiredChanged
                     | Effect::ObservedChanged(_)
-                    | Effect::Former(_)
+                    | Effect::PreviousRegister(_)
                     | Effect::Evicted(_)
                     | Effect::Warning(_) => {}
                 }
@@ -244,7 +244,7 @@ fn a_lying_document_is_refused_and_its_sender_named() {
     let named = |e: &Effect| matches!(e, Effect::Warning(text) if text.contains(&node(1).short()));
     assert!(effects.iter().any(named));
     assert_eq!(machine.document_id(), before);
-    assert_eq!(machine.metrics().offences, 1);
+    assert_eq!(machine.metrics().misbehaviour, 1);
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn a_greater_document_is_asked_for_once() {
 }
 
 #[test]
-fn a_report_that_nobody_would_take_is_not_published() {
+fn an_invalid_report_is_not_published() {
     let mut machine = machine();
     let effects = machine.handle(Input::Report(named(&"x".repeat(100_000))), at(1));
     assert!(matches!(&effects[..], [Effect::Warning(_)]));
@@ -361,7 +361,7 @@ fn invented_nodes_take_a_bounded_part_of_the_memory_and_leave_room_for_the_known
     let table = machine.registers.table();
     assert!((2..5).contains(&table.len()), "{} kept", table.len());
     assert!(table.bytes() <= limits::max_table_bytes_new(3));
-    assert_eq!((warnings, machine.metrics().offences), (1, 0));
+    assert_eq!((warnings, machine.metrics().misbehaviour), (1, 0));
     machine.handle(said(Message::Registers(vec![known(2, "longer")])), at(30));
     let heard = machine.registers.table().get(node(1)).unwrap();
     assert_eq!(heard.report.name, "longer");

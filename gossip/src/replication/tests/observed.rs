@@ -91,7 +91,7 @@ fn reports_of_one_moment_are_sent_as_one() {
 }
 
 #[test]
-fn news_is_not_sent_back_and_repeated_news_goes_nowhere() {
+fn an_update_is_not_sent_back_and_a_repeated_one_goes_nowhere() {
     let mut middle = machine(0, 1);
     for peer in 1..=3 {
         middle.handle(Input::Connected(node(peer)), at(0));
@@ -111,7 +111,7 @@ fn news_is_not_sent_back_and_repeated_news_goes_nowhere() {
 }
 
 #[test]
-fn a_peer_that_passes_on_old_news_is_corrected() {
+fn a_peer_that_passes_on_old_updates_is_corrected() {
     let mut machine = machine(0, 1);
     machine.handle(Input::Connected(node(1)), at(0));
     machine.handle(push(1, vec![register(9, 1, 5, "new")]), at(0));
@@ -124,7 +124,7 @@ fn a_peer_that_passes_on_old_news_is_corrected() {
 }
 
 #[test]
-fn an_impostor_of_this_life_is_overtaken_and_reported_once() {
+fn an_impostor_of_this_epoch_is_overtaken_and_reported_once() {
     let mut machine = machine(0, 3);
     machine.handle(Input::Connected(node(1)), at(0));
     machine.handle(Input::Report(named("me")), at(0));
@@ -140,7 +140,7 @@ fn an_impostor_of_this_life_is_overtaken_and_reported_once() {
 }
 
 #[test]
-fn a_later_life_is_reported_and_an_earlier_one_is_superseded() {
+fn a_later_epoch_is_reported_and_an_earlier_one_is_superseded() {
     let mut machine = machine(0, 3);
     machine.handle(Input::Connected(node(1)), at(0));
     machine.handle(Input::Report(named("me")), at(0));
@@ -203,12 +203,12 @@ fn hostile_registers_are_counted_and_reported_once_a_minute() {
             .count();
     }
     assert_eq!(warnings, 2);
-    assert_eq!(machine.metrics().offences, 1_200);
+    assert_eq!(machine.metrics().misbehaviour, 1_200);
     assert!(machine.observed().is_empty());
 }
 
 #[test]
-fn strangers_are_not_heard() {
+fn outsiders_are_not_heard() {
     let mut machine = machine(0, 1);
     assert!(
         machine

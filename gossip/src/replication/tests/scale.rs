@@ -23,7 +23,7 @@ fn overlaid(size: usize, seed: u64) -> TestCluster {
 }
 
 #[test]
-fn news_reaches_two_hundred_nodes_in_a_few_hops() {
+fn an_update_reaches_two_hundred_nodes_in_a_few_hops() {
     let size = 200;
     let mut world = overlaid(size, 1);
     world.sync_ms = (0, 0);
@@ -65,5 +65,5 @@ fn news_reaches_two_hundred_nodes_in_a_few_hops() {
         world.now - start,
         world.messages - before
     );
-    assert_eq!(world.offences(), 0);
+    assert_eq!(world.misbehaviour(), 0);
 }

@@ -323,7 +323,7 @@ impl TestCluster {
                 Effect::Warning(text) => self.warnings.push((host, text)),
                 Effect::DesiredChanged
                 | Effect::ObservedChanged(_)
-                | Effect::Former(_)
+                | Effect::PreviousRegister(_)
                 | Effect::Evicted(_) => {}
             }
         }
@@ -455,9 +455,9 @@ impl TestCluster {
             })
     }
 
-    pub(super) fn offences(&self) -> u64 {
+    pub(super) fn misbehaviour(&self) -> u64 {
         let up = self.hosts.iter().filter_map(|host| host.machine.as_ref());
-        up.map(|machine| machine.metrics().offences).sum()
+        up.map(|machine| machine.metrics().misbehaviour).sum()
     }
 
     pub(super) fn log_hash(&self) -> blake3::Hash {

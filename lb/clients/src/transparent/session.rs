@@ -13,7 +13,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use super::{NOBODY, PROOF, Transparent, allow_foreign, is_of_address};
+use super::{PROOF, TEST_CLIENT, Transparent, allow_foreign, is_of_address};
 
 /// A port at which no container listens (`tcpmux`).
 const CLOSED: u16 = 1;
@@ -69,7 +69,7 @@ impl Transparent {
     /// Whether answers by UDP find their way back from a container: the refusal of a closed port takes it too.
     pub async fn works_for_udp(container: IpAddr) -> bool {
         let refused = async {
-            let socket = socket_from((NOBODY, 0).into(), (container, CLOSED).into()).await?;
+            let socket = socket_from((TEST_CLIENT, 0).into(), (container, CLOSED).into()).await?;
             socket.send(&[]).await?;
             socket.recv(&mut [0]).await
         };

@@ -55,12 +55,12 @@ impl ForwardAuth {
 
     pub(super) async fn ask<B: Send>(
         &self,
-        door: &Arc<HttpProxy>,
+        proxy: &Arc<HttpProxy>,
         request: &mut Request<B>,
-        visitor: ClientRequest<'_>,
+        incoming: ClientRequest<'_>,
     ) -> Result<(), Box<Response<Answer>>> {
         let question = self.question(request);
-        let answer = door.ask_service(&self.address, question, visitor).await?;
+        let answer = proxy.ask_service(&self.address, question, incoming).await?;
         if !answer.status().is_success() {
             return Err(Box::new(answer));
         }
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_but_the_other_service_says_who_asks() {
+    fn only_the_other_service_identifies_the_client() {
         let auth = ForwardAuth::new(&HttpStep::ForwardAuth {
             address: "http://auth/".to_owned(),
             request_headers: Vec::new(),

@@ -14,8 +14,8 @@ async fn asked(
     mut request: Request<()>,
 ) -> Result<Request<()>, Box<Response<Answer>>> {
     let publisher = Publisher::new([127, 0, 0, 1].into(), |_event| {});
-    let door = HttpProxy::new(&publisher, Arc::new(Certificates::default()), Vec::new());
-    let visitor = ClientRequest {
+    let proxy = HttpProxy::new(&publisher, Arc::new(Certificates::default()), Vec::new());
+    let incoming = ClientRequest {
         arrival: Arrival {
             from: ([10, 0, 0, 1], 5000).into(),
             to: ([10, 0, 0, 2], 80).into(),
@@ -26,7 +26,7 @@ async fn asked(
         service: &"shop/web".parse().unwrap(),
     };
     let (steps, mut taken) = (Steps::new(steps), StepResults::default());
-    match steps.take(&door, &mut request, visitor, &mut taken).await {
+    match steps.take(&proxy, &mut request, incoming, &mut taken).await {
         Ok(()) => Ok(request),
         Err(answer) => Err(Box::new(steps.finish(taken, *answer))),
     }
@@ -65,8 +65,8 @@ async fn paths_are_changed_and_queries_stay() {
 async fn a_refused_client_gets_an_answer() {
     let status = |answer: Result<_, Box<Response<Answer>>>| answer.unwrap_err().status();
     let networks = vec!["10.1.0.0/16".parse().unwrap()];
-    let walls = [HttpStep::AllowClients { networks }];
-    assert_eq!(status(after(&walls, "/").await), StatusCode::FORBIDDEN);
+    let allowed = [HttpStep::AllowClients { networks }];
+    assert_eq!(status(after(&allowed, "/").await), StatusCode::FORBIDDEN);
     let locked = [HttpStep::BasicAuth {
         users: Vec::new(),
         realm: Some("shop".to_owned()),

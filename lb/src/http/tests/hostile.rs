@@ -163,7 +163,7 @@ async fn streams_of_a_connection_are_counted() {
         let request = request.body(Empty::<Bytes>::new()).unwrap();
         asked.spawn(async move { sender.send_request(request).await.is_ok() });
     }
-    let pool = |house: &House| house.door.views.ports(None)[0].tally.requests;
+    let pool = |house: &House| house.proxy.views.ports(None)[0].tally.requests;
     while pool(&house) < u64::from(STREAMS) {
         tokio::task::yield_now().await;
     }

@@ -43,9 +43,9 @@ async fn http_3_is_answered_too() {
     tls.alpn_protocols = vec![b"h3".to_vec()];
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
-    let (door, stop) = (Arc::clone(&house.door), house.stop.clone());
+    let (proxy, stop) = (Arc::clone(&house.proxy), house.stop.clone());
     house.tasks.spawn(async move {
-        door.serve_quic(socket, Arc::new(tls), stop).await.unwrap();
+        proxy.serve_quic(socket, Arc::new(tls), stop).await.unwrap();
     });
 
     let mut roots = RootCertStore::empty();

@@ -18,7 +18,7 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-use crate::proxy::hop::Link;
+use crate::proxy::node_link::Link;
 use crate::proxy::{Path, Wire, was_reset};
 
 #[derive(Debug)]

@@ -238,7 +238,7 @@ async fn a_missing_daemon_and_a_dead_socket_are_the_same_to_people() {
 }
 
 #[test]
-fn a_closed_socket_says_whom_it_is_open_to() {
+fn a_closed_socket_names_its_allowed_users() {
     let directory = tempfile::tempdir().unwrap();
     let host = Host::unix(directory.path().join("api.sock"));
     std::fs::write(host.socket().unwrap(), "").unwrap();

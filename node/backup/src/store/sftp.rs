@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn why_ssh_fails_is_told() {
+    fn why_ssh_fails_is_reported() {
         let fails = ["sh", "-c", "echo 'no such host' >&2; exit 255"].map(str::to_owned);
         let store = Sftp::by(fails.to_vec(), "/x");
         let error = store.list(FileType::Config).unwrap_err();

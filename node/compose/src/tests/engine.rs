@@ -71,7 +71,7 @@ fn a_share_of_the_disks_is_read_and_shown() {
 }
 
 #[test]
-fn commands_around_the_life_of_a_container_are_read() {
+fn lifecycle_hooks_are_read() {
     let read = options(
         "post_start: [{command: chown app /data, user: root}]\n\
          pre_stop: [{command: [./flush], environment: {FAST: '1'}, privileged: true}]",

@@ -199,10 +199,10 @@ fn a_protected_path_stays_closed_beside_an_open_site() {
 ",
     );
     let networks = Vec::new();
-    let nobody = [HttpStep::AllowClients { networks }];
+    let no_client = [HttpStep::AllowClients { networks }];
     let shown = routes.iter().map(|r| (r.path.as_str(), r.steps.as_slice()));
     let shown: Vec<_> = shown.collect();
-    assert_eq!(shown, [("/admin", &nobody[..]), ("", &[])]);
+    assert_eq!(shown, [("/admin", &no_client[..]), ("", &[])]);
 }
 
 #[test]

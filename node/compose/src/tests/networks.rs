@@ -80,7 +80,7 @@ networks:
 ";
 
 #[test]
-fn addresses_and_walls_reach_the_hosts() {
+fn addresses_and_network_rules_reach_the_hosts() {
     let project = good(FIXED);
     let of = |at: usize| {
         let options = project.services[at].spec.container.as_ref();

@@ -47,7 +47,7 @@ fn reports_constraints_that_exclude_each_other() {
 }
 
 #[test]
-fn wishes_for_places_are_read() {
+fn preferences_for_places_are_read() {
     let read = service(
         "\
 deploy:
@@ -80,12 +80,12 @@ x-dunlin:
     assert_eq!(placement.strategy, Strategy::Random);
     let services: Vec<String> = placement.affinity.iter().map(ToString::to_string).collect();
     assert_eq!(services, ["shop/db", "other/cache"]);
-    let wish = |of, weight| Preference { of, weight };
+    let preference = |of, weight| Preference { of, weight };
     let on = |text: &str| Preferred::Constraint(text.parse().unwrap());
     let expected = [
-        wish(Preferred::Service("shop/cache".parse().unwrap()), -30),
-        wish(on("node.devices.nvidia > 0"), 100),
-        wish(on("node.labels.disk == ssd"), 50),
+        preference(Preferred::Service("shop/cache".parse().unwrap()), -30),
+        preference(on("node.devices.nvidia > 0"), 100),
+        preference(on("node.labels.disk == ssd"), 50),
     ];
     assert_eq!(placement.preferences, expected);
     let weights = ScoreWeights {
@@ -154,7 +154,7 @@ fn constraints_that_make_no_sense() {
 }
 
 #[test]
-fn wishes_that_make_no_sense() {
+fn preferences_that_make_no_sense() {
     let own = |line: &str, place: &str, path: &str, words: &str| {
         let path = format!("services.web.x-dunlin.{path}");
         faulty(&format!("x-dunlin:\n  {line}"), &[(place, &path, words)]);

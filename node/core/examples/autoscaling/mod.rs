@@ -179,12 +179,12 @@ pub(crate) fn run(load: &Load, season: Option<u64>) -> Found {
             mono: second * 1_000,
             wall: second * 1_000,
         };
-        let wish = scaler.step(&policy, Resources::ZERO, &seen, wanted, now);
-        if wish.replicas > wanted {
-            starting.push_back((second + STARTS, wish.replicas));
+        let decision = scaler.step(&policy, Resources::ZERO, &seen, wanted, now);
+        if decision.replicas > wanted {
+            starting.push_back((second + STARTS, decision.replicas));
         }
-        let changed = wish.replicas != wanted;
-        wanted = wish.replicas;
+        let changed = decision.replicas != wanted;
+        wanted = decision.replicas;
         while let Some((_, replicas)) = starting.pop_front_if(|(due, _)| *due <= second) {
             ready = ready.max(replicas);
         }

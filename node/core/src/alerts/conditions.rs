@@ -21,7 +21,7 @@ const CALM_MS: u64 = 10_000;
 const CALM_CRASHES_MS: u64 = 300_000;
 
 /// Milliseconds for which a failed run of a job is news.
-const JOB_NEWS_MS: u64 = 24 * 3_600_000;
+const JOB_RECENT_MS: u64 = 24 * 3_600_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Condition {
@@ -215,7 +215,7 @@ fn failed_jobs(desired: &Desired, now: Now, found: &mut Conditions) {
         let Some((Outcome::Failed, at, reason)) = last_end(job) else {
             continue;
         };
-        if at.saturating_add(JOB_NEWS_MS) < now.wall {
+        if at.saturating_add(JOB_RECENT_MS) < now.wall {
             continue;
         }
         let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));

@@ -13,7 +13,7 @@ use super::evenly::domains;
 use super::round::{ENOUGH_MS, LastRound, Round};
 use super::together::{Group, together};
 use super::turns::Turns;
-use super::vacancies::{Auction, FIRST_BACKOFF_MS, PASSING_MS};
+use super::vacancies::{Auction, FIRST_BACKOFF_MS, TRANSIENT_MS};
 use super::{Message, RoundId, company};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes;
@@ -100,7 +100,7 @@ impl Auctioneer {
     /// Something changed that may let a service find a place that had none.
     pub(crate) fn retry_now(&mut self, now: u64) {
         for service in &self.unplaced {
-            let jitter = self.rng.next_u64() % PASSING_MS;
+            let jitter = self.rng.next_u64() % TRANSIENT_MS;
             if let Some(auction) = self.auctions.get_mut(service) {
                 let at = now.max(auction.retried.saturating_add(RETRY_MS)) + jitter;
                 if at < auction.not_before {
@@ -302,12 +302,12 @@ impl Auctioneer {
                 pending.node != from || !slots.contains(&Slot::Replica(*slot))
             });
             if auction.pending.len() < before {
-                let wait = if reason.is_passing() {
-                    PASSING_MS
+                let wait = if reason.is_transient() {
+                    TRANSIENT_MS
                 } else {
                     FIRST_BACKOFF_MS
                 };
-                auction.not_before = now.mono + wait + self.rng.next_u64() % PASSING_MS;
+                auction.not_before = now.mono + wait + self.rng.next_u64() % TRANSIENT_MS;
                 touched.push(service.clone());
             }
         }
@@ -447,12 +447,12 @@ impl Auctioneer {
             out.bid(bidder, Message::Award { round: id, slots });
         }
         if awards.is_empty() && !still.is_empty() {
-            let is_passing = is_early || round.is_passing();
-            let wait = auction.back_off(is_passing, round.is_making_room());
-            let outranks = !is_passing && outranks(&service, &view.desired);
+            let is_transient = is_early || round.is_transient();
+            let wait = auction.back_off(is_transient, round.is_making_room());
+            let outranks = !is_transient && outranks(&service, &view.desired);
             auction.consider_force(round.by_force, outranks);
             auction.not_before = now.mono + wait + self.rng.next_u64() % (wait / 5).max(1);
-            if self.unplaced.insert(service.clone()) && !is_passing {
+            if self.unplaced.insert(service.clone()) && !is_transient {
                 out.effect(Effect::Event(unplaced(&service, still.len())));
             }
         } else {

@@ -117,7 +117,7 @@ impl Round {
     /// Whether the node has said that it cannot run a replica, and will not say otherwise a moment later.
     pub(super) fn is_refused(&self, by: NodeId) -> bool {
         let mut refusals = self.refusals.iter();
-        refusals.any(|(node, reasons)| *node == by && !reasons.iter().all(Reason::is_passing))
+        refusals.any(|(node, reasons)| *node == by && !reasons.iter().all(Reason::is_transient))
     }
 
     /// Waits no longer for a node. Returns whether it was waited for.
@@ -155,9 +155,9 @@ impl Round {
     }
 
     /// Whether some node refused for transient reasons only.
-    pub(super) fn is_passing(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         let mut refusals = self.refusals.iter();
-        refusals.any(|(_, reasons)| reasons.iter().all(Reason::is_passing))
+        refusals.any(|(_, reasons)| reasons.iter().all(Reason::is_transient))
     }
 
     pub(super) fn is_making_room(&self) -> bool {

@@ -21,7 +21,7 @@ pub(super) const FIRST_BACKOFF_MS: u64 = 250;
 const MAX_BACKOFF_MS: u64 = 5_000;
 
 /// Milliseconds before asking again when the refusals were of a kind that passes by itself.
-pub(super) const PASSING_MS: u64 = 100;
+pub(super) const TRANSIENT_MS: u64 = 100;
 
 /// Milliseconds before the second look whether the place of a project's data is known.
 const FIRST_LOOK_MS: u64 = 10;
@@ -124,7 +124,7 @@ impl Auction {
     pub(super) fn next_look(&self, now: u64) -> u64 {
         let until = self.patient_until.unwrap_or(now);
         let waited = (now + PATIENCE_MS).saturating_sub(until);
-        now + (waited / 4).clamp(FIRST_LOOK_MS, PASSING_MS)
+        now + (waited / 4).clamp(FIRST_LOOK_MS, TRANSIENT_MS)
     }
 
     /// Of these slots, those for which others may make way now.
@@ -169,12 +169,12 @@ impl Auction {
     }
 
     /// Counts a round that placed nothing; returns the wait before the next in milliseconds.
-    pub(super) fn back_off(&mut self, passing: bool, making_room: bool) -> u64 {
+    pub(super) fn back_off(&mut self, transient: bool, making_room: bool) -> u64 {
         if making_room {
             return MAKING_ROOM_MS;
         }
-        if passing {
-            return PASSING_MS;
+        if transient {
+            return TRANSIENT_MS;
         }
         let doublings = self.failed_rounds.min(10);
         self.failed_rounds = self.failed_rounds.saturating_add(1);

@@ -54,7 +54,7 @@ enum Insertion {
     Known,
     NoRoom,
     /// It is kept, or has ended what was kept of its node. These had to go for it.
-    News(Vec<NodeId>),
+    Changed(Vec<NodeId>),
 }
 
 impl Holders {
@@ -88,7 +88,7 @@ impl Holders {
         if volumes.is_empty() {
             self.kept.remove(node);
             self.changed(node, now);
-            return Insertion::News(Vec::new());
+            return Insertion::Changed(Vec::new());
         }
         let Some(gone) = self.kept.put(register, needs) else {
             return Insertion::NoRoom;
@@ -97,7 +97,7 @@ impl Holders {
             self.changed(*other, now);
         }
         self.changed(node, now);
-        Insertion::News(gone)
+        Insertion::Changed(gone)
     }
 
     /// What is kept of a node is another register than before, or none.
@@ -217,7 +217,7 @@ impl Engine {
                 self.complain(node, text, out);
                 false
             }
-            Insertion::News(gone) => {
+            Insertion::Changed(gone) => {
                 for node in gone {
                     self.forget_volumes(node, out);
                 }
@@ -287,13 +287,13 @@ impl Engine {
             return;
         };
         let node = register.node();
-        let is_news = self.take_holder(&register, out);
+        let is_new = self.take_holder(&register, out);
         let volumes = &register.view().report.volumes;
         let kept = self.holders.kept.get(node);
         if kept.is_some_and(|kept| kept.view().report.volumes == *volumes) {
             self.holders.queue.heard_from(from, node);
         }
-        if !is_news {
+        if !is_new {
             return;
         }
         if volumes.is_empty() {

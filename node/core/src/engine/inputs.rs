@@ -12,7 +12,7 @@ use dunlin_state::model::{ClosedPort, Load, NodeId, ServiceKey, StandbyCopy};
 use super::{Engine, FORGET_GONE_MS, FORGET_LEFT_MS, OWN_PERSIST, STALL_MS, note};
 use crate::cluster::liveness::NodeHealth;
 use crate::handover;
-use crate::io::{Effect, Input, VolumeNews, Write};
+use crate::io::{Effect, Input, VolumeEvent, Write};
 use crate::secrets::Answer;
 use crate::wire::{PeerMessage, decode};
 
@@ -116,7 +116,7 @@ impl Engine {
             Input::Seen(address) => self.membership_input(membership::Input::Call { address }, out),
             Input::Moved(address) => self.on_moved(address, out),
             Input::Rules(rules) => self.on_rules(rules, out),
-            Input::Volume(news) => self.on_volume(news, out),
+            Input::Volume(of_volume) => self.on_volume(of_volume, out),
             Input::Copies(copies) => self.on_copies(copies, out),
             Input::Handover(change) => self.on_handover(change, out),
             Input::Secret(answer) => self.on_secret(answer, out),
@@ -206,17 +206,17 @@ impl Engine {
         }
     }
 
-    fn on_volume(&mut self, news: VolumeNews, out: &mut Vec<Effect>) {
-        let requests = match news {
-            VolumeNews::Put(volume) => self.controller.put_volume(volume, 0, self.now),
-            VolumeNews::Taken(volume, generation) => {
+    fn on_volume(&mut self, of_volume: VolumeEvent, out: &mut Vec<Effect>) {
+        let requests = match of_volume {
+            VolumeEvent::Put(volume) => self.controller.put_volume(volume, 0, self.now),
+            VolumeEvent::Taken(volume, generation) => {
                 self.controller.put_volume(volume, generation, self.now)
             }
-            VolumeNews::TakenOver(volume, generation) => {
+            VolumeEvent::TakenOver(volume, generation) => {
                 self.controller.take_over(volume, generation, self.now)
             }
-            VolumeNews::Dropped(volume) => self.controller.drop_volume(&volume, self.now),
-            VolumeNews::Saved(volume, mark) => self.controller.mark_saved(&volume, mark, self.now),
+            VolumeEvent::Dropped(volume) => self.controller.drop_volume(&volume, self.now),
+            VolumeEvent::Saved(volume, mark) => self.controller.mark_saved(&volume, mark, self.now),
         };
         self.carry_out(requests, out);
     }

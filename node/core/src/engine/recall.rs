@@ -29,7 +29,7 @@ pub(super) struct Recall {
     peers: BTreeSet<NodeId>,
     /// When no further answer is waited for; `None` while there is no peer.
     until: Option<u64>,
-    former: Option<Arc<Register>>,
+    previous: Option<Arc<Register>>,
 }
 
 impl Recall {
@@ -67,14 +67,14 @@ impl Engine {
     }
 
     /// A peer knows a former register of this node.
-    pub(super) fn on_former(&mut self, register: Arc<Register>) {
+    pub(super) fn on_previous_register(&mut self, register: Arc<Register>) {
         let soon = self.now.mono.saturating_add(MORE_MS);
         let Some(recall) = &mut self.recall else {
             return;
         };
-        let known = recall.former.as_ref().map(|known| known.version());
+        let known = recall.previous.as_ref().map(|known| known.version());
         if known < Some(register.version()) {
-            recall.former = Some(register);
+            recall.previous = Some(register);
         }
         recall.until = recall.until.map(|until| until.min(soon));
     }
@@ -88,7 +88,7 @@ impl Engine {
         let register = envelope.and_then(|e| Register::open(e, None, &*self.seal).ok());
         let boot = self.config.member.boot;
         if let Some(register) = register.filter(|r| r.version().boot < boot) {
-            self.on_former(Arc::new(register));
+            self.on_previous_register(Arc::new(register));
         }
     }
 
@@ -99,10 +99,10 @@ impl Engine {
         let Some(recall) = self.recall.take_if(due) else {
             return;
         };
-        let former = recall.former.as_ref().map(|register| register.view());
+        let previous = recall.previous.as_ref().map(|register| register.view());
         let requests = self
             .controller
-            .recall(former.map(|view| &view.report), self.now);
+            .recall(previous.map(|view| &view.report), self.now);
         self.carry_out(requests, out);
         self.replication_input(replication::Input::Release, out);
         out.push(note(false));

@@ -163,7 +163,9 @@ impl Engine {
                     self.carry_out(requests, out);
                 }
                 replication::Effect::ObservedChanged(nodes) => self.on_observed(&nodes, out),
-                replication::Effect::Former(register) => self.on_former(register),
+                replication::Effect::PreviousRegister(register) => {
+                    self.on_previous_register(register)
+                }
                 replication::Effect::Evicted(nodes) => self.on_evicted(&nodes, out),
                 replication::Effect::Warning(text) => out.push(warning(text)),
             }

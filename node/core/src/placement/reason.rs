@@ -97,7 +97,7 @@ impl From<Elsewhere> for Reason {
 
 impl Reason {
     /// Whether the same question may well be answered otherwise within a second.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Busy | Self::MakingRoom | Self::StaleSpec | Self::Lapsed | Self::HoldsSlot => {
                 true

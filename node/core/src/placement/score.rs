@@ -52,7 +52,7 @@ pub(super) fn score(spec: &ServiceSpec, service: &ServiceKey, node: &NodeView) -
 }
 
 fn preferences(spec: &ServiceSpec, node: &NodeView) -> i64 {
-    let Wishes { company, node } = wishes(spec, node);
+    let PreferenceScores { company, node } = preference_scores(spec, node);
     company
         .saturating_add(node)
         .saturating_mul(PREFERENCE_WEIGHT)
@@ -60,15 +60,15 @@ fn preferences(spec: &ServiceSpec, node: &NodeView) -> i64 {
 
 /// The weights of the preferences that a node fulfils.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct PreferenceScores {
     /// The sum for preferences about other services on the node.
     pub(crate) company: i64,
     /// The sum for preferences about the node itself.
     pub(crate) node: i64,
 }
 
-pub(crate) fn wishes(spec: &ServiceSpec, node: &NodeView) -> Wishes {
-    let mut sums = Wishes::default();
+pub(crate) fn preference_scores(spec: &ServiceSpec, node: &NodeView) -> PreferenceScores {
+    let mut sums = PreferenceScores::default();
     for preference in &spec.placement.preferences {
         let weight = i64::from(preference.weight);
         match &preference.of {

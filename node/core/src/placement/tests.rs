@@ -247,7 +247,7 @@ fn what_is_only_on_offer_is_a_passing_reason() {
     node.offered.cpu_millis = 3_500;
     let verdict = judge(&spec, &key("web"), &node);
     assert_eq!(verdict, Verdict::Refused(vec![Reason::Busy]));
-    assert!(Reason::Busy.is_passing());
+    assert!(Reason::Busy.is_transient());
 }
 
 #[test]

@@ -166,9 +166,9 @@ impl Reconciler {
 
     /// Takes back what this node had before it forgot that, as others remember it: the volumes, and the ends of
     /// programs that are not to run again. What still runs was found by the runtimes.
-    pub(crate) fn recall(&mut self, former: Option<&NodeReport>, view: &ClusterView, now: Now) {
-        let (volumes, claims) = match former {
-            Some(former) => (&former.volumes[..], &former.claims[..]),
+    pub(crate) fn recall(&mut self, previous: Option<&NodeReport>, view: &ClusterView, now: Now) {
+        let (volumes, claims) = match previous {
+            Some(previous) => (&previous.volumes[..], &previous.claims[..]),
             None => (&[][..], &[][..]),
         };
         self.shared.volumes.recall(volumes, now);

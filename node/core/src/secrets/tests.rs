@@ -43,11 +43,11 @@ fn operator(namespaces: &[&str]) -> Role {
 /// Whether a holder of `shop/pw` gives its key to this node for this proof.
 fn gives(from: PublicKey, chain: &Chain, revoked: &[PublicKey]) -> bool {
     let me = NodeId::from_bytes(founder().public().0);
-    let mut keeper = SecretKeys::new(me);
-    keeper.set_authority(Some(founding().root.public()), Vec::new());
+    let mut keys = SecretKeys::new(me);
+    keys.set_authority(Some(founding().root.public()), Vec::new());
     let secret: ItemKey = "shop/pw".parse().unwrap();
     let content = ContentId([7; 16]);
-    keeper.held.insert(secret.clone(), content);
+    keys.held.insert(secret.clone(), content);
     let mut desired = Desired::default();
     let trust = Arc::make_mut(&mut desired.trust);
     for key in revoked {
@@ -78,7 +78,7 @@ fn gives(from: PublicKey, chain: &Chain, revoked: &[PublicKey]) -> bool {
         proof: Some(chain.encode().into()),
     };
     let mut out = Outbox::new(me);
-    keeper.message(NodeId::from_bytes(from.0), want, view, now(), &mut out);
+    keys.message(NodeId::from_bytes(from.0), want, view, now(), &mut out);
     !out.is_empty()
 }
 
@@ -123,12 +123,12 @@ fn a_proof_is_worth_nothing_to_others_or_after_a_removal() {
 #[test]
 fn a_peer_is_answered_once_in_a_while_and_gifts_are_taken_from_who_was_asked() {
     let me = NodeId::from_bytes([1; 32]);
-    let mut keeper = SecretKeys::new(me);
+    let mut keys = SecretKeys::new(me);
     let secret: ItemKey = "shop/pw".parse().unwrap();
     let peer = NodeId::from_bytes([2; 32]);
-    assert!(keeper.note_answer(peer, &secret, 1_000));
-    assert!(!keeper.note_answer(peer, &secret, 1_000 + ANSWER_INTERVAL_MS - 1));
-    assert!(keeper.note_answer(peer, &secret, 1_000 + ANSWER_INTERVAL_MS));
+    assert!(keys.note_answer(peer, &secret, 1_000));
+    assert!(!keys.note_answer(peer, &secret, 1_000 + ANSWER_INTERVAL_MS - 1));
+    assert!(keys.note_answer(peer, &secret, 1_000 + ANSWER_INTERVAL_MS));
     let (cluster, used) = (Cluster::new(me), BTreeSet::new());
     let view = View {
         cluster: &cluster,
@@ -141,18 +141,18 @@ fn a_peer_is_answered_once_in_a_while_and_gifts_are_taken_from_who_was_asked() {
         sealed: Bytes::from_static(b"unasked"),
     };
     let mut out = Outbox::new(me);
-    keeper.message(peer, give, view, now(), &mut out);
+    keys.message(peer, give, view, now(), &mut out);
     assert!(out.is_empty());
 }
 
 #[test]
 fn answers_that_are_remembered_are_bounded() {
-    let mut keeper = SecretKeys::new(NodeId::from_bytes([1; 32]));
+    let mut keys = SecretKeys::new(NodeId::from_bytes([1; 32]));
     let secret: ItemKey = "shop/pw".parse().unwrap();
     for n in 0..2 * MAX_ANSWERED as u64 {
         let mut key = [0; 32];
         key[..8].copy_from_slice(&n.to_be_bytes());
-        let _noted = keeper.note_answer(NodeId::from_bytes(key), &secret, 1_000);
+        let _noted = keys.note_answer(NodeId::from_bytes(key), &secret, 1_000);
     }
-    assert_eq!(keeper.answered.len(), MAX_ANSWERED);
+    assert_eq!(keys.answered.len(), MAX_ANSWERED);
 }

@@ -12,7 +12,7 @@ fn answer(digest: Option<&str>, local: bool) -> ImageContent {
 }
 
 #[test]
-fn a_tag_keeps_its_content_until_somebody_asks_for_the_newest() {
+fn a_tag_keeps_its_content_until_the_newest_is_requested() {
     let want = |newest, known: Option<&str>| Wanted {
         newest,
         known: known.map(str::to_owned),

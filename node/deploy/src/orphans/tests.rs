@@ -49,7 +49,7 @@ fn a_renamed_service_gives_its_port_and_its_data() {
 }
 
 #[test]
-fn what_is_for_many_costs_nobody_a_stop() {
+fn what_is_for_many_stops_no_replica() {
     let table = [
         (
             "/var/run/docker.sock:/var/run/docker.sock",

@@ -36,33 +36,33 @@ pub(super) enum Place {
 ///
 /// # Errors
 /// When they would replace what may be somebody else's, or begin anew beside their own data.
-pub(super) fn place(scene: &DeployContext<'_>) -> Result<Place, Refusal> {
+pub(super) fn place(deploy: &DeployContext<'_>) -> Result<Place, Refusal> {
     let Project {
         name,
         namespace,
         origin,
         ..
-    } = scene.project;
+    } = deploy.project;
     let default = ServiceKey::DEFAULT_NAMESPACE;
-    let made_in = |namespace: &str| has_made(name, namespace, scene.snapshot);
+    let made_in = |namespace: &str| has_made(name, namespace, deploy.snapshot);
     if origin.has_namespace || made_in(namespace) {
-        scene.check_replaced(namespace)?;
+        deploy.check_replaced(namespace)?;
         return Ok(Place::Own);
     }
     if made_in(default) {
-        scene.check_replaced(default)?;
+        deploy.check_replaced(default)?;
         return Ok(Place::Default);
     }
-    if scene.has_data_in(namespace) {
-        scene.check_replaced(namespace)?;
+    if deploy.has_data_in(namespace) {
+        deploy.check_replaced(namespace)?;
         return Ok(Place::Own);
     }
-    if scene.is_of_earlier_release()? {
-        scene.check_replaced(default)?;
+    if deploy.is_of_earlier_release()? {
+        deploy.check_replaced(default)?;
         return Ok(Place::Default);
     }
-    scene.check_replaced(namespace)?;
-    scene.check_copies()?;
+    deploy.check_replaced(namespace)?;
+    deploy.check_copies()?;
     Ok(Place::Own)
 }
 

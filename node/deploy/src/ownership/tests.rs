@@ -36,13 +36,13 @@ impl Cluster {
 
     /// Where a project would go, or the refusal with its advice.
     fn place(&self, project: &Project, is_named: bool) -> Result<Place, String> {
-        let scene = DeployContext {
+        let deploy = DeployContext {
             project,
             is_named,
             snapshot: &self.0,
             known: &known(project, &self.0),
         };
-        place(&scene)
+        place(&deploy)
             .map_err(|refusal| format!("{refusal}; {}", refusal.advice().unwrap_or_default()))
     }
 }

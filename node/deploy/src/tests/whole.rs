@@ -297,7 +297,7 @@ services:
 }
 
 #[test]
-fn what_is_deployed_keeps_its_tag_until_somebody_wants_the_newest() {
+fn a_deployed_service_keeps_its_tag_until_the_newest_is_requested() {
     let text = "services: {web: {image: 'nginx:1'}}\n";
     let mut then = cluster();
     let image = |image: &str| ServiceSpec {

@@ -65,8 +65,8 @@ impl Inner {
     }
 
     async fn take_over(&self, engine: &Engine, container: ContainerSummary) -> Option<Found> {
-        let former = self.former(container)?;
-        let (container, labelled) = (former.container, former.labelled);
+        let previous = self.previous(container)?;
+        let (container, labelled) = (previous.container, previous.labelled);
         // Waited for first, then looked at: nothing that happens in between is missed.
         let ended = self.waiters.wait(&container);
         let found = engine.inspect(&container).await.ok()?;
@@ -92,7 +92,7 @@ impl Inner {
                 })
             }
             None if state.running == Some(true) => {
-                self.note_life(&container, &found);
+                self.note_start(&container, &found);
                 Some(Found {
                     adopted: adopted(None),
                     ended: Some(self.tied(engine, &found, ended)),

@@ -27,7 +27,7 @@ pub(super) async fn act(
     engine: &Engine,
     container: &str,
     act: &FileAct,
-    wires: &mut ExecStdio,
+    stdio: &mut ExecStdio,
 ) -> Option<Result<i32, String>> {
     match tokio::time::timeout(INSPECT_LIMIT, engine.inspect(container)).await {
         Ok(Ok(_there)) => {}
@@ -35,7 +35,7 @@ pub(super) async fn act(
         Ok(Err(error)) => return Some(Err(message(&error))),
         Err(_elapsed) => return Some(Err(SILENT.to_owned())),
     }
-    let ExecStdio { input, output, cut } = wires;
+    let ExecStdio { input, output, cut } = stdio;
     let acting = async {
         match act {
             FileAct::Look(path) => look(engine, container, path, output).await,

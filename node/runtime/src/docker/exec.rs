@@ -24,12 +24,12 @@ impl Inner {
         &self,
         id: &WorkloadId,
         order: &ExecOrder,
-        wires: &mut ExecStdio,
+        stdio: &mut ExecStdio,
     ) -> Option<Result<i32, String>> {
         let engine = self.client()?;
         let name = self.owner.name(id);
         if let Some(act) = &order.files {
-            return copy::act(&engine, &name, act, wires).await;
+            return copy::act(&engine, &name, act, stdio).await;
         }
         let created = engine.client.create_exec(&name, options(order));
         let silent = || SILENT.to_owned();
@@ -54,7 +54,7 @@ impl Inner {
         if let Some(size) = order.terminal {
             resize(&engine, &command, size).await;
         }
-        let attended = attend(&engine, &command, (output, input), wires).await;
+        let attended = attend(&engine, &command, (output, input), stdio).await;
         match attended {
             Attended::Ended => Some(exit_code(&engine, &command).await.map(clamp)),
             Attended::Broken(error) => Some(Err(error)),
@@ -98,13 +98,13 @@ async fn attend(
     engine: &Engine,
     command: &str,
     (mut output, input): (Output, Input),
-    wires: &mut ExecStdio,
+    stdio: &mut ExecStdio,
 ) -> Attended {
     let ExecStdio {
         input: orders,
         output: to,
         cut,
-    } = wires;
+    } = stdio;
     let printing = async {
         while let Some(piece) = output.next().await {
             match piece {

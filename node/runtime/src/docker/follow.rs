@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use super::super::{Ending, signal};
 use super::execute::INSPECT_LIMIT;
-use super::listening::life;
+use super::listening::process_handle;
 use super::start::status;
 use super::{Engine, Inner, connect};
 
@@ -100,7 +100,7 @@ impl Inner {
             .and_then(|found| found.state);
         state.is_some_and(|state| {
             let pid = state.pid.filter(|_| !engine.remote);
-            state.running == Some(true) && pid.is_none_or(life::runs)
+            state.running == Some(true) && pid.is_none_or(process_handle::runs)
         })
     }
 
@@ -240,7 +240,7 @@ impl Inner {
                 let state = found.state.clone().unwrap_or_default();
                 let ending = match state.running {
                     // What was reported is the end of an earlier life.
-                    Some(true) if self.is_awaited_life(container, &state) => None,
+                    Some(true) if self.is_awaited_start(container, &state) => None,
                     // Somebody has started it again, and it may have another address now: the next attempt
                     // takes it over.
                     Some(true) => code.or(Some(Ending::Lost)),
@@ -267,9 +267,9 @@ impl Inner {
         }
     }
 
-    fn is_awaited_life(&self, container: &str, state: &ContainerState) -> bool {
+    fn is_awaited_start(&self, container: &str, state: &ContainerState) -> bool {
         let began = state.started_at.as_deref();
-        self.waiters.is_same_life(container, began)
+        self.waiters.is_same_start(container, began)
     }
 
     /// How a container has ended, for whoever decides whether it starts again. One that was stopped from

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_engine_is_told_their_names_in_place_of_a_number() {
+    fn the_engine_gets_their_names_in_place_of_a_number() {
         let mut requests = [request(1), request(-1)];
         assign(&mut requests, 2, &BTreeMap::from([(0, true)]));
         assert_eq!(requests[0].count, None);

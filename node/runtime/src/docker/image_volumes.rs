@@ -14,8 +14,8 @@ use dunlin_state::model::{RunId, VolumeId, VolumeMount};
 
 use super::super::StartError;
 use super::create::volume_mount;
-use super::former::Former;
 use super::images::Image;
+use super::previous::PreviousContainer;
 use super::{Engine, Inner};
 
 impl Inner {
@@ -26,7 +26,7 @@ impl Inner {
         engine: &Engine,
         workload: &Workload,
         image: &Image,
-        former: &[Former],
+        previous: &[PreviousContainer],
         body: &mut ContainerCreateBody,
     ) -> Result<(), StartError> {
         let config = image.found.config.as_ref();
@@ -39,7 +39,7 @@ impl Inner {
             return Ok(());
         }
         places.sort_unstable();
-        let inherited = self.engines_volumes(engine, former).await;
+        let inherited = self.engines_volumes(engine, previous).await;
         let mut mounts = Vec::new();
         for place in places {
             if let Some(name) = inherited.get(plain(&place)) {
@@ -79,9 +79,9 @@ impl Inner {
     async fn engines_volumes(
         &self,
         engine: &Engine,
-        former: &[Former],
+        previous: &[PreviousContainer],
     ) -> BTreeMap<String, String> {
-        let Some(newest) = former.first() else {
+        let Some(newest) = previous.first() else {
             return BTreeMap::new();
         };
         let found = engine.inspect(&newest.container).await.unwrap_or_default();

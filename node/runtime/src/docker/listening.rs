@@ -10,7 +10,7 @@
 //! The same look shows when a container has ended ([`life`]), should its engine not say so.
 
 mod changes;
-pub(super) mod life;
+pub(super) mod process_handle;
 mod window;
 
 use std::future::pending;
@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
 use self::changes::{Changes, Ports};
-use self::life::Life;
+use self::process_handle::ProcessHandle;
 use self::window::{Count, Socket, Window};
 use super::{DockerRuntime, Inner, create, sources};
 
@@ -62,7 +62,7 @@ struct Listening {
     running: Running,
     since: Instant,
     sight: Sight,
-    life: Option<Life>,
+    process_handle: Option<ProcessHandle>,
 }
 
 enum Sight {
@@ -103,9 +103,9 @@ impl DockerRuntime {
             running: running.clone(),
             since: Instant::now(),
             sight: Sight::Unopened,
-            life: None,
+            process_handle: None,
         };
-        let news = stream::unfold(Some(listening), |listening| async {
+        let reports = stream::unfold(Some(listening), |listening| async {
             let mut listening = listening?;
             let id = listening.running.id.clone();
             let Some(learned) = listening.changed().await else {
@@ -118,7 +118,7 @@ impl DockerRuntime {
             };
             Some((event, Some(listening)))
         });
-        news.chain(stream::pending()).boxed()
+        reports.chain(stream::pending()).boxed()
     }
 }
 
@@ -139,7 +139,11 @@ impl Listening {
                 }
                 Sight::Open(view) => {
                     sleep_until(view.next).await;
-                    if self.life.as_ref().is_some_and(Life::is_over) {
+                    if self
+                        .process_handle
+                        .as_ref()
+                        .is_some_and(ProcessHandle::is_over)
+                    {
                         return None;
                     }
                     view.look(self.since)
@@ -184,7 +188,7 @@ impl Listening {
         Some(match opening.await.ok()? {
             Ok(window) => {
                 // The number is that of this container: the namespace has its address.
-                self.life = Life::of(pid);
+                self.process_handle = ProcessHandle::of(pid);
                 (Sight::Open(Box::new(View::new(window, addresses))), None)
             }
             Err(error) => {

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use bollard::models::Network;
 use tracing::{debug, warn};
 
-use super::rules::Standing;
-use super::walls::device_of;
+use super::bridges::device_of;
+use super::rules::Installed;
 use super::{Engine, Inner, rules};
 
 /// How long people are told.
@@ -24,7 +24,7 @@ pub(super) struct LostRules(Mutex<State>);
 #[derive(Debug, Clone, Default)]
 struct State {
     /// The rules after the last sweep: not every host lets the daemon make them.
-    left: Standing,
+    left: Installed,
     /// When rules were last found missing.
     lost: Option<Instant>,
 }
@@ -71,12 +71,12 @@ impl Inner {
     }
 
     /// Notes which rules there are now that all have been put back.
-    pub(super) async fn note_standing(&self, engine: &Engine) {
+    pub(super) async fn note_installed(&self, engine: &Engine) {
         if engine.remote {
             return;
         }
-        if let Ok(standing) = rules::standing().await {
-            self.lost.state().left = standing;
+        if let Ok(installed) = rules::installed().await {
+            self.lost.state().left = installed;
         }
     }
 
@@ -85,33 +85,33 @@ impl Inner {
         if engine.remote || left.is_empty() {
             return Vec::new();
         }
-        let standing = match rules::standing().await {
-            Ok(standing) => standing,
+        let installed = match rules::installed().await {
+            Ok(installed) => installed,
             Err(error) => {
                 debug!(%error, "routing rules cannot be read");
                 return Vec::new();
             }
         };
         let networks = self.bridges(engine).await.unwrap_or_default();
-        gone((&left, &standing), &self.clients.returning(), &networks)
+        gone((&left, &installed), &self.clients.returning(), &networks)
     }
 }
 
 /// What has lost its rule since the last sweep, of the containers and networks that need one.
 fn gone(
-    (left, standing): (&Standing, &Standing),
+    (left, installed): (&Installed, &Installed),
     returning: &BTreeSet<Ipv4Addr>,
     networks: &[Network],
 ) -> Vec<String> {
     let returns = returning.iter().filter(|container| {
-        left.returns.contains(*container) && !standing.returns.contains(*container)
+        left.returns.contains(*container) && !installed.returns.contains(*container)
     });
     let returns = returns.map(|container| {
         format!("answers of {container} to clients of other hosts do not come back")
     });
     let open = networks.iter().filter(|network| {
         let device = device_of(network);
-        device.is_some_and(|d| left.seals.contains(d) && !standing.seals.contains(d))
+        device.is_some_and(|d| left.seals.contains(d) && !installed.seals.contains(d))
     });
     let open = open.map(|network| {
         let name = network.name.as_deref().unwrap_or_default();
@@ -133,7 +133,7 @@ mod tests {
             });
             serde_json::from_value(network).unwrap()
         };
-        let left = Standing {
+        let left = Installed {
             returns: containers[..2].iter().copied().collect(),
             seals: ["dl1".to_owned(), "dl2".to_owned()].into(),
         };
@@ -141,7 +141,7 @@ mod tests {
         // The third was refused its rule, and the first has ended.
         let needed = containers[1..].iter().copied().collect();
         assert!(gone((&left, &left), &needed, &networks).is_empty());
-        let missing = gone((&left, &Standing::default()), &needed, &networks);
+        let missing = gone((&left, &Installed::default()), &needed, &networks);
         assert_eq!(missing.len(), 2, "{missing:?}");
         assert!(missing[0].contains("172.30.0.2") && missing[1].contains("back"));
     }

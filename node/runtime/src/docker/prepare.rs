@@ -9,7 +9,7 @@ use bollard::models::ImageInspect;
 use dunlin_core::io::Workload;
 
 use super::super::{StartContext, StartError};
-use super::former::Former;
+use super::previous::PreviousContainer;
 use super::{Engine, Inner};
 
 /// Where the kernel lists the programs that run those of other machines.
@@ -22,8 +22,11 @@ impl Inner {
         context: StartContext<'_>,
     ) -> Result<(), StartError> {
         let engine = self.engine_to_start()?;
-        let formers = self.formers(&engine, &workload.id.slot).await?;
-        if formers.iter().any(|former| former.is_like(workload)) {
+        let previous_containers = self.previous_containers(&engine, &workload.id.slot).await?;
+        if previous_containers
+            .iter()
+            .any(|previous| previous.is_like(workload))
+        {
             return Ok(());
         }
         let image = self.image(&engine, workload, &context).await?;
@@ -42,10 +45,15 @@ impl Inner {
         let engine = self.engine_to_start()?;
         let _starting = self.waiters.starting(&self.owner.name(&workload.id));
         let surroundings = self.surroundings(&engine, workload).await?;
-        let formers = self.formers(&engine, &workload.id.slot).await?;
+        let previous_containers = self.previous_containers(&engine, &workload.id.slot).await?;
         let setting = &surroundings.setting;
-        let formers = self.sort_out(&engine, workload, setting, formers).await;
-        if formers.iter().any(|former| former.fits(workload, setting)) {
+        let previous_containers = self
+            .sort_out(&engine, workload, setting, previous_containers)
+            .await;
+        if previous_containers
+            .iter()
+            .any(|previous| previous.fits(workload, setting))
+        {
             return Ok(());
         }
         let image = self.image(&engine, workload, &context).await?;
@@ -54,12 +62,12 @@ impl Inner {
                 &engine,
                 workload,
                 &image,
-                (&formers, &surroundings),
+                (&previous_containers, &surroundings),
                 &context,
             )
             .await?;
-        let entered = match &surroundings.rooms {
-            Some(rooms) => self.enter(&engine, &container, rooms).await,
+        let entered = match &surroundings.attached {
+            Some(attached) => self.enter(&engine, &container, attached).await,
             None => Ok(()),
         };
         if entered.is_err() {
@@ -74,18 +82,18 @@ impl Inner {
         engine: &Engine,
         workload: &Workload,
         setting: &str,
-        formers: Vec<Former>,
-    ) -> Vec<Former> {
-        let is_useless = |former: &Former| {
-            let id = &former.labelled.id;
+        previous_containers: Vec<PreviousContainer>,
+    ) -> Vec<PreviousContainer> {
+        let is_useless = |previous: &PreviousContainer| {
+            let id = &previous.labelled.id;
             // Another attempt may be about to start what it has just made.
             let is_free = *id == workload.id || !self.waiters.is_starting(&self.owner.name(id));
-            former.is_new && is_free && !former.fits(workload, setting)
+            previous.is_new && is_free && !previous.fits(workload, setting)
         };
-        let (useless, others): (Vec<Former>, Vec<Former>) =
-            formers.into_iter().partition(is_useless);
-        for former in useless {
-            self.discard(engine, &former.container).await;
+        let (useless, others): (Vec<PreviousContainer>, Vec<PreviousContainer>) =
+            previous_containers.into_iter().partition(is_useless);
+        for previous in useless {
+            self.discard(engine, &previous.container).await;
         }
         others
     }

@@ -73,7 +73,7 @@ impl Inner {
             return;
         };
         let range = range.to_string();
-        if rules.lines().any(|line| is_former(line, &range)) {
+        if rules.lines().any(|line| is_outdated(line, &range)) {
             // Of a daemon that was killed, and had other addresses, or of an earlier release.
             close_firewall().await;
             rules.clear();
@@ -206,7 +206,7 @@ async fn fill_chain() {
 }
 
 /// Whether a rule is one of Dunlin's, but not as it would be written now.
-fn is_former(line: &str, range: &str) -> bool {
+fn is_outdated(line: &str, range: &str) -> bool {
     line.contains(COMMENT) && !(line.contains(range) && line.ends_with(CHAIN))
 }
 
@@ -254,9 +254,9 @@ mod tests {
         let listed = format!(
             "-A INPUT -d 10.93.0.0/16 -i br-+ -m comment --comment \"{COMMENT}\" -j {CHAIN}"
         );
-        assert!(!is_former(&listed, "10.93.0.0/16") && is_former(&listed, "198.18.0.0/16"));
+        assert!(!is_outdated(&listed, "10.93.0.0/16") && is_outdated(&listed, "198.18.0.0/16"));
         let earlier = listed.replace(CHAIN, "ACCEPT");
-        assert!(is_former(&earlier, "10.93.0.0/16"));
+        assert!(is_outdated(&earlier, "10.93.0.0/16"));
         assert!(admits(&listed, "br-+") && !admits(&listed, "docker0"));
         assert!(
             !is_strict(&format!("-P INPUT ACCEPT\n{listed}\n")),

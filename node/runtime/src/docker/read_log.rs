@@ -5,7 +5,7 @@
 //! the position before it where that is greater. Counted from the start of a second, it comes out
 //! the same at every reading, so a cursor can stand between two lines of the same time.
 //!
-//! A container serves several attempts ([`super::former`]), whose lines follow each other in one log. Who
+//! A container serves several attempts ([`super::previous`]), whose lines follow each other in one log. Who
 //! asks for none of them gets all, as from `docker logs`; an attempt's own lines begin with its start.
 //!
 //! Docker's files are read without it where that is possible ([`super::log_files`]).
@@ -24,8 +24,8 @@ use dunlin_state::model::ServiceKey;
 use futures::StreamExt as _;
 
 use super::super::logs::{LogChunk, LogError, LogFilter, LogLine, LogQuery, LogStream, SEARCH};
-use super::former::Former;
 use super::naming::Labelled;
+use super::previous::PreviousContainer;
 use super::{Engine, Inner, log_files};
 
 /// Nanoseconds of a second.
@@ -50,7 +50,7 @@ impl Inner {
             reason: error.to_string(),
         };
         let found = self.find(&engine, query).await.map_err(unreadable)?;
-        let Some(Former {
+        let Some(PreviousContainer {
             container,
             labelled,
             runs,
@@ -86,9 +86,9 @@ impl Inner {
         };
         let list = engine.list(&self.owner.filter_service(service)).await;
         let all = list.unwrap_or_default().into_iter();
-        let all = all.filter_map(|container| Former::of(&self.owner, container));
-        let started = all.filter(|former| !former.is_new);
-        let mut ids: Vec<WorkloadId> = started.map(|former| former.labelled.id).collect();
+        let all = all.filter_map(|container| PreviousContainer::of(&self.owner, container));
+        let started = all.filter(|previous| !previous.is_new);
+        let mut ids: Vec<WorkloadId> = started.map(|previous| previous.labelled.id).collect();
         ids.sort_by_key(|id| (id.slot.slot, id.epoch, id.attempt));
         let newer = ids.iter().skip(1).map(|id| Some(id.slot.slot));
         let newer: Vec<_> = newer.chain([None]).collect();
@@ -103,23 +103,23 @@ impl Inner {
         &self,
         engine: &Engine,
         query: &LogQuery,
-    ) -> Result<Option<Former>, bollard::errors::Error> {
+    ) -> Result<Option<PreviousContainer>, bollard::errors::Error> {
         let filters = self.owner.filter_slot(&query.slot);
         let list = engine.list(&filters).await?;
         let all = list
             .into_iter()
-            .filter_map(|container| Former::of(&self.owner, container));
+            .filter_map(|container| PreviousContainer::of(&self.owner, container));
         let key = |id: &WorkloadId| (id.epoch, id.attempt);
-        let is_wanted = |former: &Former| {
-            let Labelled { id, made_for, .. } = &former.labelled;
+        let is_wanted = |previous: &PreviousContainer| {
+            let Labelled { id, made_for, .. } = &previous.labelled;
             let (first, last) = (key(made_for).min(key(id)), key(id));
             let wanted = query.attempt;
             // What was only made ready for an update has said nothing.
-            !former.is_new && wanted.is_none_or(|wanted| (first..=last).contains(&wanted))
+            !previous.is_new && wanted.is_none_or(|wanted| (first..=last).contains(&wanted))
         };
         Ok(all
             .filter(is_wanted)
-            .max_by_key(|former| key(&former.labelled.id)))
+            .max_by_key(|previous| key(&previous.labelled.id)))
     }
 }
 

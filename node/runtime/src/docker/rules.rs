@@ -102,38 +102,38 @@ pub(super) async fn keep_returns(containers: &BTreeSet<Ipv4Addr>) -> io::Result<
 
 /// What the rules that stand are for.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Standing {
+pub(super) struct Installed {
     /// Containers whose answers come back.
     pub(super) returns: BTreeSet<Ipv4Addr>,
     /// Devices of sealed bridges.
     pub(super) seals: BTreeSet<String>,
 }
 
-impl Standing {
+impl Installed {
     pub(super) fn is_empty(&self) -> bool {
         self.returns.is_empty() && self.seals.is_empty()
     }
 }
 
-pub(super) async fn standing() -> io::Result<Standing> {
+pub(super) async fn installed() -> io::Result<Installed> {
     let rules = Rules::open()?;
     let found = rules.handle.rule().get(IpVersion::V4).execute();
     let found: Vec<RuleMessage> = found.try_collect().await.map_err(to_io)?;
-    let mut standing = Standing::default();
+    let mut installed = Installed::default();
     for rule in found {
         let has = |priority| rule.attributes.contains(&RuleAttribute::Priority(priority));
         let (returns, seals) = (has(RETURNS), has(SEALS));
         for attribute in rule.attributes {
             match attribute {
                 RuleAttribute::Source(IpAddr::V4(container)) if returns => {
-                    standing.returns.insert(container);
+                    installed.returns.insert(container);
                 }
-                RuleAttribute::Iifname(device) if seals => drop(standing.seals.insert(device)),
+                RuleAttribute::Iifname(device) if seals => drop(installed.seals.insert(device)),
                 _ => {}
             }
         }
     }
-    Ok(standing)
+    Ok(installed)
 }
 
 struct Rules {

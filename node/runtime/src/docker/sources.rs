@@ -20,12 +20,12 @@ use super::Inner;
 const STRANGE: Duration = Duration::from_secs(2);
 
 /// Maximum remembered addresses of containers that are not ours.
-const MAX_STRANGERS: usize = 1_024;
+const MAX_UNKNOWN: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     known: Mutex<BTreeMap<IpAddr, Source>>,
-    strangers: Mutex<BTreeMap<IpAddr, Instant>>,
+    unknown: Mutex<BTreeMap<IpAddr, Instant>>,
     asking: tokio::sync::Mutex<()>,
 }
 
@@ -65,16 +65,16 @@ impl Sources {
     }
 
     fn is_strange(&self, address: IpAddr, since: Option<Instant>) -> bool {
-        let seen = lock(&self.strangers).get(&address).copied();
+        let seen = lock(&self.unknown).get(&address).copied();
         seen.is_some_and(|seen| seen.elapsed() < STRANGE && since.is_none_or(|since| seen >= since))
     }
 
-    fn note_stranger(&self, address: IpAddr) {
-        let mut strangers = lock(&self.strangers);
-        if strangers.len() >= MAX_STRANGERS {
-            strangers.clear();
+    fn note_unknown(&self, address: IpAddr) {
+        let mut unknown = lock(&self.unknown);
+        if unknown.len() >= MAX_UNKNOWN {
+            unknown.clear();
         }
-        strangers.insert(address, Instant::now());
+        unknown.insert(address, Instant::now());
     }
 }
 
@@ -105,7 +105,7 @@ impl Inner {
         }
         let found = sources.get(address);
         if found.is_none() {
-            sources.note_stranger(address);
+            sources.note_unknown(address);
         }
         found
     }
@@ -155,12 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_is_one_for_those_that_came_before_it_was_seen() {
+    fn an_outsider_is_one_for_those_that_came_before_it_was_seen() {
         let sources = Sources::default();
         let address: IpAddr = [172, 17, 0, 9].into();
         let before = Instant::now();
         assert!(!sources.is_strange(address, None));
-        sources.note_stranger(address);
+        sources.note_unknown(address);
         assert!(sources.is_strange(address, None) && sources.is_strange(address, Some(before)));
         let later = Instant::now() + Duration::from_secs(1);
         assert!(!sources.is_strange(address, Some(later)));

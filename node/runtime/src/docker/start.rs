@@ -12,11 +12,11 @@ use tokio::sync::RwLockReadGuard;
 use tracing::warn;
 
 use super::super::{Live, StartContext, StartError};
-use super::former::{self, Former};
+use super::bridges::{self, AttachedBridges};
 use super::images::Image;
 use super::join::Joined;
 use super::naming::{Labelled, setting_label};
-use super::walls::{self, Rooms};
+use super::previous::{self, PreviousContainer};
 use super::{Engine, Inner, create, health, hooks, join, sources};
 
 const MAX_MESSAGE: usize = 300;
@@ -26,12 +26,12 @@ const MAX_EXPOSED: usize = 32;
 
 /// What a container is made with beyond its specification.
 pub(super) struct Surroundings<'a> {
-    pub(super) rooms: Option<Rooms>,
+    pub(super) attached: Option<AttachedBridges>,
     joined: Joined,
     /// A hash of it all.
     pub(super) setting: String,
     /// Keeps the bridges from being removed before the container is in them.
-    _standing: RwLockReadGuard<'a, ()>,
+    _in_use: RwLockReadGuard<'a, ()>,
 }
 
 impl Inner {
@@ -44,10 +44,18 @@ impl Inner {
         let engine = self.engine_to_start()?;
         let _starting = self.waiters.starting(&self.owner.name(&workload.id));
         let surroundings = self.surroundings(&engine, workload).await?;
-        let (rooms, setting) = (surroundings.rooms.as_ref(), &surroundings.setting);
-        let formers = self.formers(&engine, &workload.id.slot).await?;
-        let formers = self.sort_out(&engine, workload, setting, formers).await;
-        let going = self.go_on(&engine, workload, &formers, setting, (&context, rooms));
+        let (attached, setting) = (surroundings.attached.as_ref(), &surroundings.setting);
+        let previous_containers = self.previous_containers(&engine, &workload.id.slot).await?;
+        let previous_containers = self
+            .sort_out(&engine, workload, setting, previous_containers)
+            .await;
+        let going = self.go_on(
+            &engine,
+            workload,
+            &previous_containers,
+            setting,
+            (&context, attached),
+        );
         if let Some(live) = going.await? {
             return Ok(live);
         }
@@ -57,11 +65,11 @@ impl Inner {
                 &engine,
                 workload,
                 &image,
-                (&formers, &surroundings),
+                (&previous_containers, &surroundings),
                 &context,
             )
             .await?;
-        let live = self.run(&engine, &container, workload, (&context, rooms));
+        let live = self.run(&engine, &container, workload, (&context, attached));
         let live = live.await;
         if live.is_err() {
             self.discard(&engine, &container).await;
@@ -80,18 +88,18 @@ impl Inner {
         engine: &Engine,
         workload: &Workload,
     ) -> Result<Surroundings<'_>, StartError> {
-        let (mut rooms, standing) = self.rooms(engine, &walls::wanted(workload)).await?;
-        if let (Some(rooms), None) = (&mut rooms, &self.resolver) {
-            rooms.call(workload);
+        let (mut attached, in_use) = self.attached(engine, &bridges::wanted(workload)).await?;
+        if let (Some(attached), None) = (&mut attached, &self.resolver) {
+            attached.call(workload);
         }
         let joined = self.joined(engine, workload).await?;
         let publish_on = engine.rootless.then_some(self.advertise);
-        let all = (publish_on, rooms.as_ref(), &joined);
+        let all = (publish_on, attached.as_ref(), &joined);
         Ok(Surroundings {
-            setting: former::setting(workload, self.resolver.as_ref(), all),
-            rooms,
+            setting: previous::setting(workload, self.resolver.as_ref(), all),
+            attached,
             joined,
-            _standing: standing,
+            _in_use: in_use,
         })
     }
 
@@ -100,11 +108,11 @@ impl Inner {
         engine: &Engine,
         container: &str,
         workload: &Workload,
-        (context, rooms): (&StartContext<'_>, Option<&Rooms>),
+        (context, attached): (&StartContext<'_>, Option<&AttachedBridges>),
     ) -> Result<Live, StartError> {
         let permit = self.permit(context).await?;
-        if let Some(rooms) = rooms {
-            self.enter(engine, container, rooms).await?;
+        if let Some(attached) = attached {
+            self.enter(engine, container, attached).await?;
         }
         let started = engine.client.start_container(container, None).await;
         started.map_err(|error| refused("start", &error))?;
@@ -119,11 +127,11 @@ impl Inner {
         engine: &Engine,
         workload: &Workload,
         image: &Image,
-        (formers, surroundings): (&[Former], &Surroundings<'_>),
+        (previous_containers, surroundings): (&[PreviousContainer], &Surroundings<'_>),
         context: &StartContext<'_>,
     ) -> Result<String, StartError> {
         let Surroundings {
-            rooms,
+            attached,
             joined,
             setting,
             ..
@@ -140,15 +148,15 @@ impl Inner {
         let mounts = create::mounts(&self.owner, workload, (&volumes, &driven), binds, outputs);
         let mut body = create::container(&self.owner, workload, publish_on, resolver, mounts);
         body.image = Some(image.reference.clone());
-        if let Some(rooms) = rooms {
-            rooms.apply(&mut body);
+        if let Some(attached) = attached {
+            attached.apply(&mut body);
         }
         join::apply(joined, &workload.spec, &mut body);
         let labels = body.labels.get_or_insert_default();
         labels.insert(setting_label(), setting.clone());
         labels.extend(hooks::labels(&workload.spec));
         labels.extend(health::label(&workload.spec));
-        self.add_image_volumes(engine, workload, image, formers, &mut body)
+        self.add_image_volumes(engine, workload, image, previous_containers, &mut body)
             .await?;
         let _choosing = self.choose_gpus(engine, workload, &mut body).await;
         let name = self.owner.name(&workload.id);

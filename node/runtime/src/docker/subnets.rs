@@ -98,8 +98,8 @@ impl UsedSubnets {
 
     /// Notes a subnet that turned out to be taken.
     pub(super) fn add(&mut self, subnet: Cidr) {
-        let somebody = Holder::Network("of others".to_owned());
-        self.subnets.insert(subnet, somebody);
+        let other = Holder::Network("of others".to_owned());
+        self.subnets.insert(subnet, other);
     }
 
     /// An unused subnet; `None` if the engine chooses.

@@ -1,6 +1,6 @@
 //! Who waits for which container's end, and which of its lives that is.
 //!
-//! A container is started again and again ([`super::former`]), so an end that is reported late, or twice
+//! A container is started again and again ([`super::previous`]), so an end that is reported late, or twice
 //! after the engine was away, may be that of an earlier life.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +92,7 @@ impl Waiters {
     }
 
     /// Whether the life that is waited for may be the one that began then.
-    pub(super) fn is_same_life(&self, container: &str, began: Option<&str>) -> bool {
+    pub(super) fn is_same_start(&self, container: &str, began: Option<&str>) -> bool {
         let state = self.state();
         let known = state.waiting.get(container).map(|w| w.began.as_deref());
         known.is_some_and(|known| known.is_none() || known == began)
@@ -223,24 +223,24 @@ mod tests {
     }
 
     #[test]
-    fn what_was_said_of_one_life_is_not_said_of_the_next() {
+    fn what_was_said_of_one_epoch_is_not_said_of_the_next() {
         let waiters = Waiters::default();
         let first = waiters.wait("a");
         assert!(
-            waiters.is_same_life("a", Some("1")),
+            waiters.is_same_start("a", Some("1")),
             "nothing else is known"
         );
         waiters.note_begin("a", Some("1".to_owned()));
         waiters.note_signal("a", 15);
         assert_eq!(waiters.asked("a"), (false, Some(15)));
-        assert!(waiters.is_same_life("a", Some("1")));
-        assert!(!waiters.is_same_life("a", Some("2")));
+        assert!(waiters.is_same_start("a", Some("1")));
+        assert!(!waiters.is_same_start("a", Some("2")));
         drop(first);
         let _second = waiters.wait("a");
         assert_eq!(waiters.asked("a"), (false, None));
         waiters.note_stopping("a");
         waiters.note_signal("a", 15);
         assert_eq!(waiters.asked("a"), (true, None), "its own signal");
-        assert!(!waiters.is_same_life("b", Some("1")), "nobody waits");
+        assert!(!waiters.is_same_start("b", Some("1")), "nobody waits");
     }
 }

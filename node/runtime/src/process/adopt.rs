@@ -22,7 +22,7 @@ enum State {
     /// Exit code, and whether the attempt ran out of memory.
     Ended(i32, bool),
     /// The attempt's supervisor still runs.
-    Held,
+    Locked,
 }
 
 impl Inner {
@@ -63,7 +63,7 @@ impl Inner {
         };
         match state {
             State::Ended(code, oom) => return Some(ended(code, oom)),
-            State::Held => {}
+            State::Locked => {}
         }
         let Some(record) = record(&paths).await else {
             warn!(path = %paths.directory().display(), "a supervisor does not say what it runs");
@@ -128,7 +128,7 @@ impl Inner {
             return None;
         }
         let state = match lock {
-            None => State::Held,
+            None => State::Locked,
             Some(_lock) => match conclude(&paths) {
                 Ending::Exited { code, oom } => State::Ended(code, oom),
                 Ending::Lost => State::Ended(KILLED.0, KILLED.1),

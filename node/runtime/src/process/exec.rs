@@ -39,7 +39,7 @@ impl Inner {
         &self,
         id: &WorkloadId,
         order: &ExecOrder,
-        wires: &mut ExecStdio,
+        stdio: &mut ExecStdio,
     ) -> Option<Result<i32, String>> {
         let (paths, words) = (self.paths(id), order.command.clone());
         let difference = Difference {
@@ -53,14 +53,14 @@ impl Inner {
         });
         let beside = match prepared.await?? {
             Ok(beside) => beside,
-            Err(reason) => return Some(not_found(&reason, wires).await),
+            Err(reason) => return Some(not_found(&reason, stdio).await),
         };
         let ended = match order.terminal {
-            Some(size) => on_terminal(beside, size, wires).await,
-            None => on_pipes(beside, order.stdin, wires).await,
+            Some(size) => on_terminal(beside, size, stdio).await,
+            None => on_pipes(beside, order.stdin, stdio).await,
         };
         match ended {
-            Err(Stopped::NoStart(reason)) => Some(not_found(&reason, wires).await),
+            Err(Stopped::NoStart(reason)) => Some(not_found(&reason, stdio).await),
             Err(Stopped::Other(reason)) => Some(Err(reason)),
             Ok(code) => Some(Ok(code)),
         }
@@ -76,14 +76,14 @@ enum Stopped {
 }
 
 /// What shells do: the reason goes to standard error, and the code says the rest.
-async fn not_found(reason: &str, wires: &ExecStdio) -> Result<i32, String> {
+async fn not_found(reason: &str, stdio: &ExecStdio) -> Result<i32, String> {
     let text = Bytes::from(format!("dunlin: {reason}\n"));
     // Nobody may be there to read it.
-    let _gone = wires.output.send(ExecOutput::Err(text)).await;
+    let _gone = stdio.output.send(ExecOutput::Err(text)).await;
     Ok(NOT_FOUND)
 }
 
-async fn on_pipes(beside: Beside, stdin: bool, wires: &mut ExecStdio) -> Result<i32, Stopped> {
+async fn on_pipes(beside: Beside, stdin: bool, stdio: &mut ExecStdio) -> Result<i32, Stopped> {
     let Beside {
         mut command,
         cgroup,
@@ -98,21 +98,21 @@ async fn on_pipes(beside: Beside, stdin: bool, wires: &mut ExecStdio) -> Result<
     let ended = CancellationToken::new();
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let stdin = child.stdin.take();
-    let output = wires.output.clone();
+    let output = stdio.output.clone();
     let printing = async {
         tokio::join!(
             print(out, &output, ExecOutput::Out, &ended),
             print(err, &output, ExecOutput::Err, &ended)
         );
     };
-    let feeding = feed_pipe(stdin, &mut wires.input);
-    attend(child, session, (&ended, &wires.cut), printing, feeding).await
+    let feeding = feed_pipe(stdin, &mut stdio.input);
+    attend(child, session, (&ended, &stdio.cut), printing, feeding).await
 }
 
 async fn on_terminal(
     beside: Beside,
     size: (u16, u16),
-    wires: &mut ExecStdio,
+    stdio: &mut ExecStdio,
 ) -> Result<i32, Stopped> {
     let Beside {
         command,
@@ -123,10 +123,10 @@ async fn on_terminal(
         .map_err(|error| Stopped::Other(format!("cannot make a terminal: {error}")))?;
     let (child, session) = spawn(command, cgroup.as_ref(), true)?;
     let ended = CancellationToken::new();
-    let output = wires.output.clone();
+    let output = stdio.output.clone();
     let printing = print(Some(&terminal), &output, ExecOutput::Out, &ended);
-    let feeding = feed_terminal(&terminal, &mut wires.input);
-    attend(child, session, (&ended, &wires.cut), printing, feeding).await
+    let feeding = feed_terminal(&terminal, &mut stdio.input);
+    attend(child, session, (&ended, &stdio.cut), printing, feeding).await
 }
 
 /// Stays with the command until it has ended and all it said was taken, or nobody waits for it.

@@ -252,8 +252,8 @@ mod tests {
             let found = inode(Protocol::Tcp, from, to).unwrap();
             assert_eq!(format!("socket:[{found}]"), number(client.as_raw_fd()));
             // What talks to nobody's address is nobody's.
-            let nobody = SocketAddr::new(to.ip(), 1);
-            assert_eq!(inode(Protocol::Tcp, from, nobody), None);
+            let unused = SocketAddr::new(to.ip(), 1);
+            assert_eq!(inode(Protocol::Tcp, from, unused), None);
         }
     }
 

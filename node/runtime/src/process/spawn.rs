@@ -23,7 +23,7 @@ use super::{Inner, Live, StartError, blocking, directory, is_held};
 use crate::Deadline;
 use crate::supervisor::proc;
 use crate::supervisor::{
-    self, Handshake, LaunchSpec, Paths, PortWish, Refusal, RunRecord, StoredId, read_json,
+    self, Handshake, LaunchSpec, Paths, Refusal, RunRecord, StoredId, WantedPort, read_json,
     user_ids, write_json,
 };
 
@@ -230,7 +230,7 @@ impl Inner {
             working_dir: spec.working_dir.as_ref().map(PathBuf::from),
             user: spec.user.clone(),
             address: self.listens_at(workload),
-            ports: spec.ports.iter().map(wish).collect(),
+            ports: spec.ports.iter().map(wanted_port).collect(),
             volumes,
             resolv_conf: self.names.as_ref().and_then(|n| n.resolv_conf(namespace)),
             networks: networks_of(&workload.id.slot.service, &spec.networks),
@@ -267,12 +267,12 @@ fn is_own_user(user: &str) -> bool {
     user_ids(user).is_ok_and(|(uid, _)| uid == rustix::process::geteuid().as_raw())
 }
 
-fn wish(port: &PortSpec) -> PortWish {
+fn wanted_port(port: &PortSpec) -> WantedPort {
     let fixed = match port.publish_mode {
         PublishMode::Host => port.published,
         PublishMode::Ingress => None,
     };
-    PortWish {
+    WantedPort {
         target: port.target,
         protocol: port.protocol,
         fixed,

@@ -100,12 +100,12 @@ impl KeyFile {
 /// Writes the file whenever it should hold something else: beside the engine, which waits for no
 /// disk. A write that is lost costs a question to another node after a restart.
 #[derive(Debug)]
-pub struct KeyKeeper {
+pub struct KeyWriter {
     path: PathBuf,
     changes: watch::Receiver<KeyFile>,
 }
 
-impl KeyKeeper {
+impl KeyWriter {
     pub(super) fn new(path: PathBuf, mut changes: watch::Receiver<KeyFile>) -> Self {
         changes.mark_unchanged();
         Self { path, changes }

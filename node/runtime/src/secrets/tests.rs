@@ -64,7 +64,7 @@ fn read_by(vault: &SecretVault) -> Option<Vec<u8>> {
 
 // docs/security.md: secrets in plain text
 #[test]
-fn a_secret_goes_from_its_writer_to_who_is_sealed_to_and_to_nobody_else() {
+fn a_secret_reaches_its_recipients_only() {
     let (a, b, c) = (tempdir().unwrap(), tempdir().unwrap(), tempdir().unwrap());
     let (writer, _) = SecretVault::open(key(1), a.path());
     let (other, _) = SecretVault::open(key(2), b.path());
@@ -115,7 +115,7 @@ fn a_key_that_opens_nothing_is_not_taken() {
 #[tokio::test]
 async fn keys_come_back_after_a_restart_and_lie_sealed_on_disk() {
     let dir = tempdir().unwrap();
-    let (vault, keeper) = SecretVault::open(key(1), dir.path());
+    let (vault, key_writer) = SecretVault::open(key(1), dir.path());
     let (stop, item) = (CancellationToken::new(), {
         let writer = SecretVault::open(key(2), tempdir().unwrap().path()).0;
         stored(
@@ -125,7 +125,7 @@ async fn keys_come_back_after_a_restart_and_lie_sealed_on_disk() {
         )
     });
     assert!(opens(&vault, &item, None));
-    let task = tokio::spawn(keeper.run(stop.clone()));
+    let task = tokio::spawn(key_writer.run(stop.clone()));
     stop.cancel();
     task.await.unwrap();
     let path = dir.path().join(keyfile::NAME);

@@ -18,7 +18,7 @@ const UNSETTLED: Duration = Duration::from_secs(2);
 
 /// When the times of a file tell that a program has written through memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tells {
+pub(crate) enum Evidence {
     /// With the first write after the page was last written out.
     AtOnce,
     /// When the page is written out.
@@ -27,7 +27,7 @@ pub(crate) enum Tells {
     Never,
 }
 
-impl Tells {
+impl Evidence {
     pub(crate) fn of(directory: &File) -> io::Result<Self> {
         Ok(match i128::from(fstatfs(directory)?.f_type) & 0xffff_ffff {
             // ext4, XFS, Btrfs, F2FS
@@ -43,8 +43,8 @@ impl Tells {
 ///
 /// # Errors
 /// When the directory cannot be opened.
-pub fn times_tell(directory: &Path) -> io::Result<bool> {
-    Ok(Tells::of(&File::open(directory)?)? != Tells::Never)
+pub fn times_are_reliable(directory: &Path) -> io::Result<bool> {
+    Ok(Evidence::of(&File::open(directory)?)? != Evidence::Never)
 }
 
 /// What tells one state of a file from another.
@@ -78,15 +78,15 @@ pub(crate) struct Look {
 
 impl Look {
     /// Begins one, of files that are written to or of `frozen` ones.
-    pub(crate) fn begin(directory: &File, tells: Tells, frozen: bool) -> io::Result<Self> {
+    pub(crate) fn begin(directory: &File, evidence: Evidence, frozen: bool) -> io::Result<Self> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let before = now.unwrap_or_default().saturating_sub(UNSETTLED);
-        if !frozen || tells == Tells::WhenSynced {
+        if !frozen || evidence == Evidence::WhenSynced {
             syncfs(directory)?;
         }
         Ok(Self {
             settled: i64::try_from(before.as_secs()).unwrap_or(0),
-            compares_all: frozen && tells == Tells::Never,
+            compares_all: frozen && evidence == Evidence::Never,
         })
     }
 

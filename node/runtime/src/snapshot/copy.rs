@@ -22,8 +22,8 @@ use rustix::io::Errno;
 use tokio_util::sync::CancellationToken;
 
 use super::Follows;
-use super::changes::{Look, Stamp, Tells};
-use super::room::{RESERVE, Room, no_room};
+use super::changes::{Evidence, Look, Stamp};
+use super::room::{FreeSpace, RESERVE, no_room};
 use crate::archive::{Attributes, MAX_DEPTH, names};
 
 /// What changes in a file is found and copied by blocks of so many bytes.
@@ -67,7 +67,7 @@ struct Known {
 pub(super) struct LiveCopy {
     from: PathBuf,
     to: PathBuf,
-    tells: Tells,
+    evidence: Evidence,
     /// By the hashes of their paths: there may be millions.
     known: HashMap<u64, Known>,
     hashes: RandomState,
@@ -82,7 +82,7 @@ impl Follows for LiveCopy {
     fn update(&mut self, frozen: bool, limit: &Limit) -> io::Result<()> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let directory = File::from(rustix::fs::open(&self.from, flags, Mode::empty())?);
-        let look = Look::begin(&directory, self.tells, frozen)?;
+        let look = Look::begin(&directory, self.evidence, frozen)?;
         let round = Round {
             look,
             limit,
@@ -101,9 +101,9 @@ struct Round<'a> {
 }
 
 impl LiveCopy {
-    pub(super) fn new(from: &Path, to: &Path, room: &Room) -> io::Result<Self> {
+    pub(super) fn new(from: &Path, to: &Path, room: &FreeSpace) -> io::Result<Self> {
         Ok(Self {
-            tells: Tells::of(&File::open(from)?)?,
+            evidence: Evidence::of(&File::open(from)?)?,
             from: from.to_owned(),
             to: to.to_owned(),
             known: HashMap::new(),

@@ -74,7 +74,7 @@ impl Freezer {
         self.runs(id).await;
     }
 
-    async fn hold(self: &Arc<Self>, ids: &[WorkloadId]) -> Held {
+    async fn hold(self: &Arc<Self>, ids: &[WorkloadId]) -> Pause {
         let cut = CancellationToken::new();
         let mut state = self.state.subscribe();
         loop {
@@ -90,7 +90,7 @@ impl Freezer {
                 is_free
             });
             if held {
-                return Held {
+                return Pause {
                     freezer: Arc::clone(self),
                     ids: ids.to_vec(),
                     cut,
@@ -152,13 +152,13 @@ impl Freezer {
 }
 
 /// The entries of frozen replicas in the [`Freezer`].
-struct Held {
+struct Pause {
     freezer: Arc<Freezer>,
     ids: Vec<WorkloadId>,
     cut: CancellationToken,
 }
 
-impl Drop for Held {
+impl Drop for Pause {
     fn drop(&mut self) {
         self.freezer.state.send_modify(|state| {
             state.frozen.retain(|id, _| !self.ids.contains(id));
@@ -172,7 +172,7 @@ pub(crate) struct Frozen {
     input: Option<ChildStdin>,
     answers: Lines<BufReader<ChildStdout>>,
     record: PathBuf,
-    held: Held,
+    held: Pause,
 }
 
 impl Frozen {

@@ -12,12 +12,12 @@ pub(crate) const RESERVE: u64 = 256 << 20;
 
 const MIB: u64 = 1 << 20;
 
-pub(super) struct Room {
+pub(super) struct FreeSpace {
     /// Whether files can share their blocks, so that a copy takes no room.
     pub(super) shares: bool,
 }
 
-impl Room {
+impl FreeSpace {
     /// Looks for room in the directory `to`, which is empty and stays so.
     pub(super) fn find(from: &Path, to: &Path) -> io::Result<Self> {
         let shares = shares(to)?;

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Follows as _;
 use super::copy::{Limit, LiveCopy};
-use super::room::Room;
+use super::room::FreeSpace;
 use crate::archive::pack;
 
 fn limit() -> Limit {
@@ -33,7 +33,7 @@ struct Lab {
 impl Lab {
     fn new() -> Self {
         let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-        let room = Room { shares: false };
+        let room = FreeSpace { shares: false };
         let copy = LiveCopy::new(from.path(), to.path(), &room).unwrap();
         Self { from, to, copy }
     }

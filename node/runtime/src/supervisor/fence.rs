@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_is_killed_when_nobody_extends_its_lease() {
+    fn a_container_is_killed_when_its_lease_is_not_extended() {
         let folder = tempfile::tempdir().unwrap();
         let (socket, path) = (folder.path().join("engine.sock"), folder.path().join("db"));
         let listener = UnixListener::bind(&socket).unwrap();

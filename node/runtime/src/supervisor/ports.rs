@@ -16,7 +16,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use dunlin_state::model::Protocol;
 
 use super::Refusal;
-use super::record::{GivenPort, PortWish};
+use super::record::{GivenPort, WantedPort};
 
 /// Where ports are chosen, unless the kernel's ephemeral range covers it.
 const PREFERRED: RangeInclusive<u16> = 20_000..=32_767;
@@ -34,33 +34,41 @@ pub(super) struct Ports {
 
 /// Finds a port for each wish. Wishes for the same target get the same port, since they share a
 /// variable in the workload's environment.
-pub(super) fn choose(wishes: &[PortWish], address: IpAddr) -> Result<Ports, Refusal> {
-    let mut by_target: BTreeMap<u16, Vec<PortWish>> = BTreeMap::new();
-    for wish in wishes {
-        by_target.entry(wish.target).or_default().push(*wish);
+pub(super) fn choose(wanted_ports: &[WantedPort], address: IpAddr) -> Result<Ports, Refusal> {
+    let mut by_target: BTreeMap<u16, Vec<WantedPort>> = BTreeMap::new();
+    for wanted_port in wanted_ports {
+        by_target
+            .entry(wanted_port.target)
+            .or_default()
+            .push(*wanted_port);
     }
     let candidates = candidates(ephemeral_range());
     let start = usize::try_from(RandomState::new().hash_one(0) % 65_536).unwrap_or(0);
     let mut next = start;
     let mut chosen = BTreeMap::new();
     let mut reservations = Vec::new();
-    for (target, wishes) in by_target {
-        if let Some(port) = wishes.iter().find_map(|wish| wish.fixed) {
-            check_fixed(&wishes, port, address)?;
+    for (target, wanted_ports) in by_target {
+        if let Some(port) = wanted_ports
+            .iter()
+            .find_map(|wanted_port| wanted_port.fixed)
+        {
+            check_fixed(&wanted_ports, port, address)?;
             chosen.insert(target, port);
             continue;
         }
-        let (port, reservation) = free_port(&candidates, &mut next, &wishes, address)?;
+        let (port, reservation) = free_port(&candidates, &mut next, &wanted_ports, address)?;
         chosen.insert(target, port);
         reservations.push(reservation);
     }
-    let given = wishes
+    let given = wanted_ports
         .iter()
-        .filter_map(|wish| {
+        .filter_map(|wanted_port| {
             Some(GivenPort {
-                target: wish.target,
-                protocol: wish.protocol,
-                port: wish.fixed.or_else(|| chosen.get(&wish.target).copied())?,
+                target: wanted_port.target,
+                protocol: wanted_port.protocol,
+                port: wanted_port
+                    .fixed
+                    .or_else(|| chosen.get(&wanted_port.target).copied())?,
             })
         })
         .collect();
@@ -70,14 +78,14 @@ pub(super) fn choose(wishes: &[PortWish], address: IpAddr) -> Result<Ports, Refu
     })
 }
 
-fn check_fixed(wishes: &[PortWish], port: u16, address: IpAddr) -> Result<(), Refusal> {
-    for wish in wishes {
-        let port = wish.fixed.unwrap_or(port);
-        let name = match wish.protocol {
+fn check_fixed(wanted_ports: &[WantedPort], port: u16, address: IpAddr) -> Result<(), Refusal> {
+    for wanted_port in wanted_ports {
+        let port = wanted_port.fixed.unwrap_or(port);
+        let name = match wanted_port.protocol {
             Protocol::Tcp => "tcp",
             Protocol::Udp => "udp",
         };
-        match probe(wish.protocol, address, port) {
+        match probe(wanted_port.protocol, address, port) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return Err(Refusal::permanent(format!(
@@ -97,7 +105,7 @@ fn check_fixed(wishes: &[PortWish], port: u16, address: IpAddr) -> Result<(), Re
 fn free_port(
     candidates: &[u16],
     next: &mut usize,
-    wishes: &[PortWish],
+    wanted_ports: &[WantedPort],
     address: IpAddr,
 ) -> Result<(u16, UnixDatagram), Refusal> {
     for _ in 0..TRIES.min(candidates.len()) {
@@ -106,9 +114,9 @@ fn free_port(
         let Ok(reservation) = reserve(port) else {
             continue;
         };
-        if wishes
+        if wanted_ports
             .iter()
-            .all(|wish| probe(wish.protocol, address, port).is_ok())
+            .all(|wanted_port| probe(wanted_port.protocol, address, port).is_ok())
         {
             return Ok((port, reservation));
         }
@@ -163,8 +171,8 @@ mod tests {
 
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    fn wish(target: u16, protocol: Protocol) -> PortWish {
-        PortWish {
+    fn wanted_port(target: u16, protocol: Protocol) -> WantedPort {
+        WantedPort {
             target,
             protocol,
             fixed: None,
@@ -172,36 +180,36 @@ mod tests {
     }
 
     #[test]
-    fn every_wish_gets_a_port_and_both_protocols_of_a_target_share_it() {
-        let wishes = [
-            wish(80, Protocol::Tcp),
-            wish(53, Protocol::Udp),
-            wish(53, Protocol::Tcp),
+    fn every_request_gets_a_port_and_both_protocols_of_a_target_share_it() {
+        let wanted_ports = [
+            wanted_port(80, Protocol::Tcp),
+            wanted_port(53, Protocol::Udp),
+            wanted_port(53, Protocol::Tcp),
         ];
-        let ports = choose(&wishes, HERE).unwrap().given;
+        let ports = choose(&wanted_ports, HERE).unwrap().given;
         assert_eq!(ports.len(), 3);
         assert_eq!(ports[1].port, ports[2].port);
         assert_ne!(ports[0].port, ports[1].port);
     }
 
     #[test]
-    fn a_reserved_port_is_given_to_nobody_else_until_it_is_let_go() {
+    fn a_reserved_port_is_not_given_out_until_it_is_released() {
         let candidates = [28_123, 28_124];
-        let wishes = [wish(1, Protocol::Tcp)];
+        let wanted_ports = [wanted_port(1, Protocol::Tcp)];
         let (mut a, mut b) = (0, 0);
-        let first = free_port(&candidates, &mut a, &wishes, HERE).unwrap();
-        let second = free_port(&candidates, &mut b, &wishes, HERE).unwrap();
+        let first = free_port(&candidates, &mut a, &wanted_ports, HERE).unwrap();
+        let second = free_port(&candidates, &mut b, &wanted_ports, HERE).unwrap();
         assert_ne!(first.0, second.0);
-        assert!(free_port(&candidates, &mut 0, &wishes, HERE).is_err());
+        assert!(free_port(&candidates, &mut 0, &wanted_ports, HERE).is_err());
         drop(first);
-        assert!(free_port(&candidates, &mut 0, &wishes, HERE).is_ok());
+        assert!(free_port(&candidates, &mut 0, &wanted_ports, HERE).is_ok());
     }
 
     #[test]
     fn a_taken_fixed_port_is_refused_with_its_number() {
         let holder = TcpListener::bind((HERE, 0)).unwrap();
         let port = holder.local_addr().unwrap().port();
-        let fixed = PortWish {
+        let fixed = WantedPort {
             target: 80,
             protocol: Protocol::Tcp,
             fixed: Some(port),

@@ -116,7 +116,7 @@ pub(crate) struct LaunchSpec {
     pub(crate) user: Option<String>,
     /// Where peers reach this node.
     pub(crate) address: IpAddr,
-    pub(crate) ports: Vec<PortWish>,
+    pub(crate) ports: Vec<WantedPort>,
     /// Volume directories to be handed to the user it runs as.
     pub(crate) volumes: Vec<PathBuf>,
     /// Its own resolv.conf, where names are answered on DNS's own port.
@@ -136,7 +136,7 @@ pub(crate) struct LaunchSpec {
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct PortWish {
+pub(crate) struct WantedPort {
     /// The port in the service's specification.
     pub(crate) target: u16,
     pub(crate) protocol: Protocol,

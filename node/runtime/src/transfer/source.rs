@@ -16,7 +16,7 @@ use super::known::{Directory, Entry, KnownFile};
 use super::steps::{Step, StepWriter, sum_of};
 use super::{BLOCK, Sum, sum};
 use crate::archive::{Attributes, MAX_DEPTH, names};
-use crate::snapshot::{Limit, Look, Stamp, Tells, is_gone, next_data, read_at};
+use crate::snapshot::{Evidence, Limit, Look, Stamp, is_gone, next_data, read_at};
 
 /// Bytes that are read at once.
 const PIECE: usize = 64 * BLOCK;
@@ -127,7 +127,7 @@ fn walk(
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = File::from(rustix::fs::open(from, flags, Mode::empty())?);
     let mut walk = Walk {
-        look: Look::begin(&directory, Tells::of(&directory)?, frozen)?,
+        look: Look::begin(&directory, Evidence::of(&directory)?, frozen)?,
         out: StepWriter::new(to),
         limit,
         is_live: !frozen,

@@ -101,12 +101,12 @@ async fn a_command_beside_a_replica_finds_names_as_the_replica_does() {
         };
         let (output, mut printed) = mpsc::channel(16);
         let (_stdin, input) = mpsc::channel(1);
-        let wires = ExecStdio {
+        let stdio = ExecStdio {
             input,
             output,
             cut: CancellationToken::new(),
         };
-        assert_eq!(lab.handle.exec(&id, &order, wires).await, Ok(0));
+        assert_eq!(lab.handle.exec(&id, &order, stdio).await, Ok(0));
         let mut said = Vec::new();
         while let Some(ExecOutput::Out(bytes)) = printed.recv().await {
             said.extend_from_slice(&bytes);
@@ -121,7 +121,7 @@ async fn a_command_beside_a_replica_finds_names_as_the_replica_does() {
 }
 
 /// Specifications that no node like this one can run, with a part of the reason.
-fn hopeless_cases() -> Vec<(ServiceSpec, &'static str)> {
+fn permanent_faults() -> Vec<(ServiceSpec, &'static str)> {
     let command = |words: &[&str]| ServiceSpec {
         command: words.iter().map(|w| (*w).to_owned()).collect(),
         ..ServiceSpec::default()
@@ -181,7 +181,7 @@ fn hopeless_cases() -> Vec<(ServiceSpec, &'static str)> {
 #[tokio::test]
 async fn what_cannot_be_started_says_why() {
     let mut lab = Lab::new().await;
-    for (slot, (spec, part)) in (0..).zip(hopeless_cases()) {
+    for (slot, (spec, part)) in (0..).zip(permanent_faults()) {
         let id = lab.send_start(slot, spec).await;
         match lab.next().await {
             RuntimeEvent::StartFailed {

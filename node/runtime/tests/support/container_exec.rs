@@ -40,7 +40,7 @@ struct Ends {
     cut: CancellationToken,
 }
 
-fn wires() -> (ExecStdio, Ends) {
+fn stdio() -> (ExecStdio, Ends) {
     let (sender, input) = mpsc::channel(4);
     let (output, printed) = mpsc::channel(4);
     let cut = CancellationToken::new();
@@ -58,7 +58,7 @@ pub(super) async fn run(
     order: &ExecOrder,
     inputs: Vec<ExecInput>,
 ) -> Ended {
-    let (wires, mut ends) = wires();
+    let (stdio, mut ends) = stdio();
     let mut ended = Ended::default();
     let feed = async {
         for input in inputs {
@@ -74,7 +74,7 @@ pub(super) async fn run(
             }
         }
     };
-    let all = async { tokio::join!(lab.handle.exec(id, order, wires), feed, read).0 };
+    let all = async { tokio::join!(lab.handle.exec(id, order, stdio), feed, read).0 };
     let result = tokio::time::timeout(PATIENCE, all).await;
     ended.result = Some(result.expect("it ends in time"));
     ended
@@ -127,10 +127,10 @@ async fn a_command_in_a_container_ends_with_its_wires() {
     let _clean = CleanUp(lab.config.node);
     let spec = container("trap exit TERM; while :; do sleep 0.1; done");
     let id = lab.start(0, spec).await.id;
-    let (wires, mut ends) = wires();
+    let (stdio, mut ends) = stdio();
     // The shell's child is recognized by its name: sleep with this number.
     let order = order("echo begun; sleep 987654 & wait");
-    let running = async { lab.handle.exec(&id, &order, wires).await };
+    let running = async { lab.handle.exec(&id, &order, stdio).await };
     let cutting = async {
         let first = ends.output.recv().await;
         assert_eq!(first, Some(ExecOutput::Out("begun\n".into())));

@@ -27,7 +27,7 @@ async fn a_container_that_others_restart_is_taken_over() {
 
 /// A slow answer is asked for again, while what the first one brings is watched already.
 #[tokio::test]
-async fn adopting_twice_reports_the_end_of_the_right_life() {
+async fn adopting_twice_reports_the_end_of_the_right_epoch() {
     let Some(mut lab) = lab().await else { return };
     let _clean = CleanUp(lab.config.node);
     let lasting = lab.start(0, container("exec sleep 1000")).await;

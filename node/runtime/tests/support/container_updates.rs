@@ -35,7 +35,7 @@ async fn the_next_container_is_made_while_the_old_one_runs() {
 }
 
 #[tokio::test]
-async fn a_container_that_was_made_in_vain_is_in_nobodys_way() {
+async fn an_unused_container_blocks_no_other() {
     let Some(mut lab) = lab().await else { return };
     let _clean = CleanUp(lab.config.node);
     let old = container("exec sleep 1000");

@@ -169,8 +169,8 @@ impl Lab {
     async fn open(config: RuntimesConfig, directory: Arc<TempDir>, live: Vec<WorkloadId>) -> Self {
         let (runtimes, handle) = Runtimes::open(config.clone()).await.unwrap();
         let (commands, orders) = mpsc::channel(16);
-        let (news, events) = mpsc::channel(16);
-        let task = tokio::spawn(async move { runtimes.run(orders, news).await.unwrap() });
+        let (event, events) = mpsc::channel(16);
+        let task = tokio::spawn(async move { runtimes.run(orders, event).await.unwrap() });
         Self {
             handle,
             live,

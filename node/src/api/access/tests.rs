@@ -60,11 +60,11 @@ fn operators_act_in_exactly_their_namespaces() {
 
 // docs/security.md: exposed API
 #[test]
-fn strangers_and_nodes_have_nothing_but_the_health_probe() {
-    let none = Caller::stranger(None, "who are you");
+fn outsiders_and_nodes_have_nothing_but_the_health_probe() {
+    let none = Caller::anonymous(None, "who are you");
     assert!(allowed(&none, "default").is_empty());
     assert!(none.check(need(&Method::GET, routes::HEALTH), None).is_ok());
-    let keyed = Caller::stranger(Some(PublicKey([1; 32])), "who are you");
+    let keyed = Caller::anonymous(Some(PublicKey([1; 32])), "who are you");
     let redeem = BTreeSet::from([("POST", routes::REDEEM)]);
     assert_eq!(allowed(&keyed, "default"), redeem);
     assert_eq!(allowed(&role("node"), "default"), redeem);

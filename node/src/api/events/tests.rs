@@ -18,7 +18,7 @@ fn texts(past: &Past) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn a_follower_gets_each_event_once_also_from_a_new_life() {
+async fn a_follower_gets_each_event_once_also_from_a_new_epoch() {
     let log = EventLog::new();
     log.push(event(1, "a"));
     let first = log.read(PastQuery::default()).await;
@@ -33,7 +33,7 @@ async fn a_follower_gets_each_event_once_also_from_a_new_life() {
     let second = log.read(next(&first)).await;
     assert_eq!(texts(&second), ["b", "c"]);
     let anew = EventLog {
-        life: log.life + 1,
+        epoch: log.epoch + 1,
         ..EventLog::new()
     };
     anew.push(event(4, "d"));
@@ -107,7 +107,7 @@ fn of_many_nodes_the_newest_events_are_shown_in_the_order_of_their_time() {
 }
 
 #[test]
-fn events_of_other_namespaces_are_nobody_elses_business() {
+fn events_of_other_namespaces_are_hidden() {
     let key = SecretKey::from_seed([1; 32]).public();
     let caller = |role: &str| Caller::certified(key, role.parse().unwrap());
     let of = |namespace: Option<&str>| EventRecord {

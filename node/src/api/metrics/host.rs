@@ -32,12 +32,12 @@ pub(super) fn of_host(text: &mut Text, context: &Context, caller: &Caller) {
         let used = size.saturating_sub(free);
         text.one("dunlin_disk_used_bytes", Kind::Gauge, help, used);
     }
-    let Some(front) = &context.traffic.front else {
+    let Some(http_proxy) = &context.traffic.http_proxy else {
         return;
     };
     let routes = context.traffic.routes.borrow().clone();
-    let door = front.show(&routes, |service| caller.sees(service.namespace()));
-    let hosts = door.into_iter().flat_map(|door| door.hosts);
+    let shown = http_proxy.show(&routes, |service| caller.sees(service.namespace()));
+    let hosts = shown.into_iter().flat_map(|shown| shown.hosts);
     let ends = hosts.filter_map(|host| Some((host.host, host.certificate?)));
     // Several routes may have one host.
     let ends: BTreeMap<_, _> = ends.collect();
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_age_of_backups_can_be_told() {
+    fn the_age_of_backups_is_known() {
         let mark = BackupMark {
             at: 1_700_000_000_000,
             due: None,

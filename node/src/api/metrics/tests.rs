@@ -179,7 +179,7 @@ fn the_text_is_as_prometheus_wants_it() {
     of_daemon(&mut text, &node);
     of_replication(&mut text, &node);
     of_proxies(&mut text, &[busy(), port("shop/api", idle())]);
-    of_hop(&mut text, &HopView::default());
+    of_node_link(&mut text, &NodeLinkView::default());
     let text = text.finish();
     let (mut families, mut seen) = (BTreeSet::new(), BTreeSet::new());
     let mut family = "";

@@ -259,8 +259,10 @@ pub(super) async fn service(
         reader.used(Some(key.clone())),
     );
     let detail = reader.or_trouble(detail)?;
-    let front = routed.ok().and_then(|list| list.front);
-    let routes = front.map(|front| front.hosts).unwrap_or_default();
+    let http_proxy = routed.ok().and_then(|list| list.http_proxy);
+    let routes = http_proxy
+        .map(|http_proxy| http_proxy.hosts)
+        .unwrap_or_default();
     lines.drain(..lines.len().saturating_sub(MOST_LINES));
     let screen = Service {
         detail,
@@ -298,7 +300,7 @@ pub(super) fn log_query(filter: &LogFilter, reader: &Reader, follow: bool) -> Lo
         tail,
         since: since.filter(|_| !follow),
         grep,
-        former: false,
+        previous: false,
         follow,
     }
 }

@@ -43,7 +43,7 @@ impl FromRequestParts<Panel> for Reader {
 
     async fn from_request_parts(parts: &mut Parts, panel: &Panel) -> Result<Self, Response> {
         let caller = parts.extensions.get::<Caller>();
-        let caller = caller.filter(|caller| !caller.is_stranger()).cloned();
+        let caller = caller.filter(|caller| !caller.is_anonymous()).cloned();
         let caller = caller.ok_or_else(|| {
             let text = "the panel answers people of the cluster only";
             let error = ErrorBody::new(ErrorCode::Forbidden, text).with_hint("run `dunlin panel`");

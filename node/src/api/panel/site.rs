@@ -75,18 +75,18 @@ pub(in crate::api) fn site(
         .fallback(pass)
         .layer(from_fn(finish))
         .with_state(gate);
-    Arc::new(Door(router))
+    Arc::new(PanelService(router))
 }
 
-struct Door(Router);
+struct PanelService(Router);
 
-impl fmt::Debug for Door {
+impl fmt::Debug for PanelService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Door")
     }
 }
 
-impl Site for Door {
+impl Site for PanelService {
     fn answer(&self, request: hyper::Request<SiteBody>, arrival: Arrival) -> SiteAnswer<'_> {
         let service = TowerToHyperService::new(self.0.clone());
         Box::pin(async move {
@@ -222,7 +222,7 @@ impl Gate {
             }),
         };
         let caller = judge(&*self.people, Some(&presented), now);
-        (!caller.is_stranger()).then_some(caller)
+        (!caller.is_anonymous()).then_some(caller)
     }
 
     async fn until_ended(self, session: String) {
@@ -363,7 +363,7 @@ async fn pass(State(gate): State<Gate>, mut request: Request) -> Response {
     }
     let extensions = request.extensions_mut();
     extensions.insert(site);
-    extensions.insert(caller.unwrap_or_else(|| Caller::stranger(None, "this needs a login")));
+    extensions.insert(caller.unwrap_or_else(|| Caller::anonymous(None, "this needs a login")));
     let service = TowerToHyperService::new(gate.pages.clone());
     let Ok(response) = service.call(request).await;
     // What goes on ends with the session.

@@ -194,12 +194,12 @@ async fn a_ticket_becomes_a_role_once_it_is_proven() {
         secret,
         addresses: Vec::new(),
     };
-    let stranger = served.client(bare());
-    let error = forbidden(&stranger.nodes().await.unwrap_err());
+    let anonymous = served.client(bare());
+    let error = forbidden(&anonymous.nodes().await.unwrap_err());
     assert!(error.contains("no certificate yet"), "{error}");
-    let wrong = stranger.redeem(&ticket([7; 16])).await.unwrap_err();
+    let wrong = anonymous.redeem(&ticket([7; 16])).await.unwrap_err();
     assert!(forbidden(&wrong).contains("not known"), "{wrong}");
-    let redeemed = stranger.redeem(&ticket(SECRET)).await.unwrap();
+    let redeemed = anonymous.redeem(&ticket(SECRET)).await.unwrap();
     assert_eq!(redeemed.role.to_string(), "operator:ab");
     assert_eq!(redeemed.root, cluster.root());
     let person = Credentials::certified(key(9), redeemed.root, redeemed.chain).unwrap();
@@ -239,8 +239,8 @@ async fn other_clusters_are_refused_on_both_sides() {
         }),
     };
     let judged = judge(&*theirs, Some(&presented), now());
-    assert!(judged.is_stranger(), "{judged:?}");
-    assert!(!judge(&*ours, Some(&presented), now()).is_stranger());
+    assert!(judged.is_anonymous(), "{judged:?}");
+    assert!(!judge(&*ours, Some(&presented), now()).is_anonymous());
     // Somebody else's certificate is worth nothing with another key.
     let stolen = theirs.issue(key(6).public(), "admin".parse().unwrap());
     let thief = Credentials::certified(key(5), theirs.root(), stolen).unwrap();
@@ -293,11 +293,11 @@ async fn a_client_without_a_key_gets_only_the_health_probe() {
 
 async fn ask_without_key(address: SocketAddr, path: &str) -> String {
     #[derive(Debug)]
-    struct Anybody;
+    struct AcceptAll;
     use dunlin_api::tls::{Expected, ServerCheck};
     use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
     use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-    impl ServerCertVerifier for Anybody {
+    impl ServerCertVerifier for AcceptAll {
         fn verify_server_cert(
             &self,
             _end_entity: &CertificateDer<'_>,
@@ -333,7 +333,7 @@ async fn ask_without_key(address: SocketAddr, path: &str) -> String {
         .with_protocol_versions(&[&TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody))
+        .with_custom_certificate_verifier(Arc::new(AcceptAll))
         .with_no_client_auth();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let stream = TcpStream::connect(address).await.unwrap();

@@ -126,14 +126,14 @@ impl TestTraffic {
     }
 
     fn shown(&self) -> ServiceRoutes {
-        let scene = TrafficView {
+        let view = TrafficView {
             known: &self.known,
             table: &self.table,
             ports: &self.ports,
             listeners: &self.listeners,
             suffix: Some("dunlin.internal"),
         };
-        scene.service(&web(), &self.table.services[&web()])
+        view.service(&web(), &self.table.services[&web()])
     }
 
     fn usages(&self) -> Vec<(String, RouteUsage)> {

@@ -60,11 +60,11 @@ impl Driver {
         let members = self.engine.members();
         let is_new = node != self.engine.me().node
             && self.elsewhere.note(node, membership, &members)
-            && self.strangers.admit(Instant::now());
+            && self.call_limiter.admit(Instant::now());
         if !is_new {
             return Ok(());
         }
-        if self.trustee.is_invited() {
+        if self.trust_manager.is_invited() {
             self.outbox.control.knock(membership);
             // Datagrams are of no use before it was let in.
             if self.discovered.len() < MAX_DISCOVERED {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_called_and_not_kept() {
+    fn outsiders_are_called_and_not_kept() {
         let mut seen = Elsewhere::default();
         assert!(seen.note(NodeId::from_bytes([7; 32]), at(7), &[]));
         assert!(seen.0.is_empty());

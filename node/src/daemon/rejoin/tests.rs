@@ -7,7 +7,7 @@ use dunlin_trust::ClusterId;
 
 use super::*;
 use crate::config::DnsChoice;
-use crate::front::FrontConfig;
+use crate::http_proxy::HttpProxyConfig;
 
 fn config(data_dir: &Path) -> UpConfig {
     UpConfig {
@@ -32,7 +32,7 @@ fn config(data_dir: &Path) -> UpConfig {
         dns: DnsChoice::Off,
         dns_suffix: None,
         upstream_dns: Vec::new(),
-        front: FrontConfig::default(),
+        http_proxy: HttpProxyConfig::default(),
         recover: false,
     }
 }

@@ -6,7 +6,7 @@ use dunlin_api::{Backup, ErrorBody, ErrorCode, Recovered, SavedState};
 use dunlin_state::model::VolumeId;
 use tokio::io::AsyncWrite;
 
-use super::super::desk::StreamServer;
+use super::super::server::StreamServer;
 use super::state::NAME;
 use super::{Restore, patiently, restore};
 use crate::backups::shown;
@@ -17,21 +17,21 @@ use crate::streams::volume::{failed, unanswered};
 /// Takes over the newest state of a target, with the newest backup of each of its volumes. What the cluster has
 /// already stays as it is.
 pub(super) async fn recover(
-    desk: &StreamServer,
+    server: &StreamServer,
     target: &str,
     author: &str,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Recovered, ErrorBody> {
-    let (state, backups) = read(desk, target, to).await?;
-    let known = desk.engine.ask(|engine| {
+    let (state, backups) = read(server, target, to).await?;
+    let known = server.engine.ask(|engine| {
         let volumes = engine.volumes().into_iter();
         let volumes: BTreeSet<_> = volumes.map(|copy| copy.held.volume).collect();
         (engine.desired().clone(), volumes)
     });
     let (desired, volumes) = known.await.map_err(unanswered)?;
-    let commands = items(&desk.backups.vault, &desired, &state)?;
+    let commands = items(&server.backups.vault, &desired, &state)?;
     let items = commands.len();
-    propose(&desk.engine, commands, author).await?;
+    propose(&server.engine, commands, author).await?;
     let mut restored = Vec::new();
     for (volume, backup) in backups {
         if volumes.contains(&volume) {
@@ -45,13 +45,13 @@ pub(super) async fn recover(
             backup,
             path: None,
         };
-        restored.push(restore(desk, &order, author, to).await?);
+        restored.push(restore(server, &order, author, to).await?);
     }
     let mut new = state.services;
     new.retain(|saved| !desired.services.contains_key(&saved.service));
     let names = new.iter().map(|saved| saved.service.clone()).collect();
     let commands = new.into_iter().flat_map(deploy).collect();
-    propose(&desk.engine, commands, author).await?;
+    propose(&server.engine, commands, author).await?;
     Ok(Recovered {
         services: names,
         volumes: restored,
@@ -61,12 +61,12 @@ pub(super) async fn recover(
 
 /// The newest state, and the newest backup of each volume.
 async fn read(
-    desk: &StreamServer,
+    server: &StreamServer,
     target: &str,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(SavedState, BTreeMap<VolumeId, Backup>), ErrorBody> {
-    let opened = desk.backups.target(target)?;
-    let found = patiently(to, desk.backups.list(&opened)).await?;
+    let opened = server.backups.target(target)?;
+    let found = patiently(to, server.backups.list(&opened)).await?;
     let Some(newest) = found.iter().rev().find(|backup| backup.name == NAME) else {
         let text = format!("{target} has volumes, but no desired state");
         let hint =
@@ -74,7 +74,7 @@ async fn read(
         return Err(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint));
     };
     let id = newest.id.clone();
-    let work = desk.backups.with(&opened, move |open| open.text(&id));
+    let work = server.backups.with(&opened, move |open| open.text(&id));
     let text = patiently(to, work).await?;
     let state = serde_json::from_slice(&text);
     let state =

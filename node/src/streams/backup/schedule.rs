@@ -8,8 +8,8 @@ use dunlin_state::model::{KeepBackups, VolumeId};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::super::desk::StreamServer;
 use super::super::removed;
+use super::super::server::StreamServer;
 use super::{record, save, state};
 use crate::backups::name_of;
 use crate::daemon::clock::wall_millis;
@@ -24,7 +24,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1_800);
 type Failed = BTreeMap<VolumeId, (Instant, Duration)>;
 
 /// Runs until `stop` is cancelled.
-pub(in crate::streams) async fn follow(desk: StreamServer, stop: CancellationToken) {
+pub(in crate::streams) async fn follow(server: StreamServer, stop: CancellationToken) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut failed = Failed::new();
@@ -32,7 +32,7 @@ pub(in crate::streams) async fn follow(desk: StreamServer, stop: CancellationTok
         loop {
             ticks.tick().await;
             let now = wall_millis();
-            let due = desk.engine.ask(move |engine| engine.due_backups(now));
+            let due = server.engine.ask(move |engine| engine.due_backups(now));
             let due = due.await.unwrap_or_default();
             failed.retain(|volume, _| due.iter().any(|due| due.volume == *volume));
             for due in due {
@@ -42,7 +42,7 @@ pub(in crate::streams) async fn follow(desk: StreamServer, stop: CancellationTok
                 if again.is_some_and(|at| Instant::now() < at) {
                     continue;
                 }
-                match make(&desk, &due).await {
+                match make(&server, &due).await {
                     true => drop(failed.remove(&due.volume)),
                     false => {
                         let next = pause.saturating_mul(2).min(LONGEST_PAUSE);
@@ -54,37 +54,37 @@ pub(in crate::streams) async fn follow(desk: StreamServer, stop: CancellationTok
     };
     tokio::select! {
         () = looking => {}
-        () = state::follow(&desk) => {}
-        () = removed::follow(&desk) => {}
+        () = state::follow(&server) => {}
+        () = removed::follow(&server) => {}
         () = stop.cancelled() => {}
     }
 }
 
-async fn make(desk: &StreamServer, due: &DueBackup) -> bool {
+async fn make(server: &StreamServer, due: &DueBackup) -> bool {
     let DueBackup { volume, policy, at } = due;
-    let target = match desk.backups.choose(policy.to.as_deref()).await {
+    let target = match server.backups.choose(policy.to.as_deref()).await {
         Ok(target) => target,
         Err(body) => {
             record::<()>(
-                desk,
+                server,
                 &format!("the schedule backs up volume {volume}"),
                 &Err(body),
             );
             return false;
         }
     };
-    let saved = save(desk, volume, &target, Some(*at), &mut tokio::io::sink()).await;
+    let saved = save(server, volume, &target, Some(*at), &mut tokio::io::sink()).await;
     let text = format!("the schedule backs up volume {volume} to {target}");
-    record(desk, &text, &saved);
+    record(server, &text, &saved);
     if saved.is_err() {
         return false;
     }
-    tidy(desk, volume, &target, &policy.keep).await;
+    tidy(server, volume, &target, &policy.keep).await;
     true
 }
 
 /// Forgets old backups. What fails is done with the next one.
-async fn tidy(desk: &StreamServer, volume: &VolumeId, target: &str, keep: &KeepBackups) {
+async fn tidy(server: &StreamServer, volume: &VolumeId, target: &str, keep: &KeepBackups) {
     let keep = dunlin_backup::Keep {
         last: keep.last,
         hourly: keep.hourly,
@@ -93,16 +93,16 @@ async fn tidy(desk: &StreamServer, volume: &VolumeId, target: &str, keep: &KeepB
         monthly: keep.monthly,
         yearly: keep.yearly,
     };
-    let Ok(opened) = desk.backups.target(target) else {
+    let Ok(opened) = server.backups.target(target) else {
         return;
     };
     let name = name_of(volume);
-    let tidied = desk
+    let tidied = server
         .backups
         .with(&opened, move |open| open.tidy(&name, &keep))
         .await;
     if tidied.is_err() {
         let text = format!("old backups of volume {volume} are removed from {target}");
-        record(desk, &text, &tidied);
+        record(server, &text, &tidied);
     }
 }

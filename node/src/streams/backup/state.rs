@@ -12,7 +12,7 @@ use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::super::desk::StreamServer;
+use super::super::server::StreamServer;
 use super::record;
 use crate::backups::state::{fill, gather};
 
@@ -45,21 +45,21 @@ fn look(engine: &Engine) -> (SavedState, usize) {
 }
 
 /// Saves desired state whenever it has changed, for as long as it is polled.
-pub(super) async fn follow(desk: &StreamServer) {
+pub(super) async fn follow(server: &StreamServer) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut saved: BTreeMap<String, String> = BTreeMap::new();
     let mut reported = BTreeSet::new();
     loop {
         ticks.tick().await;
-        let targets = desk.backups.names().await.unwrap_or_default();
+        let targets = server.backups.names().await.unwrap_or_default();
         if targets.is_empty() {
             continue;
         }
-        let Ok((mut state, before)) = desk.engine.ask(look).await else {
+        let Ok((mut state, before)) = server.engine.ask(look).await else {
             continue;
         };
-        if state.services.is_empty() || fill(&desk.backups.vault, &mut state).is_err() {
+        if state.services.is_empty() || fill(&server.backups.vault, &mut state).is_err() {
             continue;
         }
         let Ok(text) = serde_json::to_vec(&state) else {
@@ -75,11 +75,15 @@ pub(super) async fn follow(desk: &StreamServer) {
         }
         sleep(TURN * u32::try_from(before.min(TURNS)).unwrap_or(0)).await;
         for target in todo {
-            let done = save(desk, &target, &text, &digest).await;
+            let done = save(server, &target, &text, &digest).await;
             let is_saved = done.is_ok();
             // Each minute it is tried again, and reported once.
             if !is_saved && reported.insert((target.clone(), digest.clone())) {
-                record(desk, &format!("desired state is saved to {target}"), &done);
+                record(
+                    server,
+                    &format!("desired state is saved to {target}"),
+                    &done,
+                );
             }
             if is_saved {
                 saved.insert(target, digest.clone());
@@ -90,20 +94,20 @@ pub(super) async fn follow(desk: &StreamServer) {
 
 /// Saves the state unless the repository has it.
 async fn save(
-    desk: &StreamServer,
+    server: &StreamServer,
     target: &str,
     text: &[u8],
     digest: &str,
 ) -> Result<(), ErrorBody> {
-    let opened = desk.backups.target(target)?;
+    let opened = server.backups.target(target)?;
     let tag = format!("state={digest}");
-    let known = desk.backups.list(&opened).await?;
+    let known = server.backups.list(&opened).await?;
     let newest = known.iter().rev().find(|backup| backup.name == NAME);
     if newest.is_some_and(|newest| newest.tag.as_ref() == Some(&tag)) {
         return Ok(());
     }
     let text = text.to_vec();
-    let done = desk.backups.with(&opened, move |open| {
+    let done = server.backups.with(&opened, move |open| {
         let subject = Subject {
             name: NAME.to_owned(),
             tag: Some(tag),
@@ -112,6 +116,6 @@ async fn save(
         open.save_text(text, &subject).map(drop)
     });
     done.await?;
-    let tidied = desk.backups.with(&opened, |open| open.tidy(NAME, &KEEP));
+    let tidied = server.backups.with(&opened, |open| open.tidy(NAME, &KEEP));
     tidied.await.map(drop)
 }

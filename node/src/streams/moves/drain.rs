@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::plan::{here, plan};
 use super::session::next_id;
-use crate::streams::desk::StreamServer;
+use crate::streams::server::StreamServer;
 
 /// How often is looked whether this node is to be empty.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -25,34 +25,34 @@ pub(super) struct Drain(BTreeMap<VolumeId, Instant>);
 
 impl Drain {
     /// Begins the next move if this node is to be empty, one after the other.
-    pub(super) async fn go_on(&mut self, desk: &StreamServer) {
+    pub(super) async fn go_on(&mut self, server: &StreamServer) {
         self.0.retain(|_, begun| begun.elapsed() < AGAIN);
         let tried: BTreeSet<VolumeId> = self.0.keys().cloned().collect();
-        let next = desk.engine.ask(move |engine| next(engine, &tried)).await;
+        let next = server.engine.ask(move |engine| next(engine, &tried)).await;
         let Ok(Some((plan, to))) = next else {
             return;
         };
         let begun = Instant::now();
         let volumes = plan.volumes.iter().cloned();
         self.0.extend(volumes.map(|volume| (volume, begun)));
-        begin(desk, plan, to);
+        begin(server, plan, to);
     }
 }
 
-fn begin(desk: &StreamServer, plan: Together, to: NodeId) {
+fn begin(server: &StreamServer, plan: Together, to: NodeId) {
     let order = Order {
         id: next_id(),
         volumes: plan.volumes,
         to,
     };
-    if let Err(error) = desk.engine.handover(Change::Begin(order)) {
+    if let Err(error) = server.engine.handover(Change::Begin(order)) {
         tracing::warn!(%error, "data of this node is not moved yet");
     }
 }
 
 /// Moves a replica with its data, to even out nodes.
-pub(super) async fn even_out(desk: &StreamServer, slot: SlotId, to: NodeId) {
-    let planned = desk.engine.ask(move |engine| {
+pub(super) async fn even_out(server: &StreamServer, slot: SlotId, to: NodeId) {
+    let planned = server.engine.ask(move |engine| {
         let service = engine.desired().services.get(&slot.service)?;
         let mut mounts = service.spec.volumes.iter();
         let volume = mounts.find_map(|mount| mount.pinning(&slot))?;
@@ -60,7 +60,7 @@ pub(super) async fn even_out(desk: &StreamServer, slot: SlotId, to: NodeId) {
         (!is_busy).then(|| plan(engine, &volume, to))
     });
     match planned.await {
-        Ok(Some(Ok(plan))) => begin(desk, plan, to),
+        Ok(Some(Ok(plan))) => begin(server, plan, to),
         Ok(Some(Err(body))) => tracing::info!("nothing moves to even out nodes: {}", body.message),
         Ok(None) | Err(_) => {}
     }

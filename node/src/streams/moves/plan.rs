@@ -102,7 +102,7 @@ fn check(engine: &Engine, key: &ServiceKey, to: NodeId, name: &str) -> Result<()
 
 /// Whether a reason holds although the data comes along.
 fn stands(reason: &Reason) -> bool {
-    !reason.is_passing()
+    !reason.is_transient()
         && !matches!(
             reason,
             Reason::DataElsewhere(_)

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::plan::plan;
 use super::{Progress, REPORTS, Waiting};
 use crate::daemon::clock::wall_millis;
-use crate::streams::desk::StreamServer;
+use crate::streams::server::StreamServer;
 use crate::streams::standby::destination;
 use crate::streams::volume::{failed, unanswered};
 use crate::streams::{Stream, frames};
@@ -50,7 +50,7 @@ impl Request {
 }
 
 pub(crate) async fn serve(
-    desk: &StreamServer,
+    server: &StreamServer,
     mut stream: Stream,
     request: Request,
     refused: Option<ErrorBody>,
@@ -59,7 +59,7 @@ pub(crate) async fn serve(
     let done = match refused {
         Some(body) => Err(body),
         None => tokio::select! {
-            done = carry_out(desk, &request, &mut stream) => done,
+            done = carry_out(server, &request, &mut stream) => done,
             () = stop.cancelled() => {
                 Err(ErrorBody::new(ErrorCode::Unavailable, "the daemon stops"))
             }
@@ -69,7 +69,7 @@ pub(crate) async fn serve(
         Ok(()) => ExecFrame::Exit(0),
         Err(body) => ExecFrame::Failed(body),
     };
-    record_event(desk, &request, &last);
+    record_event(server, &request, &last);
     // The other side may have gone.
     let _gone = frames::write(&mut stream, &last).await;
     let _gone = stream.shutdown().await;
@@ -77,15 +77,15 @@ pub(crate) async fn serve(
 
 /// Gives up a move when nobody waits for it any more, as long as nothing has stopped for it.
 struct Guard<'a> {
-    desk: &'a StreamServer,
+    server: &'a StreamServer,
     id: u64,
 }
 
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
-        self.desk.moves.lock().remove(&self.id);
+        self.server.moves.lock().remove(&self.id);
         // The engine knows nothing of one that is over.
-        let _unknown = self.desk.engine.handover(Change::Cancel { id: self.id });
+        let _unknown = self.server.engine.handover(Change::Cancel { id: self.id });
     }
 }
 
@@ -96,12 +96,12 @@ pub(super) fn next_id() -> u64 {
 }
 
 async fn carry_out(
-    desk: &StreamServer,
+    server: &StreamServer,
     request: &Request,
     stream: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     let (volume, to) = (request.volume.clone(), request.to);
-    let planned = desk.engine.ask(move |engine| {
+    let planned = server.engine.ask(move |engine| {
         let name = destination(engine, to).name;
         plan(engine, &volume, to).map(|plan| (plan, name))
     });
@@ -115,14 +115,15 @@ async fn carry_out(
         limit: request.limit,
         is_prepared: false,
     };
-    desk.moves.lock().insert(id, waiting);
-    let _guard = Guard { desk, id };
+    server.moves.lock().insert(id, waiting);
+    let _guard = Guard { server, id };
     let order = Order {
         id,
         volumes: plan.volumes.clone(),
         to,
     };
-    desk.engine
+    server
+        .engine
         .handover(Change::Begin(order))
         .map_err(unanswered)?;
     let mut stopped = Instant::now();
@@ -145,7 +146,7 @@ async fn carry_out(
             Err(_elapsed) => write(stream, &ExecFrame::Ping).await?,
         }
     }
-    let is_ready = wait_until_ready(desk, &plan, to, stream).await?;
+    let is_ready = wait_until_ready(server, &plan, to, stream).await?;
     let moved = VolumeMoved {
         volumes: plan.volumes.into_iter().collect(),
         services: services(&plan.slots),
@@ -169,7 +170,7 @@ fn services(slots: &BTreeSet<SlotId>) -> Vec<dunlin_state::model::ServiceKey> {
 }
 
 async fn wait_until_ready(
-    desk: &StreamServer,
+    server: &StreamServer,
     plan: &Together,
     to: NodeId,
     stream: &mut (impl AsyncWrite + Unpin),
@@ -177,7 +178,9 @@ async fn wait_until_ready(
     let (begun, mut pinged) = (Instant::now(), Instant::now());
     while begun.elapsed() < READY {
         let slots = plan.slots.clone();
-        let ready = desk.engine.ask(move |engine| are_ready(engine, &slots, to));
+        let ready = server
+            .engine
+            .ask(move |engine| are_ready(engine, &slots, to));
         if ready.await.map_err(unanswered)? {
             return Ok(true);
         }
@@ -201,7 +204,7 @@ fn are_ready(engine: &Engine, slots: &BTreeSet<SlotId>, node: NodeId) -> bool {
     })
 }
 
-fn record_event(desk: &StreamServer, request: &Request, last: &ExecFrame) {
+fn record_event(server: &StreamServer, request: &Request, last: &ExecFrame) {
     let Request { volume, author, .. } = request;
     let how = match last {
         ExecFrame::Failed(body) => format!(", which failed: {}", body.message),
@@ -209,11 +212,11 @@ fn record_event(desk: &StreamServer, request: &Request, last: &ExecFrame) {
     };
     let text = format!("{author} moves volume {volume}{how}");
     tracing::info!("{text}");
-    desk.events.push(EventRecord {
+    server.events.push(EventRecord {
         at: wall_millis(),
         warning: !how.is_empty(),
         text,
-        node: Some(desk.node),
+        node: Some(server.node),
         ..EventRecord::default()
     });
 }

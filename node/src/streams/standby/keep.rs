@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::super::desk::StreamServer;
+use super::super::server::StreamServer;
 use super::send::{Pace, Sender, destination};
 use crate::daemon::clock::wall_millis;
 use crate::daemon::handle::{EngineHandle, Unanswered};
@@ -35,7 +35,7 @@ struct Due {
 }
 
 /// Brings copies up to date until `stop` is cancelled.
-pub(crate) async fn run(desk: StreamServer, sender: Sender, stop: CancellationToken) {
+pub(crate) async fn run(server: StreamServer, sender: Sender, stop: CancellationToken) {
     let mut all: BTreeMap<Key, Due> = BTreeMap::new();
     let mut working: JoinSet<(Key, Result<(), String>)> = JoinSet::new();
     let mut looking = interval(LOOK_EVERY);
@@ -44,20 +44,20 @@ pub(crate) async fn run(desk: StreamServer, sender: Sender, stop: CancellationTo
         tokio::select! {
             () = stop.cancelled() => return,
             Some(done) = working.join_next() => if let Ok((key, result)) = done {
-                ended(&desk, &mut all, &key, result);
+                ended(&server, &mut all, &key, result);
             },
             _ = looking.tick() => {
-                let Ok(copied) = desk.engine.ask(|engine| engine.copied()).await else {
+                let Ok(copied) = server.engine.ask(|engine| engine.copied()).await else {
                     continue;
                 };
-                begin(&desk, &sender, copied, &mut all, &mut working);
+                begin(&server, &sender, copied, &mut all, &mut working);
             }
         }
     }
 }
 
 fn begin(
-    desk: &StreamServer,
+    server: &StreamServer,
     sender: &Sender,
     copied: Vec<Copied>,
     all: &mut BTreeMap<Key, Due>,
@@ -84,7 +84,7 @@ fn begin(
         let patience = every.saturating_mul(1 << due.failures.min(10));
         // A copy that takes longer is begun again at once.
         due.at = now + patience.min(LONGEST.max(every));
-        let (engine, sender) = (desk.engine.clone(), sender.clone());
+        let (engine, sender) = (server.engine.clone(), sender.clone());
         working.spawn(async move {
             let result = bring(&engine, &sender, &key).await;
             (key, result)
@@ -104,7 +104,12 @@ async fn bring(engine: &EngineHandle, sender: &Sender, key: &Key) -> Result<(), 
     })
 }
 
-fn ended(desk: &StreamServer, all: &mut BTreeMap<Key, Due>, key: &Key, result: Result<(), String>) {
+fn ended(
+    server: &StreamServer,
+    all: &mut BTreeMap<Key, Due>,
+    key: &Key,
+    result: Result<(), String>,
+) {
     let Some(due) = all.get_mut(key) else {
         return;
     };
@@ -120,11 +125,11 @@ fn ended(desk: &StreamServer, all: &mut BTreeMap<Key, Due>, key: &Key, result: R
         Ok(()) if before > 2 => format!("the copy of volume {} is up to date again", key.0),
         Ok(()) | Err(_) => return,
     };
-    desk.events.push(EventRecord {
+    server.events.push(EventRecord {
         at: wall_millis(),
         warning: before == 2,
         text,
-        node: Some(desk.node),
+        node: Some(server.node),
         ..EventRecord::default()
     });
 }

@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::desk::StreamServer;
 use super::super::frames::{self, Frames};
+use super::super::server::StreamServer;
 use super::super::volume::{failed, unanswered};
 use super::super::{Destination, Opening, Stream, StreamRequest, Streams, copies};
 use super::{CopyAct, Listed};
@@ -72,13 +72,13 @@ pub(crate) fn destination(engine: &Engine, node: NodeId) -> Destination {
 }
 
 impl Sender {
-    pub(crate) fn new(desk: &StreamServer, streams: Streams) -> Self {
+    pub(crate) fn new(server: &StreamServer, streams: Streams) -> Self {
         Self {
-            node: desk.node,
+            node: server.node,
             streams,
-            engine: desk.engine.clone(),
-            runtimes: desk.runtimes.clone(),
-            volumes: desk.volumes.clone(),
+            engine: server.engine.clone(),
+            runtimes: server.runtimes.clone(),
+            volumes: server.volumes.clone(),
             kept: Arc::default(),
         }
     }
@@ -178,7 +178,7 @@ impl Sender {
         act: CopyAct,
     ) -> Result<(WriteHalf<Stream>, Frames<ReadHalf<Stream>>), ErrorBody> {
         let opening = Opening {
-            wish: StreamRequest::Copy {
+            purpose: StreamRequest::Copy {
                 volume: volume.clone(),
                 act,
             },
@@ -350,9 +350,9 @@ struct Reading {
 /// Passes a failure on: what has been read until then must not be taken for all.
 fn ended<T>(sender: &mpsc::Sender<Piece>, read: io::Result<T>) -> io::Result<T> {
     if let Err(error) = &read {
-        let told = io::Error::new(error.kind(), error.to_string());
+        let reported = io::Error::new(error.kind(), error.to_string());
         // Nobody reads it when that was the reason.
-        let _gone = sender.blocking_send(Err(told));
+        let _gone = sender.blocking_send(Err(reported));
     }
     read
 }

@@ -21,15 +21,15 @@ struct Wanted {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum QuotaWish {
+pub(crate) enum QuotaChange {
     Bounds,
     Scale(ServiceKey, u32),
     Other,
 }
 
 /// Whether another scale is within all bounds, or less than before.
-fn fits(desired: &Desired, before: &Wanted, wish: &QuotaWish) -> bool {
-    let QuotaWish::Scale(key, replicas) = wish else {
+fn fits(desired: &Desired, before: &Wanted, asked: &QuotaChange) -> bool {
+    let QuotaChange::Scale(key, replicas) = asked else {
         return false;
     };
     let Some(service) = desired.services.get(key) else {
@@ -105,7 +105,7 @@ pub(crate) fn quota_after(
     host: usize,
     id: u64,
     result: &Result<bool, Rejection>,
-    wish: &QuotaWish,
+    asked: &QuotaChange,
 ) {
     let Some(before) = world.watch.quotas.before.remove(&id) else {
         return;
@@ -119,15 +119,15 @@ pub(crate) fn quota_after(
     let over = exceeded(desired, &after);
     let mut broken = Vec::new();
     match result {
-        Ok(_) if *wish == QuotaWish::Bounds && after != before => {
+        Ok(_) if *asked == QuotaChange::Bounds && after != before => {
             broken.push(format!("n{host} changes scales for a quota: {before:?}"));
         }
         Ok(_) if more && !over.is_empty() => {
             broken.push(format!("n{host} accepts {over:?} of its quota"));
         }
-        Err(Rejection::OverQuota { excess, .. }) if fits(desired, &before, wish) => {
+        Err(Rejection::OverQuota { excess, .. }) if fits(desired, &before, asked) => {
             broken.push(format!(
-                "n{host} refuses {wish:?} for {excess:?}, and it fits"
+                "n{host} refuses {asked:?} for {excess:?}, and it fits"
             ));
         }
         Ok(_) | Err(_) => {}

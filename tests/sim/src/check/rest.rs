@@ -127,7 +127,7 @@ fn clashes_are_reported(world: &Simulation) -> Vec<String> {
         let reported = world
             .watch
             .clashes_reported
-            .contains(&(host.index, host.life));
+            .contains(&(host.index, host.boot));
         let mut takers: BTreeMap<u16, &ServiceKey> = BTreeMap::new();
         for (key, service) in &engine.desired().services {
             let ports = service.spec.ports.iter();

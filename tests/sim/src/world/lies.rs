@@ -50,7 +50,7 @@ impl Simulation {
         }
         for to in (0..self.hosts.len()).filter(|to| *to != liar) {
             match kind {
-                0 => self.gossip_of(liar, to, self.false_life(victim, to)),
+                0 => self.gossip_of(liar, to, self.false_boot(victim, to)),
                 1 => self.gossip_of(liar, to, self.identity(victim)),
                 2 => self.forge_register(liar, to, victim),
                 3 => self.award_in_vain(liar, to),
@@ -73,13 +73,13 @@ impl Simulation {
     fn identity(&self, host: usize) -> MemberId {
         MemberId {
             node: self.hosts[host].id,
-            boot: self.hosts[host].life,
+            boot: self.hosts[host].boot,
             address: address(host),
         }
     }
 
     /// A life of the victim that never was, where somebody else lives.
-    fn false_life(&self, victim: usize, at: usize) -> MemberId {
+    fn false_boot(&self, victim: usize, at: usize) -> MemberId {
         MemberId {
             boot: u64::MAX - 1,
             address: address(at),
@@ -155,7 +155,7 @@ impl Simulation {
     /// Slots for which nobody has bid, and bids for which nobody has asked.
     fn award_in_vain(&mut self, liar: usize, to: usize) {
         let round = RoundId {
-            boot: self.hosts[to].life,
+            boot: self.hosts[to].boot,
             seq: self.rng.random_range(0..50),
         };
         let slots = vec![(Slot::Replica(self.rng.random_range(0..4)), u64::MAX)];

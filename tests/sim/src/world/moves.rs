@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::handover::{Change, Order, Round, Task};
-use dunlin_core::io::{Input, VolumeNews};
+use dunlin_core::io::{Input, VolumeEvent};
 use dunlin_state::model::{SlotId, VolumeId};
 use rand::RngExt as _;
 
@@ -20,7 +20,7 @@ pub(super) enum Step {
     /// An engine hears of it.
     Change {
         host: usize,
-        life: u64,
+        boot: u64,
         change: Change,
     },
     /// A host takes the copies of another one, which waits for the answer.
@@ -33,7 +33,7 @@ pub(super) enum Step {
     /// A host puts its copy of a volume in the place of lost data.
     TakeOver {
         host: usize,
-        life: u64,
+        boot: u64,
         volume: VolumeId,
         generation: u64,
     },
@@ -103,7 +103,7 @@ impl Simulation {
 
     /// Does what an engine wants done for a move.
     pub(super) fn hand_over(&mut self, host: usize, task: Task) {
-        let life = self.hosts[host].life;
+        let boot = self.hosts[host].boot;
         match task {
             Task::Copy { order, round } => {
                 let id = order.id;
@@ -125,10 +125,10 @@ impl Simulation {
                         (SILENCE, Change::Failed { id, why })
                     }
                 };
-                self.later(after, Step::Change { host, life, change });
+                self.later(after, Step::Change { host, boot, change });
             }
             Task::Hand { order, generations } => {
-                let (id, from) = (order.id, (host, life));
+                let (id, from) = (order.id, (host, boot));
                 match self.host_of(order.to).filter(|to| self.reaches(host, *to)) {
                     Some(to) => {
                         let step = Step::Take {
@@ -142,7 +142,7 @@ impl Simulation {
                     }
                     None => {
                         let change = Change::Unanswered { id };
-                        self.later(SILENCE, Step::Change { host, life, change });
+                        self.later(SILENCE, Step::Change { host, boot, change });
                     }
                 }
             }
@@ -152,7 +152,7 @@ impl Simulation {
                 crate::worst::taken_over(self, host, &volume);
                 let take = Step::TakeOver {
                     host,
-                    life,
+                    boot,
                     volume,
                     generation,
                 };
@@ -173,17 +173,17 @@ impl Simulation {
 
     pub(super) fn step_of_move(&mut self, step: Step) {
         match step {
-            Step::Change { host, life, change } => {
-                if self.hosts[host].life == life {
+            Step::Change { host, boot, change } => {
+                if self.hosts[host].boot == boot {
                     self.deliver(host, Input::Handover(change));
                 }
             }
             Step::TakeOver {
                 host,
-                life,
+                boot,
                 volume,
                 generation,
-            } => self.take_over(host, life, volume, generation),
+            } => self.take_over(host, boot, volume, generation),
             Step::Take {
                 from,
                 to,
@@ -191,13 +191,13 @@ impl Simulation {
                 generations,
             } => self.take_copies(from, to, id, generations),
             Step::Answer {
-                from: (host, life),
-                to: (to, its_life),
+                from: (host, boot),
+                to: (to, its_boot),
                 id,
                 volumes,
             } => {
                 let taker = &self.hosts[to];
-                let engine = taker.engine.as_ref().filter(|_| taker.life == its_life);
+                let engine = taker.engine.as_ref().filter(|_| taker.boot == its_boot);
                 let saved = engine.is_some_and(|engine| {
                     volumes.iter().all(|volume| engine.is_volume_saved(volume))
                 });
@@ -206,7 +206,7 @@ impl Simulation {
                     true => Change::Taken { id },
                     false => Change::Unanswered { id },
                 };
-                self.later(1_000, Step::Change { host, life, change });
+                self.later(1_000, Step::Change { host, boot, change });
             }
         }
     }
@@ -234,12 +234,12 @@ impl Simulation {
                 continue;
             };
             self.hosts[to].runtime.put_data(volume.clone(), data);
-            let change = VolumeNews::Taken(volume, generation);
+            let change = VolumeEvent::Taken(volume, generation);
             self.deliver(to, Input::Volume(change));
         }
         let answer = Step::Answer {
             from,
-            to: (to, self.hosts[to].life),
+            to: (to, self.hosts[to].boot),
             id,
             volumes,
         };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::Together;
-use dunlin_core::io::{Input, VolumeNews};
+use dunlin_core::io::{Input, VolumeEvent};
 use dunlin_state::model::{StandbyCopy, VolumeId};
 use rand::RngExt as _;
 
@@ -131,12 +131,12 @@ impl Simulation {
         let known = engine.flat_map(|engine| engine.volumes());
         let generations = known.filter(|copy| copy.held.volume == volume);
         let generation = generations.map(|copy| copy.held.generation).max();
-        let news = VolumeNews::Taken(volume, generation.unwrap_or(0));
-        self.deliver(host, Input::Volume(news));
+        let event = VolumeEvent::Taken(volume, generation.unwrap_or(0));
+        self.deliver(host, Input::Volume(event));
     }
 
-    pub(super) fn take_over(&mut self, host: usize, life: u64, volume: VolumeId, generation: u64) {
-        if self.hosts[host].life != life || !self.hosts[host].is_up() {
+    pub(super) fn take_over(&mut self, host: usize, boot: u64, volume: VolumeId, generation: u64) {
+        if self.hosts[host].boot != boot || !self.hosts[host].is_up() {
             return;
         }
         let key = (host, volume.clone());
@@ -146,8 +146,8 @@ impl Simulation {
         };
         let data = copy.data.clone();
         self.hosts[host].runtime.put_data(volume.clone(), data);
-        let news = VolumeNews::TakenOver(volume.clone(), generation);
-        self.deliver(host, Input::Volume(news));
+        let event = VolumeEvent::TakenOver(volume.clone(), generation);
+        self.deliver(host, Input::Volume(event));
         // It counts when those of all volumes of its slot are in place.
         let id = self.hosts[host].id;
         let engine = self.hosts[host].engine.iter();

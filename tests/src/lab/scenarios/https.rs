@@ -115,8 +115,8 @@ async fn trusted(lab: &Lab) -> Result<Https, LabError> {
     let mut authority = None;
     eventually("the cluster has an authority", 30, async || {
         let routes = lab.hosts[0].client().routes(&RouteQuery::default()).await;
-        let front = routes.ok().and_then(|routes| routes.front);
-        authority = front.and_then(|front| front.authority);
+        let http_proxy = routes.ok().and_then(|routes| routes.http_proxy);
+        authority = http_proxy.and_then(|http_proxy| http_proxy.authority);
         Ok(authority.is_some())
     })
     .await?;

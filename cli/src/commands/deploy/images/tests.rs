@@ -71,7 +71,7 @@ async fn a_deploy_names_the_content_of_its_tags() {
 }
 
 #[tokio::test]
-async fn a_registry_that_does_not_answer_keeps_nobody_from_deploying() {
+async fn a_silent_registry_does_not_block_a_deploy() {
     let (images, exit, err) = deployed(Registry::Silent, &[]).await;
     assert_eq!(exit, Exit::Ok, "{err}");
     assert!(images.contains(&"nginx:1".to_owned()), "{images:?}");

@@ -219,8 +219,8 @@ impl ConnectionHandler for Handler {
         if self.given_up {
             return Poll::Pending;
         }
-        self.poll_streams(cx).map(|news| {
-            let event = news.unwrap_or_else(FromHandler::Broken);
+        self.poll_streams(cx).map(|polled| {
+            let event = polled.unwrap_or_else(FromHandler::Broken);
             self.given_up = matches!(event, FromHandler::Broken(_));
             ConnectionHandlerEvent::NotifyBehaviour(event)
         })

@@ -289,7 +289,7 @@ fn silent_candidates_delay_a_round_by_its_window_only() {
 }
 
 #[test]
-fn what_nobody_takes_is_asked_for_ever_more_rarely_until_something_changes() {
+fn an_unplaced_slot_is_offered_ever_more_rarely_until_something_changes() {
     let mut hall = Hall::new(0, 2);
     let mut rounds = Vec::new();
     let mut calls = hall.review();
@@ -316,7 +316,7 @@ fn what_nobody_takes_is_asked_for_ever_more_rarely_until_something_changes() {
 }
 
 #[test]
-fn the_next_in_rank_takes_over_a_vacancy_that_nobody_fills() {
+fn the_next_in_rank_takes_over_an_unfilled_vacancy() {
     for (rank, expected) in [(1, 11_500), (2, 13_000)] {
         let mut hall = Hall::new(rank, 1);
         assert!(hall.review().is_empty());

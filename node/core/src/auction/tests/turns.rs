@@ -53,14 +53,14 @@ fn small_replicas_wait_for_larger_ones_where_room_is_scarce() {
 }
 
 #[test]
-fn nobody_waits_where_there_is_room() {
+fn nothing_waits_where_there_is_room() {
     // Seven and a half of ten cores.
     let view = crowd(5, 10);
     assert_eq!(wait(&view, &small()), 0);
 }
 
 #[test]
-fn nobody_waits_for_what_has_been_placed() {
+fn nothing_waits_for_a_placed_slot() {
     let mut view = crowd(7, 10);
     let spec = Arc::clone(&view.desired.services[&web()].spec);
     let won = |index: u8| {
@@ -81,7 +81,7 @@ fn nobody_waits_for_what_has_been_placed() {
 }
 
 #[test]
-fn what_reserves_nothing_waits_for_nobody() {
+fn a_replica_without_reservations_never_waits() {
     let mut view = crowd(12, 0);
     let desired = Arc::make_mut(&mut view.desired);
     let service = desired.services.get_mut(&small()).unwrap();

@@ -197,15 +197,15 @@ fn after_a_stall_all_evidence_is_gathered_again() {
 }
 
 #[test]
-fn a_stranger_known_by_its_register_is_doubted_after_a_grace() {
+fn an_outsider_known_by_its_register_is_doubted_after_a_grace() {
     let mut bench = Bench::new();
-    let stranger = NodeId::from_bytes([9; 32]);
+    let outsider = NodeId::from_bytes([9; 32]);
     let address = Some(([10, 0, 0, 9], 7000).into());
-    let effects = bench.judge.registered(stranger, address, bench.now);
+    let effects = bench.judge.registered(outsider, address, bench.now);
     bench.note(effects);
     bench.wait(2_999);
-    assert_eq!(bench.judge.health(stranger), NodeHealth::Suspect);
+    assert_eq!(bench.judge.health(outsider), NodeHealth::Suspect);
     assert!(!bench.probes.is_empty());
     bench.wait(1);
-    assert_eq!(bench.judge.health(stranger), NodeHealth::Gone);
+    assert_eq!(bench.judge.health(outsider), NodeHealth::Gone);
 }

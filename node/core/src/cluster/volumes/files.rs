@@ -78,7 +78,7 @@ pub(crate) fn is_named_instead(
 /// What the user can do where files are on a node that does not run their service.
 pub(super) fn fix(files: &Elsewhere) -> String {
     let name = &files.name;
-    let first = match files.keeper {
+    let first = match files.data_node {
         DataNode::Answers | DataNode::Begins => format!("let it run on {name}"),
         DataNode::Silent { .. } => format!("start {name}"),
         DataNode::Left => format!("let {name} join again"),

@@ -41,7 +41,10 @@ fn is_outdated(atlas: &Atlas, volume: &VolumeId, node: NodeId) -> bool {
     let copies = atlas.copies.get(volume);
     let own = copies.and_then(|copies| copies.get(&node));
     own.is_some_and(|own| {
-        let (others, this) = (atlas.generation_beside(volume, node), super::standing(own));
+        let (others, this) = (
+            atlas.generation_beside(volume, node),
+            super::standby_rank(own),
+        );
         this > 0 && (others > this || others == this && own.succeeds.is_some())
     })
 }
@@ -76,14 +79,14 @@ pub(crate) fn stamp(
     let pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
     let stamps = pinning.filter_map(|volume| {
         let held: &HeldVolume = atlas.copies.get(&volume)?.get(&node)?;
-        let (generation, since) = held.standing()?;
+        let (generation, since) = held.standby_rank()?;
         Some(text_hash(&format!("{volume} {generation} {since}")))
     });
     stamps.reduce(mix)
 }
 
 /// Whether another node may go on with other data of the slot, so that voters have to know which counts.
-pub(crate) fn needs_word(
+pub(crate) fn needs_confirmation(
     cluster: &Cluster,
     spec: &ServiceSpec,
     slot: &SlotId,

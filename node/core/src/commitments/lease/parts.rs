@@ -99,7 +99,7 @@ pub(crate) struct Wanted {
 pub(crate) struct Grants {
     rng: ChaCha8Rng,
     ledger: Ledger,
-    wishes: BTreeMap<SlotId, GrantRequest>,
+    requests: BTreeMap<SlotId, GrantRequest>,
     taken_back: Vec<TakenBack>,
 }
 
@@ -210,49 +210,49 @@ impl Grants {
         Self {
             rng: ChaCha8Rng::seed_from_u64(seed),
             ledger: Ledger::new(memory),
-            wishes: BTreeMap::new(),
+            requests: BTreeMap::new(),
             taken_back: Vec::new(),
         }
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.wishes.is_empty()
+        self.requests.is_empty()
     }
 
     /// How a part stands, if this node has asked for it.
     pub(crate) fn fate(&self, slot: &SlotId) -> Option<Fate> {
-        self.wishes.get(slot).map(GrantRequest::fate)
+        self.requests.get(slot).map(GrantRequest::fate)
     }
 
     /// Whether this node will never be given a part: too many voters have given it to attempts that
     /// are over. `is_over` gets the node of an attempt, and since when this node knows of it.
-    pub(crate) fn is_hopeless(
+    pub(crate) fn is_unobtainable(
         &self,
         slot: &SlotId,
         is_over: impl Fn(Option<NodeId>, u64) -> bool,
     ) -> bool {
-        let Some(wish) = self.wishes.get(slot) else {
+        let Some(request) = self.requests.get(slot) else {
             return false;
         };
-        let refusals = wish.refusals.values();
+        let refusals = request.refusals.values();
         let for_good = refusals.filter(|one| is_over(one.node, one.since));
-        let left = wish.voters.len().saturating_sub(for_good.count());
-        left <= wish.voters.len() / 2
+        let left = request.voters.len().saturating_sub(for_good.count());
+        left <= request.voters.len() / 2
     }
 
     /// Takes note of which slots this node holds that need the word of voters.
     pub(crate) fn want(&mut self, wanted: BTreeMap<SlotId, Wanted>, now: u64) {
         let mut given_up = Vec::new();
-        self.wishes.retain(|slot, wish| {
+        self.requests.retain(|slot, request| {
             let same = wanted
                 .get(slot)
-                .filter(|w| w.deployed == wish.part.deployed && w.voters == wish.voters);
-            wish.begun |= same.is_some_and(|wanted| wanted.begun);
-            if same.is_none() && !wish.begun {
+                .filter(|w| w.deployed == request.part.deployed && w.voters == request.voters);
+            request.begun |= same.is_some_and(|wanted| wanted.begun);
+            if same.is_none() && !request.begun {
                 given_up.push(TakenBack {
-                    part: wish.part.clone(),
-                    voters: wish.voters.clone(),
-                    by: wish.by,
+                    part: request.part.clone(),
+                    voters: request.voters.clone(),
+                    by: request.by,
                     send_at: now,
                     until: now.saturating_add(TAKE_BACK_MS),
                 });
@@ -262,12 +262,12 @@ impl Grants {
         let room = MAX_TAKEN_BACK.saturating_sub(self.taken_back.len());
         self.taken_back.extend(given_up.into_iter().take(room));
         for (slot, wanted) in wanted {
-            if self.wishes.contains_key(&slot) {
+            if self.requests.contains_key(&slot) {
                 continue;
             }
             let id = self.rng.next_u64();
             let deployed = wanted.deployed;
-            let wish = GrantRequest {
+            let request = GrantRequest {
                 part: Part {
                     slot: slot.clone(),
                     deployed,
@@ -280,7 +280,7 @@ impl Grants {
                 since: now,
                 begun: wanted.begun,
             };
-            self.wishes.insert(slot, wish);
+            self.requests.insert(slot, request);
         }
     }
 
@@ -304,13 +304,13 @@ impl Grants {
                 Vec::new()
             }
             Message::Given { part, by } => {
-                let Some(wish) = asked(&mut self.wishes, from, &part, by) else {
+                let Some(request) = asked(&mut self.requests, from, &part, by) else {
                     return Vec::new();
                 };
-                let before = wish.fate();
-                wish.given.insert(from);
-                wish.refusals.remove(&from);
-                let granted = wish.fate() == Fate::Mine && before != Fate::Mine;
+                let before = request.fate();
+                request.given.insert(from);
+                request.refusals.remove(&from);
+                let granted = request.fate() == Fate::Mine && before != Fate::Mine;
                 granted
                     .then_some(Effect::Granted(part.slot))
                     .into_iter()
@@ -322,10 +322,10 @@ impl Grants {
                 node,
                 other,
             } => {
-                if let Some(wish) = asked(&mut self.wishes, from, &part, by)
-                    && !wish.given.contains(&from)
+                if let Some(request) = asked(&mut self.requests, from, &part, by)
+                    && !request.given.contains(&from)
                 {
-                    wish.refused(from, node, other, now);
+                    request.refused(from, node, other, now);
                 }
                 Vec::new()
             }
@@ -334,9 +334,9 @@ impl Grants {
 
     pub(crate) fn handle_timeout(&mut self, now: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
-        for wish in self.wishes.values_mut() {
-            if wish.due().is_some_and(|at| at <= now) {
-                wish.pursue(&mut self.rng, now, &mut effects);
+        for request in self.requests.values_mut() {
+            if request.due().is_some_and(|at| at <= now) {
+                request.pursue(&mut self.rng, now, &mut effects);
             }
         }
         self.taken_back.retain_mut(|one| {
@@ -352,9 +352,9 @@ impl Grants {
 
     /// When to call [`Self::handle_timeout`], in milliseconds of the monotonic clock.
     pub(crate) fn poll_timeout(&self) -> Option<u64> {
-        let wishes = self.wishes.values().filter_map(GrantRequest::due);
+        let requests = self.requests.values().filter_map(GrantRequest::due);
         let taken_back = self.taken_back.iter().map(|one| one.send_at.min(one.until));
-        wishes
+        requests
             .chain(taken_back)
             .chain(self.ledger.write_due())
             .min()
@@ -380,13 +380,13 @@ impl Grants {
 
 /// The wish that a voter answers, if it is the present one.
 fn asked<'a>(
-    wishes: &'a mut BTreeMap<SlotId, GrantRequest>,
+    requests: &'a mut BTreeMap<SlotId, GrantRequest>,
     from: NodeId,
     part: &Part,
     by: Try,
 ) -> Option<&'a mut GrantRequest> {
-    let wish = wishes.get_mut(&part.slot)?;
-    (wish.part == *part && wish.by == by && wish.voters.contains(&from)).then_some(wish)
+    let request = requests.get_mut(&part.slot)?;
+    (request.part == *part && request.by == by && request.voters.contains(&from)).then_some(request)
 }
 
 fn to_all<'a>(voters: &'a [NodeId], message: &'a Message) -> impl Iterator<Item = Effect> + 'a {

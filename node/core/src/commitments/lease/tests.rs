@@ -195,7 +195,7 @@ fn nothing_stops_while_all_daemons_are_restarted_one_after_the_other() {
 
 /// What a holder said before a voter's start may be over when it arrives.
 #[test]
-fn a_late_question_of_a_former_holder_gets_no_vote() {
+fn a_late_question_of_a_previous_holder_gets_no_vote() {
     let mut voter = Leases::new(id(0), 7, 0);
     let late = Message::Ask {
         slot: slot(),
@@ -291,12 +291,12 @@ fn a_forged_answer_lengthens_nothing() {
         let _ = leases.handle(id(voter), forged, KnownData::default(), 100);
     }
     assert_eq!(leases.until(&slot()), 100 + HOLD_MS);
-    let stranger = Message::Granted {
+    let outsider = Message::Granted {
         slot: slot(),
         sent: 0,
         noted: None,
     };
-    let _ = leases.handle(id(4), stranger, KnownData::default(), 100);
+    let _ = leases.handle(id(4), outsider, KnownData::default(), 100);
     assert_eq!(leases.held[&slot()].granted.len(), 2);
 }
 

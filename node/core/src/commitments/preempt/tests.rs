@@ -128,7 +128,7 @@ fn the_lowest_priority_goes_and_then_the_fewest_and_smallest() {
 }
 
 #[test]
-fn where_there_is_room_nobody_goes() {
+fn no_replica_is_evicted_where_there_is_room() {
     let node = Node::with(&[(1_000, 0)]);
     assert_eq!(node.evict(1_000, 5, 1), Err(vec![Reason::Busy]));
 }

@@ -46,7 +46,7 @@ impl Controller {
     }
 
     /// A register is about to replace the one before.
-    pub(super) fn note_news(&mut self, register: &Arc<NodeRegister>, now: Now) {
+    pub(super) fn note_register(&mut self, register: &Arc<NodeRegister>, now: Now) {
         if !self.alerts.is_active() {
             return;
         }

@@ -15,7 +15,7 @@ use super::pace::Pace;
 #[derive(Default)]
 pub(super) struct SendQueue {
     /// The nodes whose registers are to be sent, in the order in which they came.
-    news: BTreeMap<u64, NodeId>,
+    changed: BTreeMap<u64, NodeId>,
     numbers: BTreeMap<NodeId, u64>,
     last: u64,
     peers: BTreeMap<NodeId, Peer>,
@@ -45,13 +45,13 @@ impl SendQueue {
     pub(super) fn add(&mut self, node: NodeId) {
         self.remove(node);
         self.last += 1;
-        self.news.insert(self.last, node);
+        self.changed.insert(self.last, node);
         self.numbers.insert(node, self.last);
     }
 
     pub(super) fn remove(&mut self, node: NodeId) {
         if let Some(number) = self.numbers.remove(&node) {
-            self.news.remove(&number);
+            self.changed.remove(&number);
             for peer in self.peers.values_mut() {
                 peer.knows.remove(&number);
             }
@@ -92,7 +92,7 @@ impl SendQueue {
             let Some(peer) = self.peers.get_mut(&id) else {
                 continue;
             };
-            while let Some((number, node)) = self.news.range(peer.sent_up_to + 1..).next() {
+            while let Some((number, node)) = self.changed.range(peer.sent_up_to + 1..).next() {
                 peer.sent_up_to = *number;
                 // The node itself gets it as well: it may have forgotten what it had.
                 if !peer.knows.remove(number) && worth(*node) {

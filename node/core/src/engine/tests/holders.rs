@@ -168,7 +168,7 @@ fn opened(bytes: &[u8]) -> NodeId {
     header.node
 }
 
-fn stranger(number: u16) -> NodeId {
+fn outsider(number: u16) -> NodeId {
     let mut bytes = [0xee; 32];
     bytes[..2].copy_from_slice(&number.to_be_bytes());
     NodeId::from_bytes(bytes)
@@ -209,11 +209,11 @@ fn said(node: NodeId, seq: u64, volume: &str, claims: u32) -> Bytes {
 #[test]
 fn invented_holders_stay_within_both_bounds_and_who_was_there_before_stays() {
     let mut bench = Bench::new();
-    let honest = stranger(999);
+    let honest = outsider(999);
     bench.hear(1, said(honest, 1, "data", 5));
     for number in 0..100 {
         // They say what is most likely to be kept.
-        bench.hear(1, said(stranger(number), 1, "data", GIANT));
+        bench.hear(1, said(outsider(number), 1, "data", GIANT));
     }
     bench.run(120_000);
     let (nodes, bytes) = bench.engine.holders.kept.size();
@@ -233,14 +233,14 @@ fn the_newest_of_what_no_service_names_gives_way_and_is_forgotten() {
     let mut bench = Bench::new();
     let most = MAX_HOLDERS as u16;
     for number in 0..most {
-        bench.hear(1, said(stranger(number), 1, "idle", 0));
+        bench.hear(1, said(outsider(number), 1, "idle", 0));
     }
     bench.run(10_000);
-    bench.hear(1, said(stranger(most), 1, "idle", 0));
-    assert!(!bench.known().contains(&stranger(most)), "there is no room");
-    bench.hear(1, said(stranger(most + 1), 1, "data", 0));
+    bench.hear(1, said(outsider(most), 1, "idle", 0));
+    assert!(!bench.known().contains(&outsider(most)), "there is no room");
+    bench.hear(1, said(outsider(most + 1), 1, "data", 0));
     bench.run(10_000);
-    let expected = (0..most - 1).chain([most + 1]).map(stranger);
+    let expected = (0..most - 1).chain([most + 1]).map(outsider);
     assert_eq!(bench.known(), expected.collect::<Vec<_>>());
     assert_eq!(
         bench.disk.keys().copied().collect::<Vec<_>>(),
@@ -253,34 +253,34 @@ fn of_equals_only_the_removed_give_way() {
     let mut bench = Bench::new();
     let most = MAX_HOLDERS as u16;
     for number in 0..most {
-        bench.hear(1, said(stranger(number), 1, "data", 0));
+        bench.hear(1, said(outsider(number), 1, "data", 0));
     }
-    bench.hear(1, said(stranger(most), 1, "data", 0));
-    assert!(!bench.known().contains(&stranger(most)));
-    bench.engine.removed.insert(stranger(7));
-    bench.hear(1, said(stranger(most), 1, "data", 0));
+    bench.hear(1, said(outsider(most), 1, "data", 0));
+    assert!(!bench.known().contains(&outsider(most)));
+    bench.engine.removed.insert(outsider(7));
+    bench.hear(1, said(outsider(most), 1, "data", 0));
     let known = bench.known();
-    assert!(known.len() == MAX_HOLDERS && known.contains(&stranger(most)));
-    assert!(!known.contains(&stranger(7)));
+    assert!(known.len() == MAX_HOLDERS && known.contains(&outsider(most)));
+    assert!(!known.contains(&outsider(7)));
 }
 
 #[test]
-fn news_is_passed_on_slowly_once_and_whole() {
+fn an_update_is_passed_on_slowly_once_and_whole() {
     let mut bench = Bench::new();
     for peer in 1..4 {
         bench.input(Input::Connected(node_id(peer)));
     }
     let mut all = Vec::new();
     for number in 0..4 {
-        let giant = said(stranger(number), 1, "data", GIANT);
+        let giant = said(outsider(number), 1, "data", GIANT);
         bench.hear(1, giant.clone());
         // A peer that has reported it as well does not get it.
         bench.hear(2, giant);
-        all.push(stranger(number));
+        all.push(outsider(number));
     }
     for number in 4..100 {
-        bench.hear(1, said(stranger(number), 1, "data", 5));
-        all.push(stranger(number));
+        bench.hear(1, said(outsider(number), 1, "data", 5));
+        all.push(outsider(number));
     }
     bench.run(60_000);
     assert_eq!(bench.sent_to(1), []);
@@ -294,7 +294,7 @@ fn news_is_passed_on_slowly_once_and_whole() {
 #[test]
 fn a_peer_that_connects_over_and_over_does_not_keep_others_waiting() {
     let mut bench = Bench::new();
-    let all: Vec<_> = (0..10).map(stranger).collect();
+    let all: Vec<_> = (0..10).map(outsider).collect();
     for node in &all {
         bench.hear(1, said(*node, 1, "data", 100));
     }
@@ -313,12 +313,12 @@ fn of_two_words_with_one_number_the_first_counts() {
     let mut bench = Bench::new();
     bench.input(Input::Connected(node_id(3)));
     for _ in 0..3 {
-        bench.hear(1, said(stranger(1), 1, "data", 0));
-        bench.hear(2, said(stranger(1), 1, "other", 0));
+        bench.hear(1, said(outsider(1), 1, "data", 0));
+        bench.hear(2, said(outsider(1), 1, "other", 0));
     }
     bench.run(10_000);
-    assert_eq!(bench.sent_to(3), [stranger(1)]);
-    bench.hear(2, said(stranger(1), 2, "other", 0));
+    assert_eq!(bench.sent_to(3), [outsider(1)]);
+    bench.hear(2, said(outsider(1), 2, "other", 0));
     let volumes = bench.engine.volumes();
     assert_eq!(volumes[0].held.volume.name(), "other");
     assert_eq!((volumes.len(), bench.sent_to(3).len()), (1, 2));

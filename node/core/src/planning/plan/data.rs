@@ -52,7 +52,7 @@ impl<'d> Data<'d> {
                 volume,
                 node: *begun,
                 name: self.name(*begun),
-                keeper: DataNode::Begins,
+                data_node: DataNode::Begins,
                 path: None,
                 backup: None,
                 spare: None,

@@ -22,7 +22,7 @@ use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{Claim, NodeId, ServiceKey, Slot, SlotId, Strategy};
 use serde::{Deserialize, Serialize};
 
-use crate::placement::{Domains, NodeView, Verdict, fullness, wishes};
+use crate::placement::{Domains, NodeView, Verdict, fullness, preference_scores};
 use crate::planning::plan::room::FreeCapacity;
 
 /// What sharing a node with a replica of the same service weighs against preferences.
@@ -214,7 +214,10 @@ impl Search<'_, '_> {
         if source.domains.refusal(target.node).is_some() {
             return None;
         }
-        let (here, there) = (wishes(spec, &source.without), wishes(spec, target.view));
+        let (here, there) = (
+            preference_scores(spec, &source.without),
+            preference_scores(spec, target.view),
+        );
         if there.company < here.company {
             return None;
         }

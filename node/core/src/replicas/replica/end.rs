@@ -17,7 +17,7 @@ use crate::services::depend::Gate;
 pub(super) const PERMANENT_TRIES: u32 = 2;
 
 /// Milliseconds before the second try of a start that the runtime calls permanent.
-pub(super) const HOPELESS_DELAY_MS: u64 = 500;
+pub(super) const PERMANENT_DELAY_MS: u64 = 500;
 
 /// Milliseconds before the second try of a start that failed.
 pub(super) const START_DELAY_MS: u64 = 1_000;
@@ -81,7 +81,7 @@ impl LocalReplica {
             return self.give_up(reason, around);
         }
         let first = match permanent {
-            true => HOPELESS_DELAY_MS,
+            true => PERMANENT_DELAY_MS,
             false => START_DELAY_MS,
         };
         let id = self.id();

@@ -38,7 +38,7 @@ pub(crate) fn awaited<'r>(
         });
     let may_start = is_awaited
         && Gate::of(view).bars(key, service, slot).is_none()
-        && nobody_else(key, service, view);
+        && no_other_replica(key, service, view);
     may_start.then_some(slot)
 }
 
@@ -106,7 +106,7 @@ pub(super) fn step(
             Verdict::Refused(reasons) => reasons == [Reason::Busy],
         }
     };
-    (nobody_else(key, service, view) && fits()).then_some(Decision::Keep)
+    (no_other_replica(key, service, view) && fits()).then_some(Decision::Keep)
 }
 
 /// Whether a replica serves with a specification that is not wanted any more.
@@ -116,7 +116,7 @@ fn is_outdated(held: &LocalReplica, service: &Service) -> bool {
 
 /// Whether every other node refuses the service for good, as far as this node knows. A node that is
 /// silent may be back soon.
-fn nobody_else(key: &ServiceKey, service: &Service, view: &ClusterView) -> bool {
+fn no_other_replica(key: &ServiceKey, service: &Service, view: &ClusterView) -> bool {
     let others = view.cluster.nodes().filter(|(node, _)| *node != view.me());
     let mut others = others.filter(|(_, known)| known.health != NodeHealth::Left);
     others.all(|(node, known)| {

@@ -13,7 +13,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{FailedUpdate, RETRIED_UPDATE, ServiceSpec};
 
-use super::end::{HOPELESS_DELAY_MS, PERMANENT_TRIES, START_DELAY_MS, is_of_host, remove};
+use super::end::{PERMANENT_DELAY_MS, PERMANENT_TRIES, START_DELAY_MS, is_of_host, remove};
 use super::restart::delay;
 use super::{LocalReplica, Next, Stage, Surroundings};
 use crate::io::{Obstacle, Outbox, RuntimeCommand, WorkloadId};
@@ -208,7 +208,7 @@ impl LocalReplica {
             false => 0,
         };
         let first = match permanent {
-            true => HOPELESS_DELAY_MS,
+            true => PERMANENT_DELAY_MS,
             false => START_DELAY_MS,
         };
         let until = around.now.mono + delay(first, next.failures, random);

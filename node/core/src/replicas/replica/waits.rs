@@ -23,7 +23,7 @@ use crate::services::depend::{Gate, State};
 const VOTES_MS: u64 = 500;
 
 /// Milliseconds that a slot waits for its voters to note which data counts.
-const WORD_PATIENCE_MS: u64 = 10_000;
+const CONFIRMATION_PATIENCE_MS: u64 = 10_000;
 
 /// Milliseconds until the words about missing files are looked at again.
 const FILES_MS: u64 = 2_000;
@@ -57,7 +57,7 @@ impl LocalReplica {
             || self.lacks_files(around)
             || self.lacks_outputs(around.view, around.now)
             || self.lacks_volumes(around)
-            || self.lacks_word(around)
+            || self.lacks_confirmation(around)
             || self.waits_for_engine(around)
     }
 
@@ -180,20 +180,20 @@ impl LocalReplica {
 
     /// Whether voters have yet to note which data of the slot counts, of which there is more than one. Those of earlier
     /// releases do not say so.
-    fn lacks_word(&mut self, around: &mut Surroundings<'_>) -> bool {
+    fn lacks_confirmation(&mut self, around: &mut Surroundings<'_>) -> bool {
         let (slot, view, now) = (&self.claim.slot, around.view, around.now);
         let service = view.desired.services.get(&slot.service);
         let Some(spec) = self.spec.clone().filter(|spec| {
             service.is_some_and(Service::is_single)
-                && volumes::needs_word(&view.cluster, spec, slot, view.me())
+                && volumes::needs_confirmation(&view.cluster, spec, slot, view.me())
         }) else {
             return false;
         };
         let until = self
-            .word_until
-            .get_or_insert(now.mono.saturating_add(WORD_PATIENCE_MS));
+            .confirmation_until
+            .get_or_insert(now.mono.saturating_add(CONFIRMATION_PATIENCE_MS));
         if *until <= now.mono || around.shared.votes.know_data(slot, &spec, view, now) {
-            self.word_until = None;
+            self.confirmation_until = None;
             return false;
         }
         self.waits_for_votes = true;
@@ -279,7 +279,7 @@ impl LocalReplica {
         let why = if service.is_single() {
             votes.leases.bars(slot, runs, now.mono)
         } else if service.is_once() && !runs {
-            waits_for_word(slot, policy.voters.len(), votes, view)
+            waits_for_confirmation(slot, policy.voters.len(), votes, view)
         } else {
             None
         };
@@ -303,7 +303,7 @@ impl LocalReplica {
         let by = match parts.fate(slot)? {
             Fate::Mine => return None,
             Fate::Begun => Some(view.me()),
-            _ if !parts.is_hopeless(slot, is_over) => return None,
+            _ if !parts.is_unobtainable(slot, is_over) => return None,
             Fate::Taken { by } => by,
             Fate::Open { .. } => {
                 let why = "nodes that have failed since hold the votes that it needs, and it must never be begun twice";
@@ -324,7 +324,7 @@ pub(crate) struct Bar {
 }
 
 /// Why a part of a job that must never be begun twice may not be begun yet.
-fn waits_for_word(
+fn waits_for_confirmation(
     slot: &SlotId,
     voters: usize,
     votes: &Votes,

@@ -101,11 +101,11 @@ impl Scaler {
         let recommended = recommended.clamp(policy.min.max(1), policy.max.max(1));
         self.remember(policy, recommended, current, now.mono);
         let ahead = expected.as_ref().is_some_and(|e| e.permille >= WAKE_NEED);
-        if let Some(wish) = self.zero(policy, seen, current, recommended, ahead, now.mono) {
-            return wish;
+        if let Some(decision) = self.zero(policy, seen, current, recommended, ahead, now.mono) {
+            return decision;
         }
-        let wished = self.stabilised(current, seen.may_shrink && !seen.missing);
-        let replicas = policy.clamp(wished);
+        let stable = self.stabilised(current, seen.may_shrink && !seen.missing);
+        let replicas = policy.clamp(stable);
         let enough = u64::from(replicas) * (1_000 + TOLERANCE_PERMILLE);
         let bound = match need.permille > enough && replicas == policy.max {
             true => "; there may be no more",

@@ -249,13 +249,13 @@ impl Scaling {
         let pause = if urgent { REPORT_WAITING_MS } else { REPORT_MS };
         let reported_at = self.reported_at;
         let early = reported_at.is_some_and(|at| now.mono < at.saturating_add(pause));
-        let is_news = fresh != self.loads && !early;
-        if is_news {
+        let is_new = fresh != self.loads && !early;
+        if is_new {
             self.loads = fresh;
             self.reported_at = Some(now.mono);
             self.look_soon(now);
         }
-        is_news
+        is_new
     }
 
     /// Looks at the load when it is time. Returns whether a number of replicas has changed.
@@ -306,7 +306,7 @@ impl Scaling {
         if let Some(season) = season.as_deref().filter(|_| scaler.is_new()) {
             scaler.adopt(season);
         }
-        let wish = scaler.step(policy, service.spec.reservation, &seen, current, now);
+        let target = scaler.step(policy, service.spec.reservation, &seen, current, now);
         let learned = scaler.season().map(|season| (season.basis, season.step));
         let published = season.as_deref().map(|season| (season.basis, season.step));
         let first = view.cluster.ahead_of_me(key) == Some(0);
@@ -314,10 +314,10 @@ impl Scaling {
             return false;
         }
         let decided = chosen.map(|chosen| chosen.replicas);
-        if (decided == Some(wish.replicas) && learned == published) || !self.may_carry(key) {
+        if (decided == Some(target.replicas) && learned == published) || !self.may_carry(key) {
             return false;
         }
-        self.announce((key, service), current, wish, view, now, out);
+        self.announce((key, service), current, target, view, now, out);
         true
     }
 
@@ -325,7 +325,7 @@ impl Scaling {
         &mut self,
         (key, service): (&ServiceKey, &Service),
         current: u32,
-        wish: Decision,
+        target: Decision,
         view: &ClusterView,
         now: Now,
         out: &mut Outbox,
@@ -334,7 +334,7 @@ impl Scaling {
         let counter = chosen.map_or(0, |chosen| chosen.stamp.counter);
         // Beyond it nobody would take this node's register.
         let counter = counter.saturating_add(1).min(ScaleStamp::MAX_COUNTER);
-        let Decision { replicas, reason } = wish;
+        let Decision { replicas, reason } = target;
         if replicas != current {
             let text = format!("{key} goes from {current} to {replicas} replicas: {reason}");
             out.effect(Effect::Event(Event::general(false, text)));

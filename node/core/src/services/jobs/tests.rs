@@ -366,7 +366,7 @@ fn a_node_that_may_write_records_the_end_sooner_or_later() {
 
 /// Only its claim shows the end until that is recorded.
 #[test]
-fn a_node_that_leaves_takes_no_end_along_that_nobody_has_recorded() {
+fn a_leaving_node_loses_no_unrecorded_end() {
     let mut cluster = TestCluster::new(3);
     deploy(&mut cluster, "migrate", job(|_| {}));
     let run = own_run(&cluster, "migrate");
@@ -464,7 +464,7 @@ fn a_job_of_every_node_runs_once_on_each() {
 }
 
 #[test]
-fn a_schedule_is_followed_by_the_clock_of_whoever_looks() {
+fn each_node_follows_a_schedule_by_its_own_clock() {
     let mut cluster = TestCluster::new(3);
     let spec = job(|job| {
         job.ttl_ms = 30_000;

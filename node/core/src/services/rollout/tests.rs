@@ -307,7 +307,7 @@ fn the_only_node_that_matches_starts_first_too() {
 }
 
 #[test]
-fn a_slot_that_nobody_can_take_does_not_stall_a_rollout() {
+fn an_unplaceable_slot_does_not_stall_a_rollout() {
     let mut cluster = TestCluster::new(2);
     let mut first = version(1);
     first.placement.max_per_node = Some(1);

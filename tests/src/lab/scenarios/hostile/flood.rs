@@ -23,7 +23,7 @@ const ENOUGH: Duration = Duration::from_secs(8);
 
 /// Ports of one host.
 #[derive(Debug, Clone)]
-pub(super) struct Doors {
+pub(super) struct Ports {
     pub(super) namespace: String,
     pub(super) udp: Vec<SocketAddr>,
     pub(super) tcp: Vec<SocketAddr>,
@@ -63,17 +63,17 @@ fn noise(seed: usize) -> [u8; DATAGRAM] {
 
 /// Throws about so many bytes at every port of a host, and opens so many connections to those that
 /// take any, which then say nothing. Blocks.
-pub(super) fn throw(doors: &Doors, bytes: usize, connections: usize) -> Result<Thrown, LabError> {
+pub(super) fn throw(ports: &Ports, bytes: usize, connections: usize) -> Result<Thrown, LabError> {
     let mut thrown = Thrown::default();
-    for door in &doors.udp {
-        thrown.bytes += datagrams((Ipv4Addr::UNSPECIFIED, 0).into(), *door, bytes)?;
+    for target in &ports.udp {
+        thrown.bytes += datagrams((Ipv4Addr::UNSPECIFIED, 0).into(), *target, bytes)?;
     }
-    for door in &doors.tcp {
-        thrown.bytes += stream(*door, bytes);
-        thrown.connections += open(*door, connections);
+    for target in &ports.tcp {
+        thrown.bytes += stream(*target, bytes);
+        thrown.connections += open(*target, connections);
     }
-    let dns = doors.dns;
-    let (more, opened) = inside(&doors.namespace, move || {
+    let dns = ports.dns;
+    let (more, opened) = inside(&ports.namespace, move || {
         let from = (IpAddr::V4(Ipv4Addr::LOCALHOST), 0).into();
         let sent = datagrams(from, dns, bytes).map_err(std::io::Error::other)?;
         Ok((sent + stream(dns, bytes), open(dns, connections)))

@@ -61,7 +61,7 @@ impl Lie {
 /// All of them. What is signed for another cluster comes last: who has signed it believes nobody of
 /// this one any more.
 pub(super) const LIES: &[Lie] = &[
-    lie("a life that never was", later_life, 3).believing(MemberState::Down),
+    lie("a life that never was", later_epoch, 3).believing(MemberState::Down),
     lie("a goodbye in another's name", goodbye, 3).believing(MemberState::Left),
     lie("deaths that were none", death, 3).believing(MemberState::Down),
     lie("a register in another's name", forged_register, 2),
@@ -94,7 +94,7 @@ fn victim(honest: &[Honest]) -> Result<&Honest, LabError> {
         .ok_or_else(|| LabError::broken("there is nobody"))
 }
 
-fn later_life(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabError> {
+fn later_epoch(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabError> {
     for victim in honest {
         let mut address = mallory.me.address;
         address.set_port(9);

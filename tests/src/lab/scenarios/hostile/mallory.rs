@@ -71,7 +71,7 @@ pub(super) enum Role {
 
 impl Role {
     /// A member of another cluster, which it founded itself.
-    pub(super) fn stranger(seed: u8) -> Self {
+    pub(super) fn outsider(seed: u8) -> Self {
         let key = SecretKey::from_seed([seed; 32]);
         let founding = Founding::new([seed; 32], [seed; 32], key.public(), seconds());
         let root = founding.root.public();
@@ -320,7 +320,7 @@ impl Mallory {
                 replication::Effect::Proposed { .. }
                 | replication::Effect::DesiredChanged
                 | replication::Effect::ObservedChanged(_)
-                | replication::Effect::Former(_)
+                | replication::Effect::PreviousRegister(_)
                 | replication::Effect::Evicted(_)
                 | replication::Effect::Warning(_) => {}
             }

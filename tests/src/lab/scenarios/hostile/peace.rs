@@ -129,7 +129,7 @@ impl Peace {
     }
 
     /// Fails if a daemon's memory has grown by more than [`GROWTH`].
-    pub(super) async fn nobody_grew(&self, lab: &Lab, after: &str) -> Result<u64, LabError> {
+    pub(super) async fn no_daemon_grew(&self, lab: &Lab, after: &str) -> Result<u64, LabError> {
         let mut most = 0;
         for (host, before) in lab.hosts.iter().zip(&self.memory) {
             let mut grown = 0;

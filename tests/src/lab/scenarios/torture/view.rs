@@ -65,7 +65,7 @@ impl View {
     }
 
     /// What is wrong with the members, as this host sees them.
-    fn strangers(&self, hosts: usize) -> Vec<String> {
+    fn outsiders(&self, hosts: usize) -> Vec<String> {
         let alive = self.nodes.iter().filter(|n| n.state == NodeState::Alive);
         let (host, alive) = (&self.host, alive.count());
         match alive == hosts && self.nodes.len() == hosts {
@@ -141,7 +141,7 @@ pub(super) async fn apart(lab: &Lab) -> Vec<String> {
                 continue;
             }
         };
-        found.extend(view.strangers(lab.hosts.len()));
+        found.extend(view.outsiders(lab.hosts.len()));
         let heads = &view.status.document.heads;
         if first
             .get_or_insert_with(|| view.status.clone())

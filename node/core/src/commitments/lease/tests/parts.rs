@@ -85,10 +85,10 @@ impl Town {
                 self.perform(to, effects);
             }
             while let Some(entry) = self.syncs.first_entry().filter(|e| e.key().0 <= self.now) {
-                let (node, memory, life) = entry.remove();
+                let (node, memory, epoch) = entry.remove();
                 let at = usize::from(node);
                 // A write that was under way when the power went is as if it had never been.
-                if self.lives[at] == life {
+                if self.lives[at] == epoch {
                     self.disks[at] = memory;
                     let effects = self.nodes[at].written(true, self.now);
                     self.perform(node, effects);
@@ -137,7 +137,7 @@ impl Town {
 }
 
 #[test]
-fn one_of_two_begins_it_and_nobody_after_that() {
+fn one_of_two_begins_it_and_none_after_that() {
     let mut town = Town::new();
     town.holds = [3, 4].into();
     town.run(30_000);
@@ -175,7 +175,7 @@ fn what_was_not_begun_is_taken_back_and_another_begins_it() {
 
 /// Neither of two has begun it, and nobody ever will: whoever holds it then has to know that.
 #[test]
-fn votes_of_two_that_have_died_leave_nobody_a_majority() {
+fn votes_of_two_that_have_died_leave_no_majority() {
     let mut town = Town::new();
     town.cut = vec![(3, 1), (3, 2), (4, 0), (4, 2)];
     town.holds = [3, 4].into();
@@ -183,17 +183,17 @@ fn votes_of_two_that_have_died_leave_nobody_a_majority() {
     town.restart(3);
     town.restart(4);
     town.holds = [2].into();
-    let is_hopeless = |town: &Town, dead: &[u8]| {
+    let is_unobtainable = |town: &Town, dead: &[u8]| {
         let dead: Vec<NodeId> = dead.iter().map(|node| id(*node)).collect();
-        town.nodes[2].is_hopeless(&slot_at(60), |by, since| {
+        town.nodes[2].is_unobtainable(&slot_at(60), |by, since| {
             since + 10_000 < town.now && by.is_some_and(|node| dead.contains(&node))
         })
     };
     town.run(8_000);
-    assert!(!is_hopeless(&town, &[3, 4]), "it is too early to say");
+    assert!(!is_unobtainable(&town, &[3, 4]), "it is too early to say");
     town.run(20_000);
-    assert!(is_hopeless(&town, &[3, 4]));
-    assert!(!is_hopeless(&town, &[3]), "the other may take it back");
+    assert!(is_unobtainable(&town, &[3, 4]));
+    assert!(!is_unobtainable(&town, &[3]), "the other may take it back");
     assert!(town.begun.is_empty());
 }
 

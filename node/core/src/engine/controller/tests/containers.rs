@@ -282,7 +282,7 @@ fn what_is_done_is_done_again_by_another_specification() {
 }
 
 #[test]
-fn a_replica_is_ready_once_it_has_opened_the_port_that_nobody_has_declared() {
+fn a_replica_is_ready_once_it_has_opened_an_undeclared_port() {
     let mut cluster = TestCluster::new(1);
     cluster.exposes.insert("web".to_owned(), (8_000, 2_000));
     let web = |version: &str| ServiceSpec {
@@ -314,7 +314,7 @@ fn a_replica_is_ready_once_it_has_opened_the_port_that_nobody_has_declared() {
 }
 
 #[test]
-fn a_call_to_a_port_that_nobody_has_declared_ends_before_the_replica_does() {
+fn a_call_to_an_undeclared_port_ends_before_the_replica_does() {
     let mut cluster = TestCluster::new(2);
     cluster.exposes.insert("web".to_owned(), (8_000, 100));
     let web = |version: &str| ServiceSpec {

@@ -197,7 +197,7 @@ fn what_cannot_start_on_a_node_goes_to_another() {
 }
 
 #[test]
-fn an_image_that_nobody_can_start_is_explained() {
+fn an_image_that_no_node_can_start_is_explained() {
     let mut cluster = TestCluster::new(3);
     let mut spec = process_spec();
     spec.image = "nonsense".to_owned();

@@ -56,7 +56,7 @@ fn what_runs_and_was_forgotten_goes_on() {
 }
 
 #[test]
-fn what_nobody_wants_any_more_is_stopped() {
+fn an_unwanted_replica_is_stopped() {
     for forgotten in [false, true] {
         let (mut cluster, _) = left(RestartCondition::Any);
         if forgotten {

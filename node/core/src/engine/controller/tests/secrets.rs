@@ -117,7 +117,7 @@ fn a_holder_seals_for_who_takes_over_after_the_writer_has_gone() {
 }
 
 #[test]
-fn when_nobody_is_left_to_open_it_the_replica_waits_until_it_is_set_anew() {
+fn when_no_node_can_open_it_the_replica_waits_until_it_is_set_anew() {
     let mut cluster = TestCluster::new(3);
     cluster.secret("pw", "one", &[NodeId::from_bytes([9; 32])]);
     cluster.deploy("web", spec(), 1);
@@ -302,7 +302,7 @@ fn the_login_of_a_registry_follows_the_slots_of_its_images() {
 }
 
 #[test]
-fn a_replica_starts_without_a_login_that_nobody_can_open() {
+fn a_replica_starts_without_a_login_that_no_node_can_open() {
     let mut cluster = TestCluster::new(2);
     let name = RegistryLogin::key("default", "docker.io").unwrap();
     cluster.secret(name.name(), "login", &[NodeId::from_bytes([9; 32])]);

@@ -122,7 +122,7 @@ fn connections_without_an_end_hold_a_replica_up_no_longer_than_proxies_let_them(
 }
 
 #[test]
-fn a_replica_that_nobody_stands_in_for_is_replaced_without_waiting_for_connections() {
+fn a_replica_without_a_stand_in_is_replaced_without_waiting_for_connections() {
     let (mut cluster, _) = with_callers();
     scale(&mut cluster, 1);
     cluster.run(1_000);

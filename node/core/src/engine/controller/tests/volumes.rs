@@ -70,7 +70,7 @@ fn each_slot_goes_back_to_its_own_data() {
 }
 
 #[test]
-fn nobody_begins_anew_where_the_data_is_not() {
+fn no_replica_starts_empty_away_from_its_data() {
     let mut cluster = TestCluster::new(3);
     cluster.deploy("db", spec(VolumeScope::Node, false), 1);
     assert!(cluster.run_until(20_000, |f| f.is_exact("db")).is_some());
@@ -89,7 +89,7 @@ fn nobody_begins_anew_where_the_data_is_not() {
             panic!("{node:?} would take it");
         };
         let explained = reasons.iter().any(|reason| {
-            matches!(reason, Reason::DataElsewhere(at) if at.name == name && matches!(at.keeper, DataNode::Silent { since: Some(_) }))
+            matches!(reason, Reason::DataElsewhere(at) if at.name == name && matches!(at.data_node, DataNode::Silent { since: Some(_) }))
         });
         assert!(explained, "{reasons:?}");
     }

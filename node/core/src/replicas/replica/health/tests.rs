@@ -98,7 +98,7 @@ fn any_port_shows_that_a_replica_listens_which_a_restarted_daemon_finds() {
 }
 
 #[test]
-fn a_port_that_nobody_has_declared_is_awaited_for_a_moment() {
+fn an_undeclared_port_is_awaited_for_a_moment() {
     let monitor = || {
         let mut monitor = Monitor::new(Plan::of(None, None, false), 0);
         monitor.await_port(vec![8000]);
@@ -223,7 +223,7 @@ fn until_its_first_success_a_check_only_keeps_traffic_away() {
 }
 
 #[test]
-fn what_a_check_says_is_told_before_its_failures_count() {
+fn what_a_check_says_is_reported_before_its_failures_count() {
     let tests = [
         HealthTest::Http(HttpTest::default()),
         HealthTest::Shell("false".to_owned()),
@@ -234,14 +234,14 @@ fn what_a_check_says_is_told_before_its_failures_count() {
             ..check(test)
         };
         let mut monitor = monitor(|s| s.readiness = Some(patient));
-        let (at, told) = loop {
+        let (at, reported) = loop {
             let (at, verdicts) = turn(&mut monitor, &bad());
             if verdicts != [Verdict::Same] {
                 break (at, verdicts);
             }
         };
         assert!((5_000..8_000).contains(&at), "{at}");
-        assert!(matches!(&told[..], [Verdict::NotReady(why)] if why.contains("no")));
+        assert!(matches!(&reported[..], [Verdict::NotReady(why)] if why.contains("no")));
         assert_eq!(monitor.health(), Some(Health::Starting));
         assert_eq!(turn(&mut monitor, &Ok(())).1, [Verdict::Ready]);
     }
@@ -288,7 +288,7 @@ fn a_replica_with_data_is_neither_restarted_nor_cut_off_by_its_healthcheck() {
 
 /// Asks both checks, lets the port answer and the command fail, until `end`.
 fn broken_command(monitor: &mut Monitor, end: u64) -> Vec<(u64, Verdict)> {
-    let mut news = Vec::new();
+    let mut event = Vec::new();
     while let Some(at) = monitor.poll_timeout().filter(|at| *at < end) {
         for ask in monitor.handle_timeout(at) {
             let result = match ask.test {
@@ -297,11 +297,11 @@ fn broken_command(monitor: &mut Monitor, end: u64) -> Vec<(u64, Verdict)> {
             };
             let verdict = monitor.handle_probed(ask.check, ask.seq, &result, at, 0);
             if verdict != Verdict::Same {
-                news.push((at, verdict));
+                event.push((at, verdict));
             }
         }
     }
-    news
+    event
 }
 
 #[test]
@@ -309,13 +309,13 @@ fn a_broken_check_of_an_image_keeps_no_traffic_away_for_long() {
     let broken = check(HealthTest::Shell("no-such-program".to_owned()));
     let plan = |spec: &ServiceSpec| Plan::of(Some(spec), Some(&broken), true);
     let mut monitor = Monitor::new(plan(&ServiceSpec::default()), 0);
-    let news = broken_command(&mut monitor, 100_000);
-    let (first, verdict) = &news[0];
-    assert!((30_000..33_000).contains(first), "{news:?}");
+    let event = broken_command(&mut monitor, 100_000);
+    let (first, verdict) = &event[0];
+    assert!((30_000..33_000).contains(first), "{event:?}");
     assert!(matches!(verdict, Verdict::Unhealthy(why) if why.contains("no")));
     assert!(monitor.is_ready() && monitor.proves());
     assert_eq!(monitor.health(), Some(Health::Unhealthy));
-    assert!(news.len() < 10, "it is asked at its own pace: {news:?}");
+    assert!(event.len() < 10, "it is asked at its own pace: {event:?}");
 
     // After a restart of the daemon nobody waits for it once more.
     let mut monitor = Monitor::new(plan(&ServiceSpec::default()), 200_000);

@@ -55,11 +55,11 @@ impl Follower {
             wall: self.now,
         };
         let none = Resources::ZERO;
-        let wish = self
+        let decision = self
             .scaler
             .step(&self.policy, none, seen, self.replicas, now);
-        self.changes += u32::from(wish.replicas != self.replicas);
-        self.replicas = wish.replicas;
+        self.changes += u32::from(decision.replicas != self.replicas);
+        self.replicas = decision.replicas;
         self.now += 5 * SECOND;
         self.replicas
     }
@@ -137,7 +137,7 @@ fn a_new_scaler_keeps_the_present_number() {
 }
 
 #[test]
-fn goes_to_zero_when_nobody_connects_and_back_for_the_first() {
+fn goes_to_zero_without_connections_and_back_for_the_first() {
     let mut policy = policy();
     policy.min = 0;
     policy.zero_after_ms = Some(30 * SECOND);
@@ -170,10 +170,10 @@ fn the_measure_that_asks_for_most_decides() {
     let mut load = seen(100);
     load.amounts.insert(Metric::Cpu, 2_600);
     let mut scaler = Scaler::default();
-    let wish = scaler.step(&policy, reserved, &load, 1, Now::default());
-    assert_eq!(wish.replicas, 6);
+    let decision = scaler.step(&policy, reserved, &load, 1, Now::default());
+    assert_eq!(decision.replicas, 6);
     assert_eq!(
-        wish.reason,
+        decision.reason,
         "2.60 cores, with a target of 0.50 cores a replica"
     );
 }

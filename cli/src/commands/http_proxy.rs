@@ -1,0 +1,353 @@
+//! The HTTP proxy: words of `dunlin up` about it, and where deployed services answer.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use data_encoding::BASE64URL_NOPAD;
+use dunlin_api::{
+    DeployRequest, HttpProxyRoute, HttpProxyStatus, ReplicaRoute, RouteList, RouteQuery, RouteUsage,
+};
+use dunlin_node::{AccountBinding, AcmeConfig, HttpProxyConfig, ListenOn};
+use dunlin_state::model::{Cidr, Protocol, ServiceKey};
+use tokio::time::sleep;
+
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// Default ACME server for public certificates.
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+/// How often a deploy looks whether its sites answer, and the time between: the proxies learn of a new replica a
+/// moment after it is ready.
+const LOOKS: u32 = 10;
+const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
+
+/// Ports of the HTTP proxy, and its certificates.
+#[derive(Debug, Args)]
+pub struct HttpProxyArgs {
+    /// Answer HTTP here once a service names a host (`x-dunlin.http`, `dunlin run --http`); `off` for
+    /// nowhere [default: 80]
+    #[arg(long, value_name = "[ADDR:]PORT", value_parser = place)]
+    pub http: Option<ListenOn>,
+    /// Answer HTTPS here [default: 443]
+    #[arg(long, value_name = "[ADDR:]PORT", value_parser = place)]
+    pub https: Option<ListenOn>,
+    /// Proxies and load balancers in front of this host, by address or network: they are believed when they say whom a
+    /// request is from, by `X-Forwarded-For` or the PROXY protocol
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
+    pub http_trusted_proxies: Vec<Cidr>,
+    /// Order public certificates from Let's Encrypt, which may write to this address. You accept its terms
+    /// with it
+    #[arg(long, value_name = "EMAIL")]
+    pub acme_email: Option<String>,
+    /// Order them from another authority that speaks ACME
+    #[arg(long, value_name = "URL")]
+    pub acme_directory: Option<String>,
+    /// A program that changes TXT records in DNS, so that names are checked there: for hosts that the internet cannot reach,
+    /// and for `*.example.org`. It is called with `set` or `unset`, the record's name and its value
+    #[arg(long, value_name = "PROGRAM")]
+    pub acme_dns: Option<PathBuf>,
+    /// A file with the certificate that this authority's own server is to be known by
+    #[arg(long, value_name = "FILE", requires = "acme_directory")]
+    pub acme_root: Option<PathBuf>,
+    /// A file with the key ID and the MAC key that this authority has given you, for one that binds accounts to customers
+    /// (EAB)
+    #[arg(long, value_name = "FILE", requires = "acme_directory")]
+    pub acme_binding: Option<PathBuf>,
+}
+
+/// Reads a key ID, and a key in base64 as authorities show it.
+fn binding(file: &Path) -> Result<AccountBinding, Failure> {
+    let shown = file.display();
+    let text = fs::read_to_string(file)
+        .map_err(|error| Failure::usage(format!("--acme-binding: {shown}: {error}")))?;
+    let mut words = text.split_whitespace();
+    let (id, key, rest) = (words.next(), words.next(), words.next());
+    let key = key.map(|key| {
+        key.trim_end_matches('=')
+            .replace('+', "-")
+            .replace('/', "_")
+    });
+    let key = key.and_then(|key| BASE64URL_NOPAD.decode(key.as_bytes()).ok());
+    match (id, key, rest) {
+        (Some(id), Some(key), None) => Ok(AccountBinding {
+            id: id.to_owned(),
+            key,
+        }),
+        _ => Err(Failure::usage(format!(
+            "--acme-binding: write the key ID and the MAC key into {shown}, with a space between them"
+        ))),
+    }
+}
+
+fn place(text: &str) -> Result<ListenOn, String> {
+    let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0);
+    match text {
+        "off" => Ok(ListenOn::Off),
+        _ if port(text).is_some() => Ok(port(text).map_or(ListenOn::Off, ListenOn::Port)),
+        _ => {
+            let wrong = "use a port such as 8080, an address with one such as 10.0.0.1:80, or off";
+            let address = text.parse::<SocketAddr>().ok();
+            let address = address.filter(|address| address.port() != 0);
+            address.map(ListenOn::At).ok_or_else(|| wrong.to_owned())
+        }
+    }
+}
+
+impl HttpProxyArgs {
+    pub(super) fn config(self) -> Result<HttpProxyConfig, Failure> {
+        let directory = match (self.acme_directory, &self.acme_email) {
+            (Some(url), _) if !url.starts_with("https://") => {
+                let text = format!("--acme-directory: '{url}' does not begin with https://");
+                return Err(Failure::usage(text));
+            }
+            (Some(url), _) => Some(url),
+            (None, Some(_)) => Some(LETS_ENCRYPT.to_owned()),
+            (None, None) => None,
+        };
+        let wrong = |mail: &&String| !mail.contains('@') || mail.contains(char::is_whitespace);
+        if let Some(mail) = self.acme_email.as_ref().filter(wrong) {
+            return Err(Failure::usage(format!(
+                "--acme-email: '{mail}' is no address"
+            )));
+        }
+        if let Some(program) = &self.acme_dns {
+            if directory.is_none() {
+                let text =
+                    "--acme-dns: say from whom to order, with --acme-email or --acme-directory";
+                return Err(Failure::usage(text.to_owned()));
+            }
+            if !program.is_absolute() || !program.is_file() {
+                let shown = program.display();
+                return Err(Failure::usage(format!(
+                    "--acme-dns: '{shown}' is no program; write its whole path"
+                )));
+            }
+        }
+        let binding = self.acme_binding.as_deref().map(binding).transpose()?;
+        Ok(HttpProxyConfig {
+            http: self.http.unwrap_or_default(),
+            https: self.https.unwrap_or_default(),
+            trusted: self.http_trusted_proxies,
+            acme: directory.map(|directory| AcmeConfig {
+                directory,
+                contact: self.acme_email,
+                dns: self.acme_dns,
+                root: self.acme_root,
+                binding,
+            }),
+        })
+    }
+}
+
+/// Reports at which addresses the deployed services answer, and what keeps the door shut.
+pub(super) async fn report(request: &DeployRequest, context: &mut Context) -> Result<(), Failure> {
+    let named = request
+        .services
+        .iter()
+        .filter(|s| !s.spec.traffic.http.is_empty());
+    let named: Vec<_> = named.collect();
+    if named.is_empty() {
+        return Ok(());
+    }
+    let services: Vec<&ServiceKey> = named.iter().map(|service| &service.service).collect();
+    // This report is no part of the deploy: it has been made.
+    let Some(list) = routes(&services, context).await else {
+        return Ok(());
+    };
+    let shown = list.http_proxy.clone().unwrap_or_default();
+    for service in named {
+        let name = context.display(&service.service);
+        for route in &service.spec.traffic.http {
+            let is_it = |known: &&HttpProxyRoute| {
+                known.service == service.service
+                    && (&known.host, &known.path) == (&route.host, &route.path)
+            };
+            match shown.hosts.iter().find(is_it) {
+                Some(known) => {
+                    if let Some(url) = url(&shown, known) {
+                        let text = match silence(&list, known) {
+                            None => format!("{name} answers at {url}"),
+                            Some(why) => format!("{name} does not answer at {url} yet: {why}"),
+                        };
+                        context.out.note(text)?;
+                    }
+                }
+                None if route.yields => {
+                    let host = &route.host;
+                    let text = format!(
+                        "{host} belongs to another namespace; {name} does not answer to it"
+                    );
+                    context.out.note(text)?;
+                }
+                None => {}
+            }
+        }
+    }
+    for port in shown.ports.iter().filter(|port| !port.open) {
+        if let Some(reason) = &port.failure {
+            let scheme = port.scheme.to_ascii_uppercase();
+            let text = format!(
+                "the HTTP proxy does not answer {scheme} at {}: {reason}",
+                port.address
+            );
+            context.out.note(text)?;
+        }
+    }
+    Ok(())
+}
+
+/// Where the node's proxies lead, as soon as these services answer by name, or after a moment as it is.
+async fn routes(services: &[&ServiceKey], context: &Context) -> Option<RouteList> {
+    let mut looks = 1;
+    loop {
+        let list = context.client.routes(&RouteQuery::default()).await.ok()?;
+        let mut hosts = list.http_proxy.iter().flat_map(|shown| &shown.hosts);
+        let is_silent = hosts
+            .any(|route| services.contains(&&route.service) && silence(&list, route).is_some());
+        if !is_silent || looks == LOOKS {
+            return Some(list);
+        }
+        looks += 1;
+        sleep(BETWEEN_LOOKS).await;
+    }
+}
+
+/// Why requests of a route get no answer from its service.
+pub(super) fn silence(list: &RouteList, route: &HttpProxyRoute) -> Option<&'static str> {
+    let mut services = list.services.iter();
+    let service = services.find(|known| known.service == route.service)?;
+    let used = |replica: &&ReplicaRoute| replica.usage == RouteUsage::Used;
+    let mut used = service.replicas.iter().filter(used).peekable();
+    if used.peek().is_none() {
+        return Some("no replica is ready");
+    }
+    let listens = |replica: &ReplicaRoute| {
+        let mut ends = replica.ends.iter();
+        ends.any(|end| end.protocol == Protocol::Tcp && Some(end.target) == route.port)
+    };
+    (!used.any(listens)).then_some("no replica listens on its port")
+}
+
+/// How a service is reached by name, and what is wrong with that: a line for each route.
+pub(super) async fn explain(service: &ServiceKey, context: &mut Context) -> Vec<String> {
+    // What is beside an explanation must not cost it.
+    let query = RouteQuery {
+        service: Some(service.clone()),
+        ..RouteQuery::default()
+    };
+    let list = context.client.routes(&query).await.ok();
+    let http_proxy = list.as_ref().and_then(|list| list.http_proxy.clone());
+    let shown = http_proxy.unwrap_or_default();
+    let shut = shown.ports.iter().filter(|port| !port.open);
+    let shut = shut.filter_map(|port| {
+        let reason = port.failure.as_ref()?;
+        let scheme = port.scheme.to_ascii_uppercase();
+        Some(format!(
+            "{scheme} is not answered at {}: {reason}",
+            port.address
+        ))
+    });
+    let routes = shown.hosts.iter().filter(|route| route.service == *service);
+    let routes = routes.map(|route| {
+        let name = format!("{}{}", route.host, route.path);
+        match (&route.problem, &route.certificate) {
+            (Some(problem), Some(old)) if old.by != "internal" => {
+                format!("{name}: its certificate is not renewed yet: {problem}")
+            }
+            (Some(problem), _) => format!("{name}: no certificate yet: {problem}"),
+            (None, _) => match url(&shown, route) {
+                Some(url) => match list.as_ref().and_then(|list| silence(list, route)) {
+                    None => format!("answers at {url}"),
+                    Some(why) => format!("does not answer at {url} yet: {why}"),
+                },
+                None => format!("{name}: no port is open"),
+            },
+        }
+    });
+    routes.chain(shut).collect()
+}
+
+/// What to type into a browser; nothing while neither port is open.
+fn url(shown: &HttpProxyStatus, route: &HttpProxyRoute) -> Option<String> {
+    let port = |scheme: &str| {
+        let mut open = shown.ports.iter().filter(|port| port.open);
+        open.find(|port| port.scheme == scheme)
+            .map(|port| port.address.port())
+    };
+    let trusted = route
+        .certificate
+        .as_ref()
+        .is_some_and(|c| c.by != "internal");
+    let https = port("https")
+        .filter(|_| trusted)
+        .map(|port| ("https", port, 443));
+    let (scheme, port, usual) = https.or_else(|| Some(("http", port("http")?, 80)))?;
+    let host = if route.host.is_empty() {
+        "*"
+    } else {
+        &route.host
+    };
+    let port = match port == usual {
+        true => String::new(),
+        false => format!(":{port}"),
+    };
+    Some(format!("{scheme}://{host}{port}{}", route.path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(email: Option<&str>, directory: Option<&str>) -> HttpProxyArgs {
+        HttpProxyArgs {
+            http: None,
+            https: None,
+            http_trusted_proxies: Vec::new(),
+            acme_email: email.map(str::to_owned),
+            acme_directory: directory.map(str::to_owned),
+            acme_dns: None,
+            acme_root: None,
+            acme_binding: None,
+        }
+    }
+
+    #[test]
+    fn nothing_is_ordered_unless_people_ask_for_it() {
+        assert_eq!(args(None, None).config().unwrap().acme, None);
+        let ordered = args(Some("ada@example.org"), None).config().unwrap().acme;
+        assert_eq!(ordered.unwrap().directory, LETS_ENCRYPT);
+        assert!(args(Some("ada"), None).config().is_err());
+        assert!(args(None, Some("http://ca.lan")).config().is_err());
+    }
+
+    #[test]
+    fn a_binding_is_an_id_and_a_key() {
+        let home = tempfile::tempdir().unwrap();
+        let file = home.path().join("binding");
+        let read = |text: &str| {
+            fs::write(&file, text).unwrap();
+            binding(&file).ok().map(|known| (known.id, known.key))
+        };
+        let expected = Some(("kid-1".to_owned(), vec![0xfb, 0xff]));
+        assert_eq!(read("kid-1 -_8\n"), expected);
+        assert_eq!(read("kid-1\n+/8=\n"), expected);
+        assert_eq!(read("kid-1"), None);
+        assert_eq!(read("kid-1 a b"), None);
+        assert!(binding(&home.path().join("none")).is_err());
+    }
+
+    #[test]
+    fn a_place_is_a_port_an_address_or_nowhere() {
+        assert_eq!(place("off"), Ok(ListenOn::Off));
+        assert_eq!(place("8080"), Ok(ListenOn::Port(8080)));
+        let address = "10.0.0.1:80".parse().unwrap();
+        assert_eq!(place("10.0.0.1:80"), Ok(ListenOn::At(address)));
+        for bad in ["", "0", "70000", "10.0.0.1", "10.0.0.1:0", "on"] {
+            assert!(place(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! The HTTP proxy of two daemons: any of them leads requests to a service by the host that they ask for, and has
+//! its certificate, whoever made it.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use dunlin_api::{HttpProxyRoute, HttpProxyStatus, RouteList};
+use tempfile::TempDir;
+
+use crate::daemon::{Daemon, address, until};
+
+const COMPOSE: &str = "
+services:
+  web:
+    command: [PROGRAM, whoami]
+    x-dunlin:
+      runtime: process
+      http: HOSTS
+";
+
+/// Ports of the doors, the same on each address: others for each test process.
+fn port() -> u16 {
+    12_000 + u16::try_from(std::process::id() % 3_000).expect("small") * 2
+}
+
+/// The response as text, with the status line first.
+fn ask(daemon: &Daemon, host: &str, path: &str) -> Option<String> {
+    let mut stream = TcpStream::connect((daemon.address.as_str(), port())).ok()?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let mut answer = String::new();
+    stream.write_all(request.as_bytes()).ok()?;
+    stream.read_to_string(&mut answer).ok()?;
+    Some(answer)
+}
+
+fn http_proxy(daemon: &Daemon) -> Option<HttpProxyStatus> {
+    let said = daemon.ask(&["--json", "routes"]);
+    serde_json::from_str::<RouteList>(&said.text)
+        .ok()?
+        .http_proxy
+}
+
+fn host(daemon: &Daemon, name: &str) -> Option<HttpProxyRoute> {
+    let hosts = http_proxy(daemon)?.hosts.into_iter();
+    hosts.into_iter().find(|route| route.host == name)
+}
+
+fn deploy(daemon: &Daemon, home: &Path, hosts: &str) {
+    let program = format!("'{}'", env!("CARGO_BIN_EXE_dunlin"));
+    let text = COMPOSE.replace("PROGRAM", &program).replace("HOSTS", hosts);
+    let file = home.join("compose.yaml");
+    fs::write(&file, text).expect("it is written");
+    let file = file.display().to_string();
+    daemon.ask(&["deploy", "-f", &file]).expect(0, &[]);
+}
+
+fn start(name: &str, more: &[&str]) -> Daemon {
+    let (http, https) = (port().to_string(), (port() + 1).to_string());
+    let ports = ["--http", &http, "--https", &https];
+    Daemon::start(name, &[&ports[..], more].concat())
+}
+
+#[test]
+fn every_node_leads_requests_by_host() {
+    let home = tempfile::tempdir().expect("a directory");
+    let one = start("one", &[]);
+    let ticket = one.ask(&["ticket"]).expect(0, &[]).text.trim().to_owned();
+    let two = start("two", &["--join", &ticket]);
+    assert!(
+        ask(&one, "shop.lan", "/").is_none(),
+        "nobody has named a host"
+    );
+    deploy(&one, home.path(), "['shop.lan:80', 'shop.lan:80/api']");
+    for daemon in [&one, &two] {
+        until("an answer by host", || {
+            ask(daemon, "shop.lan", "/").is_some_and(|answer| answer.contains(" 200 OK"))
+        });
+        let unknown = ask(daemon, "other.lan", "/").expect("an answer");
+        assert!(unknown.contains(" 404 Not Found"), "{unknown}");
+        // Of the cluster's own authority, which both have.
+        until("a certificate", || {
+            host(daemon, "shop.lan").is_some_and(|route| route.certificate.is_some())
+        });
+    }
+    one.ask(&["routes"])
+        .expect(0, &["shop.lan/api", "internal, until "]);
+    // Another namespace does not get the name.
+    let words = ["-n", "evil", "run", "--http", "shop.lan", "--", "true"];
+    one.ask(&words).expect(6, &["belongs to"]);
+    one.ask(&["rm", "web"]).expect(0, &[]);
+    until("a closed door", || ask(&two, "shop.lan", "/").is_none());
+}
+
+/// An authority that forgets everything, with the faults that real ones have.
+struct Pebble {
+    child: Child,
+    home: TempDir,
+    directory: String,
+}
+
+impl Drop for Pebble {
+    fn drop(&mut self) {
+        let _gone = self.child.kill();
+        let _gone = self.child.wait();
+    }
+}
+
+/// What binds accounts to a customer of the authority.
+const MAC_KEY: &str = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
+
+impl Pebble {
+    /// One on loopback that looks for every name at this address. `None` where it is not installed.
+    fn start(of_all_names: &str) -> Option<(Self, Self)> {
+        let home = tempfile::tempdir().expect("a directory");
+        let at = address();
+        let path = |name: &str| home.path().join(name).display().to_string();
+        let (key, certificate) = (path("key.pem"), path("cert.pem"));
+        let subject = format!("subjectAltName=IP:{at}");
+        let made = Command::new("openssl")
+            .args([
+                "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2",
+            ])
+            .args(["-subj", "/CN=pebble", "-addext", &subject])
+            .args(["-addext", "basicConstraints=critical,CA:FALSE"])
+            .args(["-keyout", &key, "-out", &certificate])
+            .stderr(Stdio::null())
+            .status();
+        assert!(made.ok()?.success(), "openssl makes a certificate");
+        let config = serde_json::json!({ "pebble": {
+            "listenAddress": format!("{at}:14000"),
+            "managementListenAddress": format!("{at}:15000"),
+            "certificate": certificate,
+            "privateKey": key,
+            "httpPort": port(),
+            "tlsPort": port() + 1,
+            "externalAccountBindingRequired": true,
+            "externalAccountMACKeys": { "kid-1": MAC_KEY },
+        }});
+        fs::write(path("binding"), format!("kid-1 {MAC_KEY}")).expect("it is written");
+        fs::write(path("config.json"), config.to_string()).expect("it is written");
+        let names = Command::new("pebble-challtestsrv")
+            .args(["-defaultIPv4", of_all_names, "-defaultIPv6", ""])
+            .args([
+                "-dns01",
+                &format!("{at}:8053"),
+                "-management",
+                &format!("{at}:8055"),
+            ])
+            .args(["-http01", "", "-https01", "", "-tlsalpn01", ""])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .ok()?;
+        let names = Self {
+            child: names,
+            home: tempfile::tempdir().expect("a directory"),
+            directory: String::new(),
+        };
+        let child = Command::new("pebble")
+            .args([
+                "-config",
+                &path("config.json"),
+                "-dnsserver",
+                &format!("{at}:8053"),
+            ])
+            .env("PEBBLE_VA_NOSLEEP", "1")
+            // It has faults of its own: it rejects some of all nonces.
+            .env("PEBBLE_WFE_NONCEREJECT", "20")
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .ok()?;
+        until("the authority answers", || {
+            TcpStream::connect((at.as_str(), 14_000)).is_ok()
+        });
+        let directory = format!("https://{at}:14000/dir");
+        Some((
+            Self {
+                child,
+                home,
+                directory,
+            },
+            names,
+        ))
+    }
+}
+
+#[test]
+fn one_node_orders_a_certificate_and_all_have_it() {
+    let at = address();
+    let Some((pebble, _names)) = Pebble::start(&at) else {
+        eprintln!("not run: install the package pebble");
+        return;
+    };
+    let root = pebble.home.path().join("cert.pem").display().to_string();
+    let binding = pebble.home.path().join("binding").display().to_string();
+    let acme = [
+        &["--acme-directory", &pebble.directory, "--acme-root", &root][..],
+        &["--acme-binding", &binding],
+    ]
+    .concat();
+    let home = tempfile::tempdir().expect("a directory");
+    let (http, https) = (port().to_string(), (port() + 1).to_string());
+    let ports = ["--http", &http, "--https", &https];
+    let directory = home.path().join("one");
+    let one = Daemon::start_in(
+        directory,
+        None,
+        "one",
+        &at,
+        &[&ports[..], &acme[..]].concat(),
+    );
+    let ticket = one.ask(&["ticket"]).expect(0, &[]).text.trim().to_owned();
+    let two = start("two", &[&["--join", &ticket][..], &acme[..]].concat());
+    deploy(&one, home.path(), "shop.example.org:80");
+    for daemon in [&one, &two] {
+        until("a public certificate", || {
+            let route = host(daemon, "shop.example.org");
+            route.is_some_and(|r| r.certificate.is_some_and(|c| c.by == "acme"))
+        });
+        let host = format!("shop.example.org:{http}");
+        let answer = ask(daemon, &host, "/x").expect("an answer");
+        let elsewhere = format!("https://shop.example.org:{https}/x");
+        assert!(
+            answer.contains("307") && answer.contains(&elsewhere),
+            "{answer}"
+        );
+    }
+}
+
+/// Where nobody answers HTTP, the authority checks a name by TLS (`tls-alpn-01`).
+#[test]
+fn a_name_is_checked_by_tls_where_only_that_is_served() {
+    let at = address();
+    let Some((pebble, _names)) = Pebble::start(&at) else {
+        eprintln!("not run: install the package pebble");
+        return;
+    };
+    let root = pebble.home.path().join("cert.pem").display().to_string();
+    let binding = pebble.home.path().join("binding").display().to_string();
+    let https = (port() + 1).to_string();
+    let home = tempfile::tempdir().expect("a directory");
+    let words = [
+        &["--http", "off", "--https", &https][..],
+        &["--acme-directory", &pebble.directory, "--acme-root", &root],
+        &["--acme-binding", &binding],
+    ];
+    let directory = home.path().join("one");
+    let one = Daemon::start_in(directory, None, "one", &at, &words.concat());
+    deploy(&one, home.path(), "tls.example.org:80");
+    until("a certificate that was checked by TLS", || {
+        let route = host(&one, "tls.example.org");
+        route.is_some_and(|r| r.certificate.is_some_and(|c| c.by == "acme"))
+    });
+}
+
+/// Another service decides who may come in, and is found by its name as in any Compose file.
+#[test]
+fn a_service_guards_others() {
+    let home = tempfile::tempdir().expect("a directory");
+    let one = start("one", &[]);
+    let program = env!("CARGO_BIN_EXE_dunlin");
+    let text = format!(
+        "services:
+  web:
+    command: ['{program}', whoami]
+    x-dunlin:
+      runtime: process
+      http: {{host: shop.lan, port: 80, auth: 'http://guard:80/verify', plain: true}}
+  guard:
+    command: ['{program}', whoami]
+    ports: [80]
+    x-dunlin: {{runtime: process}}
+"
+    );
+    let file = home.path().join("compose.yaml");
+    fs::write(&file, text).expect("it is written");
+    one.ask(&["deploy", "-f", &file.display().to_string()])
+        .expect(0, &[]);
+    until("an answer that the guard allows", || {
+        ask(&one, "shop.lan", "/").is_some_and(|answer| answer.contains(" 200 OK"))
+    });
+    one.ask(&["rm", "guard"]).expect(0, &[]);
+    until("a refusal without the guard", || {
+        ask(&one, "shop.lan", "/").is_some_and(|answer| answer.contains(" 502 "))
+    });
+}
+
+/// Names that a record in DNS vouches for, which the owner's own program makes.
+#[test]
+fn all_names_below_one_are_checked_in_dns() {
+    let at = address();
+    let Some((pebble, _names)) = Pebble::start(&at) else {
+        eprintln!("not run: install the package pebble");
+        return;
+    };
+    let root = pebble.home.path().join("cert.pem").display().to_string();
+    let binding = pebble.home.path().join("binding").display().to_string();
+    let home = tempfile::tempdir().expect("a directory");
+    let program = home.path().join("records");
+    let server = pebble.directory.trim_start_matches("https://");
+    let (server, _) = server.split_once(':').expect("a port");
+    // Says it to the authority's own server of names.
+    let text = format!(
+        r#"#!/bin/bash
+[ "$1" = set ] && path=set-txt || path=clear-txt
+body="{{\"host\": \"$2.\", \"value\": \"$3\"}}"
+exec 3<>/dev/tcp/{server}/8055
+printf 'POST /%s HTTP/1.0\r\nContent-Length: %s\r\n\r\n%s' "$path" "${{#body}}" "$body" >&3
+read -r _ status _ <&3
+[ "$status" = 200 ]
+"#
+    );
+    fs::write(&program, text).expect("it is written");
+    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    fs::set_permissions(&program, mode).expect("it is a program");
+    let words = [
+        "--acme-directory",
+        &pebble.directory,
+        "--acme-root",
+        &root,
+        "--acme-binding",
+        &binding,
+        "--acme-dns",
+        &program.display().to_string(),
+    ];
+    let one = start("one", &words);
+    deploy(&one, home.path(), "'*.example.org:80'");
+    until("a certificate for all names below one", || {
+        let route = host(&one, "*.example.org");
+        route.is_some_and(|r| r.certificate.is_some_and(|c| c.by == "acme"))
+    });
+}

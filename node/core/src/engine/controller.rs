@@ -1,0 +1,481 @@
+//! The decisions of one node, connected: who lives, what should run, who gets it, what runs here.
+//!
+//! The controller knows neither how facts reach it nor how its messages travel: it is given snapshots
+//! of desired state, registers, and beliefs about members, and the engine connects it with the
+//! machines that bring those. Whatever comes in marks the services it concerns as dirty;
+//! [`Controller::settle`] then looks at these again until nothing changes any more, so that the order
+//! in which news arrive within one instant does not matter.
+
+mod alerts;
+mod inputs;
+#[cfg(test)]
+pub(crate) mod tests;
+mod views;
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dunlin_state::Now;
+use dunlin_state::desired::Desired;
+use dunlin_state::model::{
+    Claim, HeldVolume, Mode, NodeId, NodeRegister, NodeReport, Notice, ServiceKey, Version,
+};
+
+use crate::alerts::Alerts;
+use crate::auction::{Auctioneer, Bidder};
+use crate::cluster::liveness::{self, Heard, Liveness, NodeHealth};
+use crate::cluster::{ClusterView, volumes};
+use crate::commitments::lease::Memory;
+use crate::io::{NodeConfig, Outbox, Request, Write};
+use crate::planning::rebalance::Rebalancer;
+use crate::replicas::Reconciler;
+use crate::services::Services;
+use crate::timers::Timers;
+pub use views::VolumeCopy;
+
+/// Milliseconds between two writes of the claims to disk: they change in bursts, and an SD card
+/// wears out. Losing the last write costs a restart of a replica, not its data.
+const SAVE_INTERVAL_MS: u64 = 200;
+
+/// Milliseconds until the last word of a node that was gone counts again although nothing newer
+/// has come from it: anti-entropy has compared registers by then.
+const DISTRUST_MS: u64 = 3_000;
+
+/// What a node has saved before its restart.
+#[derive(Debug, Clone, Default)]
+pub struct Start {
+    pub claims: Vec<Claim>,
+    pub volumes: Vec<HeldVolume>,
+    /// What this node had granted as a voter before the restart.
+    pub parts: Memory,
+    /// Alerts that this node has sent.
+    pub notices: Vec<Notice>,
+    pub desired: Arc<Desired>,
+    pub desired_known: bool,
+    /// Whether the node knew other nodes before the restart.
+    pub peers_known: bool,
+}
+
+/// Decides what one node runs, and how it takes part in auctions.
+#[derive(Debug)]
+pub struct Controller {
+    view: ClusterView,
+    liveness: Liveness,
+    /// When to trust the claims of a node that has returned.
+    distrusted: Timers<NodeId>,
+    services: Services,
+    auctioneer: Auctioneer,
+    bidder: Bidder,
+    rebalancer: Rebalancer,
+    replicas: Reconciler,
+    alerts: Alerts,
+    /// Services to look at again.
+    dirty: BTreeSet<ServiceKey>,
+    /// Daemon services, which every matching node claims by itself.
+    globals: BTreeSet<ServiceKey>,
+    /// Of this node's register.
+    version: Version,
+    /// Whether that version was sent to all nodes.
+    published: bool,
+    /// Whether data may have come to count elsewhere, once it is known what this node knew before it was restarted.
+    homes_changed: Option<bool>,
+    saves: Saves,
+}
+
+/// When what has to survive a restart is to be written, also again because the disk refused.
+#[derive(Debug, Default)]
+struct Saves {
+    claims_at: Option<u64>,
+    last_claims: Option<u64>,
+    volumes_at: Option<u64>,
+}
+
+impl Controller {
+    pub fn new(config: &NodeConfig, start: Start, now: Now) -> (Self, Outbox) {
+        let (me, boot, seed) = (config.member.node, config.member.boot, config.seed);
+        let mut view = ClusterView::new(me, host(config, now), start.peers_known, now.mono);
+        view.desired_known = start.desired_known;
+        let mut controller = Self {
+            view,
+            liveness: Liveness::new(me),
+            distrusted: Timers::default(),
+            services: Services::new(&start.claims),
+            auctioneer: Auctioneer::new(me, boot, seed ^ 1),
+            bidder: Bidder::default(),
+            rebalancer: Rebalancer::new(boot, seed ^ 4, now.mono),
+            replicas: Reconciler::new(me, boot, seed, start.parts, now.mono),
+            alerts: Alerts::new(me, start.notices, now),
+            dirty: BTreeSet::new(),
+            globals: BTreeSet::new(),
+            version: Version { boot, seq: 0 },
+            published: false,
+            homes_changed: None,
+            saves: Saves::default(),
+        };
+        controller.view.host.notices = controller.alerts.notices();
+        let mut out = Outbox::new(me);
+        controller.take_desired(start.desired, now, &mut out);
+        let Self { view, replicas, .. } = &mut controller;
+        replicas.volumes_mut().recover(start.volumes);
+        replicas.recover(start.claims, view, now, &mut out);
+        view.startup.allow_excess(replicas.commitments.committed());
+        controller.try_open(now, &mut out);
+        controller.settle(now, &mut out);
+        (controller, out)
+    }
+
+    fn outbox(&self) -> Outbox {
+        Outbox::new(self.view.me())
+    }
+
+    /// When to call [`Self::handle_timeout`], in milliseconds of the monotonic clock.
+    pub fn poll_timeout(&self) -> Option<u64> {
+        let times = [
+            self.liveness.poll_timeout(),
+            self.distrusted.next(),
+            self.services.poll_timeout(),
+            self.auctioneer.poll_timeout(),
+            self.bidder.poll_timeout(),
+            self.rebalancer.poll_timeout(),
+            self.replicas.poll_timeout(),
+            self.view.startup.poll_timeout(),
+            self.view.isolation.poll_timeout(),
+            self.alerts.poll_timeout(),
+            self.saves.claims_at,
+            self.saves.volumes_at,
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    /// Handles due timers; an early call is harmless.
+    pub fn handle_timeout(&mut self, heard: Heard<'_>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let effects = self.liveness.handle_timeout(heard, now.mono);
+        self.on_liveness(effects, now, &mut out);
+        self.bidder
+            .handle_timeout(&mut self.replicas, now, &mut out);
+        let mut of_replicas = self.outbox();
+        let revisits = self
+            .replicas
+            .handle_timeout(&self.view, now, &mut of_replicas);
+        self.dirty.extend(revisits);
+        self.dirty.extend(self.services.take_due(now));
+        if self.services.is_due(now) {
+            self.derive_desired(now, &mut out);
+            self.dirty.extend(self.services.jobs().cloned());
+        }
+        self.look_at_load(now, &mut out);
+        out.append(of_replicas);
+        for node in self.distrusted.take_due(now.mono) {
+            self.dirty.extend(self.view.cluster.trust(node));
+            out.push(Request::RoutesChanged);
+        }
+        self.replicas.keys_due(&self.view, now, &mut out);
+        if self.view.isolation.handle_timeout(now.mono) {
+            self.review_isolated();
+        }
+        self.rebalancer.handle_timeout(&self.view, now, &mut out);
+        self.replicas.votes_due(&self.view, now, &mut out);
+        self.try_open(now, &mut out);
+        self.auctioneer.handle_timeout(&self.view, now, &mut out);
+        self.look_at_alerts(now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// Looks at everything that is dirty until nothing is, then publishes what has changed.
+    fn settle(&mut self, now: Now, out: &mut Outbox) {
+        loop {
+            self.absorb_own_changes(now);
+            if let Some(message) = out.next_own() {
+                self.deliver(self.view.me(), message, now, out);
+            } else if let Some(service) = self.dirty.pop_first() {
+                self.review(&service, now, out);
+            } else if !self.replicas.pursue_evictions(&self.view, now, out)
+                && !self.replicas.pursue_handovers(&self.view, now, out)
+            {
+                break;
+            }
+        }
+        if self.homes_changed == Some(true) {
+            self.homes_changed = Some(false);
+            let volumes = self.replicas.volumes_mut();
+            volumes.report_outdated(&self.view, out);
+        }
+        self.replicas.review_keys(&self.view, now, out);
+        self.replicas.review_votes(&self.view, now, out);
+        debug_assert!(self.is_within_capacity(), "more committed than there is");
+        if !self.published {
+            self.published = true;
+            out.push(Request::Report(Box::new(self.report())));
+        }
+        self.save(now, out);
+    }
+
+    fn review(&mut self, service: &ServiceKey, now: Now, out: &mut Outbox) {
+        self.replicas.review(service, &self.view, now, out);
+        // What the reconciler has just changed is in the index before the auctioneer looks.
+        self.absorb_own_changes(now);
+        self.auctioneer.review(service, &self.view, now, out);
+        let held = |key: &ServiceKey| self.replicas.commitments.holds_any(key);
+        let waiting = self.services.review(service, held, &self.view, now, out);
+        self.dirty.extend(waiting);
+    }
+
+    fn save(&mut self, now: Now, out: &mut Outbox) {
+        let Saves {
+            claims_at,
+            last_claims,
+            volumes_at,
+        } = &mut self.saves;
+        if claims_at.take_if(|due| *due <= now.mono).is_some() {
+            *last_claims = Some(now.mono);
+            let claims = self.replicas.commitments.claims().cloned().collect();
+            out.push(Request::Save(Write::Claims(claims)));
+        }
+        if volumes_at.take_if(|due| *due <= now.mono).is_some() {
+            let volumes = self.replicas.volumes().held().cloned().collect();
+            out.push(Request::Save(Write::Volumes(volumes)));
+        }
+    }
+
+    /// Takes this node's own changed claims into the index, as it does with those of others.
+    fn absorb_own_changes(&mut self, now: Now) {
+        let changes = self.replicas.take_changes();
+        self.dirty.extend(changes.voted);
+        for service in &changes.held {
+            let held = self.replicas.cares_for(service);
+            let ClusterView {
+                cluster, desired, ..
+            } = &mut self.view;
+            cluster.set_held(service, held, desired);
+        }
+        if changes.report {
+            self.replicas.note_steps(now.wall);
+            self.publish_own(now);
+        }
+        if changes.volumes {
+            self.view.host.volumes = self.replicas.volumes().held().cloned().collect();
+            self.saves.volumes_at = Some(now.mono);
+        }
+        if changes.durable && self.saves.claims_at.is_none() {
+            let last = self.saves.last_claims;
+            let earliest = last.map_or(0, |at| at + SAVE_INTERVAL_MS);
+            self.saves.claims_at = Some(earliest.max(now.mono));
+        }
+    }
+
+    fn publish_own(&mut self, now: Now) {
+        let report = self.report();
+        let node = self.view.me();
+        let known = self.view.cluster.register(node);
+        if known.is_some_and(|known| known.report == report) {
+            return;
+        }
+        self.version.seq += 1;
+        self.published = false;
+        let register = Arc::new(NodeRegister {
+            node,
+            version: self.version,
+            report,
+        });
+        self.take_register(&register, now);
+    }
+
+    /// Takes in one register, of this or another node.
+    /// Returns whether it is the first of its node.
+    fn take_register(&mut self, register: &Arc<NodeRegister>, now: Now) -> bool {
+        let is_own = register.node == self.view.me();
+        self.note_register(register, now);
+        let ask_roomier = is_own || self.auctioneer.has_unplaced();
+        let change = self.view.cluster.set_register(register, ask_roomier);
+        self.dirty.extend(change.services);
+        if change.roomier {
+            self.auctioneer.retry_now(now.mono);
+            if is_own {
+                self.dirty.extend(self.globals.iter().cloned());
+            }
+        }
+        if change.volumes {
+            self.volumes_changed(now);
+        }
+        change.first
+    }
+
+    /// Everything that may have waited for data, or has to give way to it, is looked at again.
+    fn volumes_changed(&mut self, now: Now) {
+        self.homes_changed = self.homes_changed.map(|_| true);
+        let ClusterView {
+            cluster, desired, ..
+        } = &self.view;
+        let uses = |service: &&ServiceKey| {
+            let known = desired.services.get(*service);
+            known.is_some_and(|known| volumes::may_bind(cluster, service, &known.spec))
+        };
+        let watched = cluster.watched().filter(uses);
+        self.dirty.extend(watched.cloned());
+        self.auctioneer.retry_now(now.mono);
+    }
+
+    /// Derives desired state again from what people have written.
+    fn derive_desired(&mut self, now: Now, out: &mut Outbox) {
+        self.take_desired(self.services.written(), now, out);
+    }
+
+    fn take_desired(&mut self, written: Arc<Desired>, now: Now, out: &mut Outbox) {
+        let held = |key: &ServiceKey| self.replicas.commitments.holds_any(key);
+        let new = self.services.derive(written, held, &self.view, now);
+        if self.services.scaling.take_forgotten() {
+            self.publish_own(now);
+        }
+        let old = std::mem::replace(&mut self.view.desired, Arc::clone(&new));
+        let ports = OnceCell::new();
+        for service in inputs::changed_services(&old, &new) {
+            let mut mine = self.view.cluster.set_service(service, &new);
+            let known = new.services.get(service);
+            if known.is_some_and(|s| s.spec.mode == Mode::Global) {
+                self.globals.insert(service.clone());
+                mine = true;
+            } else {
+                self.globals.remove(service);
+            }
+            if mine || known.is_some_and(|s| s.has_runs()) {
+                self.dirty.insert(service.clone());
+            }
+            if let Some(known) = known {
+                inputs::report_port_clash((&new, &ports), service, &known.spec, out);
+            }
+        }
+        self.replicas.desired_changed(&old, &self.view, now, out);
+        self.alerts.desired_changed(&new, now.mono);
+        if old.rebalancing != new.rebalancing {
+            self.rebalancer.look_soon(now.mono);
+        }
+        if old.nodes != new.nodes {
+            self.rebalancer.disturbed(now.mono);
+            self.auctioneer.retry_now(now.mono);
+            let me = self.view.me();
+            if old.nodes.get(&me) != new.nodes.get(&me) {
+                self.review_all_own();
+            }
+        }
+        self.bidder
+            .desired_changed(&mut self.replicas, &self.view, now, out);
+    }
+
+    /// Everything that this node holds, or might claim by itself, is looked at again.
+    fn review_all_own(&mut self) {
+        let held = self.replicas.commitments.claims();
+        self.dirty.extend(held.map(|c| c.slot.service.clone()));
+        self.dirty.extend(self.globals.iter().cloned());
+    }
+
+    /// Services of which this node may have to stop what it holds, since it is cut off, or may start it
+    /// again, are looked at.
+    fn review_isolated(&mut self) {
+        let stops = |service: &&ServiceKey| {
+            let known = self.view.desired.services.get(*service);
+            known.is_some_and(|known| known.spec.policy.stop_isolated_after_ms.is_some())
+        };
+        let held = self.replicas.commitments.claims();
+        let concerned = held.map(|c| &c.slot.service).filter(stops);
+        self.dirty.extend(concerned.cloned());
+    }
+
+    /// Starts claims of an earlier life, and looks at all services again, when it is time.
+    fn try_open(&mut self, now: Now, out: &mut Outbox) {
+        if self.view.startup.opens_gate(now.mono) {
+            self.replicas.open_gate(&self.view, now, out);
+        }
+        let complete = self.view.cluster.is_complete();
+        self.view.startup.note_completeness(complete, now.mono);
+        if self.view.startup.is_recheck_due(now.mono) {
+            self.dirty.extend(self.view.cluster.watched().cloned());
+        }
+    }
+
+    fn look_at_load(&mut self, now: Now, out: &mut Outbox) {
+        let scaling = &mut self.services.scaling;
+        if scaling.handle_timeout(&self.view, now, out) {
+            self.derive_desired(now, out);
+        }
+        if self.services.scaling.take_unpublished() {
+            self.publish_own(now);
+        }
+    }
+
+    fn on_liveness(&mut self, effects: Vec<liveness::Effect>, now: Now, out: &mut Outbox) {
+        for effect in effects {
+            match effect {
+                liveness::Effect::Probe { node, address } => {
+                    out.effect(crate::io::Effect::Probe { node, address });
+                }
+                liveness::Effect::Changed { node, health } => {
+                    self.set_health(node, health, now, out);
+                }
+            }
+        }
+    }
+
+    fn set_health(&mut self, node: NodeId, health: NodeHealth, now: Now, out: &mut Outbox) {
+        let ClusterView {
+            cluster,
+            desired,
+            isolation,
+            ..
+        } = &mut self.view;
+        if health.holds_claims() && !cluster.is_trusted(node) {
+            let at = now.mono + DISTRUST_MS;
+            self.distrusted.set(&node, Some(at));
+        }
+        cluster.note_silence(node, health, now.wall);
+        let touched = cluster.set_health(node, health, desired);
+        self.dirty.extend(touched);
+        self.alerts.changed(now.mono);
+        out.push(Request::NodeHealth { node, health });
+        let (alive, known) = (cluster.alive().len(), cluster.known());
+        if isolation.observe(alive, known, now.mono) {
+            self.review_isolated();
+        }
+        self.rebalancer.disturbed(now.mono);
+        if health == NodeHealth::Alive {
+            self.auctioneer.node_came(node, now);
+            self.auctioneer.retry_now(now.mono);
+        } else {
+            self.auctioneer.node_lost(node, &self.view, now, out);
+        }
+    }
+
+    /// A node never commits more than it has (invariant I4).
+    fn is_within_capacity(&self) -> bool {
+        let committed = self.replicas.commitments.committed();
+        let ClusterView { host, startup, .. } = &self.view;
+        committed.fits_in(host.capacity) || startup.may_exceed(committed)
+    }
+}
+
+/// What this node reports of itself, apart from what it holds.
+fn host(config: &NodeConfig, now: Now) -> NodeReport {
+    NodeReport {
+        name: config.name.clone(),
+        dunlin_version: config.dunlin_version.clone(),
+        address: Some(config.member.address),
+        facts: config.facts.clone(),
+        labels: config.labels.clone(),
+        capacity: config.capacity,
+        runtimes: config.runtimes.clone(),
+        disk_ok: true,
+        claims: Vec::new(),
+        preempted: Vec::new(),
+        volumes: Vec::new(),
+        loads: BTreeMap::new(),
+        scales: BTreeMap::new(),
+        closed_ports: Vec::new(),
+        failed_starts: Vec::new(),
+        problems: Vec::new(),
+        notices: Vec::new(),
+        copies: Vec::new(),
+        started_at: now.wall,
+    }
+}

@@ -1,0 +1,502 @@
+//! The controller's inputs.
+
+use std::cell::OnceCell;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use dunlin_gossip::membership::MemberEvent;
+use dunlin_state::Now;
+use dunlin_state::desired::{Desired, PublishedPorts, Rules, Service};
+use dunlin_state::model::{
+    BackupMark, ClosedPort, HostPort, Load, NodeId, NodeRegister, NodeReport, ServiceKey,
+    ServiceSpec, SlotId, StandbyCopy, VolumeId,
+};
+
+use super::Controller;
+use crate::auction::Message;
+use crate::cluster::liveness::Heard;
+use crate::commitments::lease;
+use crate::handover;
+use crate::io::{Effect, Event, Outbox, RuntimeEvent};
+use crate::placement::Reason;
+use crate::secrets;
+
+/// Milliseconds before a list of volumes is written again that the disk has refused.
+const WRITE_AGAIN_MS: u64 = 5_000;
+
+impl Controller {
+    /// A message of an auction.
+    pub fn message(&mut self, from: NodeId, message: Message, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.deliver(from, message, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// Gives a message of an auction, also one of this node to itself, to whom it is for.
+    pub(super) fn deliver(&mut self, from: NodeId, message: Message, now: Now, out: &mut Outbox) {
+        let Self {
+            view,
+            auctioneer,
+            bidder,
+            replicas,
+            ..
+        } = self;
+        match message {
+            Message::Call {
+                ref service,
+                moved_from,
+                ..
+            } => {
+                if moved_from.is_none() {
+                    auctioneer.heard_call(service, from, now.mono);
+                }
+                bidder.handle(from, message, replicas, view, now, out);
+            }
+            Message::Award { .. } => bidder.handle(from, message, replicas, view, now, out),
+            Message::Bid { round, .. }
+            | Message::Refusal { round, .. }
+            | Message::AwardRefused { round, .. }
+                if self.rebalancer.asked(round) =>
+            {
+                self.on_move_answer(from, &message, now, out);
+            }
+            Message::Bid { .. } | Message::Refusal { .. } | Message::AwardRefused { .. } => {
+                auctioneer.handle(from, message, view, now, out);
+            }
+        }
+    }
+
+    /// A node answers whether it takes a replica that should move.
+    fn on_move_answer(&mut self, from: NodeId, message: &Message, now: Now, out: &mut Outbox) {
+        let round = match message {
+            Message::Bid { round, .. } => *round,
+            Message::Refusal { round, reasons } => {
+                let transient = reasons.iter().all(Reason::is_transient);
+                return self.rebalancer.refused(from, *round, transient, now.mono);
+            }
+            Message::AwardRefused { round, reason, .. } => {
+                let transient = reason.is_transient();
+                return self.rebalancer.refused(from, *round, transient, now.mono);
+            }
+            // For the bidder.
+            Message::Call { .. } | Message::Award { .. } => return,
+        };
+        let (slots, next) = self.rebalancer.bid(from, round, &self.view, now);
+        if let (Some(next), Some((_, epoch))) = (next, slots.first()) {
+            self.view.cluster.note_epoch(&next.slot, *epoch);
+        }
+        out.bid(from, Message::Award { round, slots });
+    }
+
+    /// Which of the replicas that are to stop have connections. Set before the time, which decides
+    /// about them.
+    pub fn set_in_use(&mut self, slots: BTreeSet<SlotId>) {
+        self.replicas.set_in_use(slots);
+    }
+
+    pub fn desired_changed(&mut self, desired: Arc<Desired>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        // What others send first may be a part of it, in which services are missing.
+        self.view.desired_known |= !self.view.recalling;
+        self.take_desired(desired, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn registers_changed<'a>(
+        &mut self,
+        registers: impl IntoIterator<Item = &'a Arc<NodeRegister>>,
+        now: Now,
+    ) -> Outbox {
+        let mut out = self.outbox();
+        let mut rescaled = false;
+        for register in registers {
+            if register.node == self.view.me() {
+                continue;
+            }
+            let scaling = &mut self.services.scaling;
+            rescaled |= scaling.note_register(register, &self.view, now);
+            if self.take_register(register, now) {
+                let address = register.report.address;
+                let effects = self.liveness.registered(register.node, address, now.mono);
+                self.on_liveness(effects, now, &mut out);
+            }
+            self.view.startup.heard_register(now.mono);
+        }
+        if rescaled {
+            self.derive_desired(now, &mut out);
+        }
+        self.try_open(now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn member(&mut self, event: MemberEvent, heard: Heard<'_>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        if let MemberEvent::Alive(id) = event {
+            self.view.cluster.set_boot(id.node, id.boot);
+        }
+        let effects = self.liveness.member(event, heard, now.mono);
+        self.on_liveness(effects, now, &mut out);
+        self.try_open(now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// The node sent an authenticated message outside the membership protocol.
+    pub fn heard(&mut self, node: NodeId, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let effects = self.liveness.heard(node, now.mono);
+        if !effects.is_empty() {
+            self.on_liveness(effects, now, &mut out);
+            self.settle(now, &mut out);
+        }
+        out
+    }
+
+    pub fn probed(&mut self, node: NodeId, reachable: bool, heard: Heard<'_>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let effects = self.liveness.probed(node, reachable, heard, now.mono);
+        self.on_liveness(effects, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// This process was suspended for a while.
+    pub fn stalled(&mut self, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let effects = self.liveness.stalled(now.mono);
+        self.on_liveness(effects, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn runtime(&mut self, event: RuntimeEvent, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let adopted = self.replicas.is_adopted();
+        self.replicas.runtime(event, &self.view, now, &mut out);
+        if !adopted && self.replicas.is_adopted() {
+            let committed = self.replicas.commitments.committed();
+            self.view.startup.allow_excess(committed);
+            self.review_all_own();
+        }
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// What this node's proxies and replicas do for services that follow their load.
+    pub fn measured(&mut self, samples: BTreeMap<ServiceKey, Load>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        if self.services.scaling.measured(samples, &self.view, now) {
+            self.publish_own(now);
+        }
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// The runtimes on offer, the disk's health or the engine's version have changed.
+    pub fn host_changed(
+        &mut self,
+        runtimes: Vec<String>,
+        disk_ok: bool,
+        engine: Option<String>,
+        now: Now,
+    ) -> Outbox {
+        let mut out = self.outbox();
+        let host = &mut self.view.host;
+        let other_runtimes = host.runtimes != runtimes;
+        host.runtimes = runtimes;
+        host.disk_ok = disk_ok;
+        host.facts.engine = engine;
+        self.publish_own(now);
+        self.dirty.extend(self.globals.iter().cloned());
+        if other_runtimes {
+            self.review_all_own();
+            let mut runtimes = self.view.host.runtimes.iter();
+            if runtimes.any(|name| name == "docker") {
+                self.replicas.engine_came(&self.view, now, &mut out);
+            }
+        }
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// A device was connected to this host, or taken from it.
+    pub fn devices_changed(&mut self, devices: BTreeMap<String, u32>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        if self.view.host.facts.devices != devices {
+            self.view.host.facts.devices = devices;
+            self.publish_own(now);
+            self.dirty.extend(self.globals.iter().cloned());
+            self.settle(now, &mut out);
+        }
+        out
+    }
+
+    /// This node's membership address has changed.
+    pub fn moved(&mut self, address: SocketAddr, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.view.host.address = Some(address);
+        self.publish_own(now);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn ports_closed(&mut self, ports: Vec<ClosedPort>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        if self.view.host.closed_ports != ports {
+            self.view.host.closed_ports = ports;
+            self.publish_own(now);
+            self.settle(now, &mut out);
+        }
+        out
+    }
+
+    /// Hands over what this node runs, for the rest of its life: its daemon is about to be stopped.
+    pub fn pause(&mut self, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.services.pause();
+        self.derive_desired(now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// This node is about to leave: it takes nothing more, and ends what it runs, which others
+    /// start again once they have heard the goodbye.
+    pub fn leave(&mut self, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.view.leaving = true;
+        let held = self.replicas.commitments.claims();
+        self.dirty.extend(held.map(|c| c.slot.service.clone()));
+        self.replicas.let_go(&mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn forget(&mut self, node: NodeId, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.liveness.forget(node);
+        let touched = self.view.cluster.forget(node, &self.view.desired);
+        self.dirty.extend(touched);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// Votes, asked for and given.
+    pub fn lease_message(&mut self, from: NodeId, message: lease::Message, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.replicas
+            .lease_message(from, message, &self.view, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// Whom to believe, and what this node can prove, is another now.
+    pub fn set_authority(&mut self, rules: &Rules, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.replicas.set_authority(rules);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn secret_message(&mut self, from: NodeId, message: secrets::Message, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.replicas
+            .secret_message(from, message, &self.view, now, &mut out);
+        out
+    }
+
+    pub fn secret_answer(&mut self, answer: secrets::Answer, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let replicas = &mut self.replicas;
+        if replicas.secret_answer(answer, &self.view, now, &mut out) {
+            self.settle(now, &mut out);
+        }
+        out
+    }
+
+    /// The claims could not be written: they are to be written again at `at`.
+    pub fn claims_not_written(&mut self, at: u64) {
+        self.saves.claims_at.get_or_insert(at);
+    }
+
+    /// What this node has given away as a voter is on disk, or is not.
+    pub fn parts_written(&mut self, written: bool, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.replicas
+            .parts_written(written, &self.view, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// The list of volumes that was asked to be written last is on disk, or is not.
+    pub fn volumes_written(&mut self, written: bool, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        if written {
+            let volumes = &self.view.host.volumes;
+            self.view.cluster.note_saved(self.view.me(), volumes);
+            self.replicas.volumes_written(&self.view, now, &mut out);
+        } else {
+            let again = now.mono.saturating_add(WRITE_AGAIN_MS);
+            self.saves.volumes_at.get_or_insert(again);
+        }
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// This node has other copies of volumes, or newer ones.
+    pub fn copies_changed(&mut self, copies: Vec<StandbyCopy>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        if self.view.host.copies != copies {
+            self.view.host.copies = copies;
+            self.publish_own(now);
+            self.settle(now, &mut out);
+        }
+        out
+    }
+
+    /// Data of this node that goes to another one.
+    pub fn handover(&mut self, change: handover::Change, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.replicas.handover(change, &self.view, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// A volume's data has arrived on this node, in place of data of this generation or a later one.
+    pub fn put_volume(&mut self, volume: VolumeId, generation: u64, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let volumes = self.replicas.volumes_mut();
+        volumes.put(volume, generation, &self.view, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// A copy on this node is in the place of lost data of this generation.
+    pub fn take_over(&mut self, volume: VolumeId, generation: u64, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.replicas
+            .take_over(volume, generation, &self.view, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn mark_saved(&mut self, volume: &VolumeId, mark: BackupMark, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.replicas.volumes_mut().mark_saved(volume, mark);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// Others are being asked what this node had, or are not there.
+    pub fn set_recalling(&mut self, recalling: bool) {
+        self.view.recalling = recalling;
+    }
+
+    /// Others have had the time to say what this node reported before it forgot that.
+    pub fn recall(&mut self, previous: Option<&NodeReport>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.view.recalling = false;
+        self.view.desired_known |= *self.view.desired != Desired::default();
+        self.replicas.recall(previous, &self.view, now);
+        self.review_all_own();
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// Data of a volume was deleted on this node.
+    pub fn drop_volume(&mut self, volume: &VolumeId, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.replicas.volumes_mut().remove(volume);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// What a node has said of its volumes, from elsewhere than its present register.
+    pub fn learn_volumes(&mut self, register: &NodeRegister, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let is_own = register.node == self.view.me();
+        if !is_own && self.view.cluster.learn_volumes(register) {
+            self.volumes_changed(now);
+            self.settle(now, &mut out);
+        }
+        out
+    }
+
+    /// What a node has said of its volumes is on the disk of this one.
+    pub fn note_saved(&mut self, register: &NodeRegister) {
+        let NodeRegister { node, report, .. } = register;
+        self.view.cluster.note_saved(*node, &report.volumes);
+    }
+
+    /// All is known that this node knew before it was restarted.
+    pub fn set_recovered(&mut self) {
+        self.homes_changed = Some(true);
+    }
+
+    /// What a node has said of its volumes is not kept any more.
+    pub fn forget_volumes(&mut self, node: NodeId, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        if self.view.cluster.forget_volumes(node) {
+            self.volumes_changed(now);
+            self.settle(now, &mut out);
+        }
+        out
+    }
+}
+
+/// Both sides of a partition may have given one port to two services: somebody has to decide.
+pub(super) fn report_port_clash(
+    (desired, ports): (&Desired, &OnceCell<PublishedPorts>),
+    service: &ServiceKey,
+    spec: &ServiceSpec,
+    out: &mut Outbox,
+) {
+    if !spec.ports.iter().any(|port| port.published.is_some()) {
+        return;
+    }
+    let ports = ports.get_or_init(|| PublishedPorts::of(desired));
+    if let Some((HostPort { port, .. }, other)) = ports.clash(desired, (service, spec)) {
+        let text = format!(
+            "{service} and {other} publish the same port {port}, which was given to both while \
+             the cluster was divided; give one of them another port, or remove it"
+        );
+        out.effect(Effect::Event(Event::general(true, text)));
+    }
+}
+
+/// Services that differ between two snapshots, found in one walk along both.
+pub(super) fn changed_services<'a>(old: &'a Desired, new: &'a Desired) -> Vec<&'a ServiceKey> {
+    let mut changed = Vec::new();
+    let mut olds = old.services.iter().peekable();
+    for (key, service) in &new.services {
+        let mut same = false;
+        while let Some((known, before)) = olds.peek() {
+            match known.cmp(&key) {
+                Ordering::Less => changed.push(*known),
+                Ordering::Equal => same = is_same(before, service),
+                Ordering::Greater => break,
+            }
+            olds.next();
+            if same {
+                break;
+            }
+        }
+        if !same {
+            changed.push(key);
+        }
+    }
+    changed.extend(olds.map(|(key, _)| key));
+    changed
+}
+
+fn is_same(a: &Service, b: &Service) -> bool {
+    // Snapshots share the specifications that have not changed.
+    (Arc::ptr_eq(&a.spec, &b.spec) || a.spec == b.spec)
+        && (a.replicas, a.running) == (b.replicas, b.running)
+        && (Arc::ptr_eq(&a.rollout, &b.rollout) || a.rollout == b.rollout)
+        && (Arc::ptr_eq(&a.jobs, &b.jobs) || a.jobs == b.jobs)
+}

@@ -1,0 +1,433 @@
+//! One slot that this node holds, and its replica: a machine that waits, starts, runs, becomes ready, ends, starts
+//! again with growing delays, or stops.
+//!
+//! [`Stage`] says where it is. Events come in as methods, with the node around it as [`Surroundings`], into which
+//! effects go. A transition that ends the claim says so to its caller ([`Next`]), since other replicas wait for
+//! the room.
+//!
+//! | module | transitions |
+//! |---|---|
+//! | [`start`], [`waits`] | from a claim to a running replica, and what it waits for |
+//! | [`checks`], [`ports`] | what its health checks and ports change |
+//! | [`end`] | it could not be started, or has ended |
+//! | [`decision`], [`stop`] | what should become of it, and carrying that out |
+//! | [`update`], [`trial`], [`surge`] | its next specification, and whether that proves itself |
+//! | [`adopt`], [`engine`], [`moving`] | it is found after a restart, lacks its engine, or comes from another node |
+
+mod adopt;
+mod checks;
+mod decision;
+mod end;
+mod engine;
+mod health;
+mod moving;
+mod ports;
+mod restart;
+mod settings;
+mod start;
+mod stop;
+mod surge;
+#[cfg(test)]
+mod tests;
+mod trial;
+mod update;
+mod waits;
+
+use std::sync::Arc;
+
+use dunlin_state::desired::{Service, items_of};
+use dunlin_state::model::{
+    Claim, ItemKey, ItemKind, MAX_HISTORY, Outputs, Phase, PhaseChange, Protocol, Resources, RunId,
+    ServiceSpec, SlotId, Trial, VolumeId,
+};
+
+use super::surroundings::Surroundings;
+use crate::io::{Running, WorkloadId};
+pub(crate) use decision::forbids_update;
+pub(super) use decision::{done, unwanted};
+pub(super) use end::{End, cut_words, remove};
+use health::{Monitor, Plan};
+pub(crate) use settings::runs_again;
+pub(super) use start::stop_stray;
+pub(super) use stop::REPLACE_SOON_MS;
+pub(super) use surge::awaited as awaited_surge;
+use update::Successor;
+
+/// The longest message of a claim, in characters.
+const MAX_MESSAGE_CHARS: usize = 300;
+
+/// A claim and what the node knows beyond what it reports.
+#[derive(Debug)]
+pub(crate) struct LocalReplica {
+    pub(super) claim: Claim,
+    /// The specification of the claim's revision; unknown after a restart that found a replica of
+    /// an older one.
+    pub(super) spec: Option<Arc<ServiceSpec>>,
+    stage: Stage,
+    attempt: u32,
+    /// Ends and failed starts in a row.
+    failures: u32,
+    /// Failed starts in a row that the runtime calls permanent.
+    permanent_failures: u32,
+    /// Since when the replica's revision has been on trial.
+    trial_since: Option<u64>,
+    /// Milliseconds that it has to be ready without a break to be proven.
+    monitor_ms: u64,
+    /// The round of the rollout that its trial is part of.
+    round: u32,
+    /// Whether it has taken the place of an earlier revision here.
+    in_place: bool,
+    /// Since when the rollout has allowed this slot to change.
+    turn_since: Option<u64>,
+    /// Since when it has been ready without a break.
+    ready_since: Option<u64>,
+    /// Why a health check ended the replica.
+    condemned: Option<String>,
+    /// Whether it waits because a secret or config is missing.
+    waits_for_files: bool,
+    /// Whether it waits for the votes that it needs to run.
+    waits_for_votes: bool,
+    waits_for_volume: bool,
+    /// The revision that has been started, so that what it waited for is known.
+    given_to: Option<String>,
+    /// Until when its first start waits for what it might do without.
+    outputs_until: Option<u64>,
+    /// Until when it waits for voters to note which data counts.
+    confirmation_until: Option<u64>,
+    /// Whether the run that it is a part of is recorded to have ended.
+    is_recorded: bool,
+    /// Whether it is to take the place of a replica that is moved, and has not served yet.
+    moving: bool,
+    /// When a replica that moves here has to be ready at the latest.
+    move_until: Option<u64>,
+    /// What it is to run next, as long as that is being made ready.
+    successor: Option<Successor>,
+    /// What the last dead attempt left behind: its log, and the container with which the next goes on.
+    pub(super) residue: Option<WorkloadId>,
+    /// Volumes that only the image declares.
+    own_volumes: Vec<VolumeId>,
+    /// TCP ports on which it, or the attempt before, listened last.
+    served: Vec<u16>,
+    /// Whether the endpoints are only those that the image declares.
+    guesses_ports: bool,
+    /// What it has begun anew without, for as long as there is nothing else to say.
+    left_behind: Option<String>,
+    engineless_since: Option<u64>,
+    /// Whether it does not run for want of an engine, and may be tried elsewhere.
+    is_stranded: bool,
+}
+
+/// Where the replica is, more precisely than its reported [`Phase`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Stage {
+    /// From an earlier life; the runtime has not said yet what still runs.
+    Recovering,
+    /// From an earlier life, not running; the others have not been heard yet.
+    Parked,
+    /// To be started at this instant.
+    Waiting {
+        at: u64,
+    },
+    Starting {
+        asked: u64,
+    },
+    Running {
+        since: u64,
+        health: Monitor,
+    },
+    /// It runs and has been offered to nobody since `left`. At `until` it is asked to stop, unless it
+    /// has connections that may go on.
+    Draining {
+        since: u64,
+        health: Monitor,
+        then: Then,
+        left: u64,
+        until: u64,
+    },
+    Ended,
+    Stopping {
+        then: Then,
+        asked: u64,
+    },
+}
+
+/// What follows when a stopping replica has stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Then {
+    Release,
+    /// Start it again with the specification that is current by then.
+    Restart,
+    /// It was unhealthy: the restart policy decides what follows.
+    Recover,
+}
+
+/// What its owner has to do after a transition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Next {
+    Nothing,
+    /// Give up the slot: nothing of it runs.
+    Release,
+    /// Decide anew what should become of it, and go on with that.
+    Review,
+}
+
+impl AsRef<Claim> for LocalReplica {
+    fn as_ref(&self) -> &Claim {
+        &self.claim
+    }
+}
+
+impl LocalReplica {
+    fn of(claim: Claim, spec: Option<Arc<ServiceSpec>>, stage: Stage) -> Self {
+        Self {
+            claim,
+            spec,
+            stage,
+            attempt: 0,
+            failures: 0,
+            permanent_failures: 0,
+            trial_since: None,
+            monitor_ms: 0,
+            round: 0,
+            in_place: false,
+            turn_since: None,
+            ready_since: None,
+            condemned: None,
+            waits_for_files: false,
+            waits_for_votes: false,
+            waits_for_volume: false,
+            given_to: None,
+            outputs_until: None,
+            confirmation_until: None,
+            is_recorded: false,
+            moving: false,
+            move_until: None,
+            successor: None,
+            residue: None,
+            own_volumes: Vec::new(),
+            served: Vec::new(),
+            guesses_ports: false,
+            left_behind: None,
+            engineless_since: None,
+            is_stranded: false,
+        }
+    }
+
+    /// A slot that was won just now.
+    pub(super) fn new(slot: SlotId, epoch: u64, service: &Service, wall: u64, mono: u64) -> Self {
+        let (revision, spec) = service.target(slot.slot);
+        let claim = Claim::won(slot, epoch, revision, spec, wall);
+        let stage = Stage::Waiting { at: mono };
+        Self {
+            monitor_ms: service.update().monitor_ms,
+            round: service.rollout.round,
+            ..Self::of(claim, Some(Arc::clone(spec)), stage)
+        }
+    }
+
+    /// A claim of an earlier life of the daemon.
+    pub(super) fn recovered(mut claim: Claim, service: Option<&Service>) -> Self {
+        let spec = service.and_then(|s| s.spec_of(&claim.revision));
+        let attempt = claim.restarts;
+        claim.ready = false;
+        claim.endpoints.clear();
+        let stage = match claim.phase.has_ended() {
+            true => Stage::Ended,
+            false => Stage::Recovering,
+        };
+        Self {
+            attempt,
+            // Retries of a part of a run are counted across lives of the daemon.
+            failures: match RunId::of_service(&claim.slot.service) {
+                Some(_) => attempt,
+                None => 0,
+            },
+            monitor_ms: spec.map_or(0, |spec| spec.update.monitor_ms),
+            given_to: (claim.phase != Phase::Claimed).then(|| claim.revision.clone()),
+            moving: claim.moved_from.is_some() && claim.phase != Phase::Running,
+            ..Self::of(claim, spec.map(Arc::clone), stage)
+        }
+    }
+
+    /// What it runs, and what it is about to run.
+    pub(super) fn specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let next = self.successor.as_ref().map(|next| &next.spec);
+        self.spec.iter().chain(next).map(|spec| &**spec)
+    }
+
+    pub(super) fn uses(&self, kind: ItemKind, key: &ItemKey) -> bool {
+        let namespace = self.claim.slot.service.namespace();
+        let mut items = self
+            .specs()
+            .flat_map(|spec| items_of(spec, namespace, kind));
+        items.any(|named| named == *key)
+    }
+
+    /// The volumes that its specification names, and those that its image has asked for.
+    pub(super) fn volumes(&self) -> impl Iterator<Item = VolumeId> + '_ {
+        let mounts = self.spec.iter().flat_map(|spec| &spec.volumes);
+        let named = mounts.filter_map(|mount| mount.volume(&self.claim.slot));
+        named.chain(self.own_volumes.iter().cloned())
+    }
+
+    /// The volumes for which only its image asks.
+    pub(super) fn of_image(&self) -> &[VolumeId] {
+        &self.own_volumes
+    }
+
+    pub(super) fn id(&self) -> WorkloadId {
+        WorkloadId {
+            slot: self.claim.slot.clone(),
+            epoch: self.claim.epoch,
+            attempt: self.attempt,
+        }
+    }
+
+    /// Whether it gets traffic.
+    pub(super) fn serves(&self) -> bool {
+        self.claim.phase == Phase::Running && self.claim.ready
+    }
+
+    /// Whether a process or container of it may exist.
+    pub(super) fn may_run(&self) -> bool {
+        match self.stage {
+            Stage::Recovering
+            | Stage::Starting { .. }
+            | Stage::Running { .. }
+            | Stage::Draining { .. }
+            | Stage::Stopping { .. } => true,
+            Stage::Parked | Stage::Waiting { .. } | Stage::Ended => false,
+        }
+    }
+
+    /// Whether anything of it may have the volume open.
+    pub(super) fn may_use(&self, volume: &VolumeId) -> bool {
+        self.may_run() && self.volumes().any(|other| other == *volume)
+    }
+
+    /// Whether it runs and has not been asked to stop.
+    pub(super) fn is_up(&self) -> bool {
+        matches!(self.stage, Stage::Running { .. } | Stage::Draining { .. })
+    }
+
+    fn say(&mut self, message: &str) {
+        self.claim.message = Some(message.chars().take(MAX_MESSAGE_CHARS).collect());
+    }
+
+    /// Takes over the specification as it is now; nothing of it runs.
+    fn adopt_spec(&mut self, service: &Service) {
+        let (revision, spec) = service.target(self.claim.slot.slot);
+        if self.claim.revision != revision {
+            self.in_place = true;
+            self.claim.trial = Trial::Pending;
+            self.trial_since = None;
+            self.round = service.rollout.round;
+        }
+        self.forget_successor();
+        self.spec = Some(Arc::clone(spec));
+        self.monitor_ms = service.update().monitor_ms;
+        revision.clone_into(&mut self.claim.revision);
+        self.claim.resources = spec.reservation;
+        self.claim.host_ports = spec.host_ports().collect();
+        self.failures = 0;
+        self.permanent_failures = 0;
+        self.claim.outputs = Outputs::default();
+    }
+
+    /// Reserves for the next specification what it needs beyond the present one: the switch takes
+    /// a moment in which nobody else may take it.
+    fn reserve_also(&mut self, spec: &ServiceSpec) {
+        let (mine, next) = (self.claim.resources, spec.reservation);
+        self.claim.resources = Resources {
+            cpu_millis: mine.cpu_millis.max(next.cpu_millis),
+            memory: mine.memory.max(next.memory),
+            disk: mine.disk.max(next.disk),
+        };
+        for port in spec.host_ports() {
+            if !self.claim.host_ports.contains(&port) {
+                self.claim.host_ports.push(port);
+            }
+        }
+    }
+
+    /// It runs; whether it is ready has to be found out, unless nobody cares.
+    fn set_running(&mut self, running: Running, wall: u64, now: u64) {
+        let mut endpoints = running.endpoints.iter();
+        let has_tcp = endpoints.any(|e| e.protocol == Protocol::Tcp);
+        let image = running.image_health.as_ref();
+        let plan = Plan::of(self.spec.as_deref(), image, has_tcp);
+        let health = Monitor::new(plan, now);
+        self.claim.phase = Phase::Running;
+        self.claim.ready = health.is_ready();
+        self.ready_since = self.claim.ready.then_some(now);
+        self.stage = Stage::Running { since: now, health };
+        self.claim.endpoints = running.endpoints;
+        self.claim.workload = Some(running.workload);
+        self.claim.started_at = Some(wall);
+        self.claim.message = None;
+        self.own_volumes = running.volumes;
+        self.guesses_ports = false;
+        self.engineless_since = None;
+        self.permanent_failures = 0;
+        self.condemned = None;
+    }
+
+    /// Forgets earlier failures of a replica that was ready for long enough. Running alone is not
+    /// enough: one that is restarted for its health ran for long, and was never well.
+    fn forgive(&mut self, now: u64) {
+        let policy = self.spec.as_ref().map(|s| s.restart.clone());
+        let window = policy.unwrap_or_default().window_ms;
+        let since = self.ready_since.take();
+        if since.is_some_and(|since| now.saturating_sub(since) >= window) {
+            self.failures = 0;
+        }
+    }
+
+    /// Adds the step to its history, if it has changed since the last one.
+    pub(super) fn note_step(&mut self, wall: u64) {
+        let (phase, ready) = (self.claim.phase, self.claim.ready);
+        if ready && self.claim.message.is_none() {
+            self.claim.message.clone_from(&self.left_behind);
+        }
+        let last = self.claim.history.last();
+        if phase == Phase::Claimed || last.is_some_and(|l| (l.phase, l.ready) == (phase, ready)) {
+            return;
+        }
+        let ended = match phase {
+            Phase::BackOff | Phase::CrashLoop | Phase::Completed | Phase::Failed => true,
+            Phase::Claimed
+            | Phase::Preparing
+            | Phase::Starting
+            | Phase::Running
+            | Phase::Stopping => false,
+        };
+        let exit = self.claim.last_exit.as_ref().filter(|_| ended);
+        if self.claim.history.len() >= MAX_HISTORY {
+            self.claim.history.remove(0);
+        }
+        self.claim.history.push(PhaseChange {
+            at: wall,
+            phase,
+            ready,
+            exit: exit.map(|e| e.code),
+            oom: exit.is_some_and(|e| e.oom),
+        });
+    }
+
+    /// Clears what the claim reports about a running replica.
+    fn set_dead(&mut self) {
+        self.claim.ready = false;
+        self.claim.endpoints.clear();
+        self.claim.workload = None;
+        self.claim.started_at = None;
+    }
+
+    /// Ends the claim for good and frees its resources.
+    fn set_ended(&mut self, phase: Phase) {
+        self.stage = Stage::Ended;
+        self.claim.phase = phase;
+        self.claim.resources = Resources::ZERO;
+        self.claim.host_ports.clear();
+    }
+}

@@ -1,0 +1,418 @@
+//! Whether a replica is well: when to probe it, and what the answers mean.
+//!
+//! A [`Monitor`] goes with one attempt of a replica from its start to its end. It holds up to two
+//! checks, one about traffic, one about restarts, or one about both, and a connect to the port that
+//! gets the traffic where no check shows that it is open. It asks for probes
+//! ([`Ask`]) and turns their answers into [`Verdict`]s; who carries out a probe, and what follows
+//! from a verdict, is decided elsewhere.
+//!
+//! Rules:
+//! - A replica is ready once its check has succeeded `successes` times in a row, and stays so until
+//!   the check has failed `retries` times in a row. Both thresholds together keep a replica that
+//!   answers now and then from flapping in and out of the routes.
+//! - Until the first success probes come quickly, so that a replica is ready as soon as it can be.
+//!   Their failures count only from the moment at which Docker's own schedule would have counted
+//!   `retries` of them: after `start_period + retries * interval`. What a check says is reported sooner, so
+//!   that `deploy` can say why the replica is not ready.
+//! - A check about restarts that fails condemns the attempt once, and only after it has passed: a
+//!   database that fills itself for minutes would never get to its end, and be damaged each time.
+//!   What comes after, with which delay, is the restart policy's.
+//! - A check that only the image brings and that has not passed by then keeps no traffic away any
+//!   longer. It is often broken, and nobody notices while Docker runs the image.
+//! - Of a replica that holds data, a `healthcheck` says after its first success only whether it is
+//!   well. Nobody else has its data, so without traffic its callers would have nobody, and a database
+//!   that is slow under load would be killed for it. `readiness` and `liveness` are taken at their word.
+//! - A replica with a TCP port is ready only once that port has accepted a connection, whatever a
+//!   command or another port says. A readiness that is defined by name is taken at its word. Of several ports
+//!   the first one decides, and after a while any of them: some images never open all that they declare.
+//! - A replica whose specification declares no port, and whose image or predecessor has one, gets a moment to
+//!   open it. One that never does serves nobody, and is ready all the same.
+//! - Probes of many replicas that started together are spread by a tenth of the interval.
+
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use dunlin_state::model::{Health, HttpTest};
+
+pub(crate) use plan::Plan;
+use plan::{Origin, Pace, Role};
+
+/// Milliseconds beyond a probe's timeout after which a lost answer is not waited for any more. The
+/// shell may hold a probe back until others have ended.
+const PATIENCE_MS: u64 = 30_000;
+
+/// Milliseconds before the second probe after a start; the delay then grows by half.
+const FIRST_DELAY_MS: u64 = 50;
+
+/// Milliseconds after the start from which the reason is reported why a check has not passed yet. Most replicas are ready by
+/// then, and each reason is news to the whole cluster.
+const REPORT_AFTER_MS: u64 = 5_000;
+
+/// What a probe tries, with the ports that the specification names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Test {
+    /// A connection to this port; to the first one when absent.
+    Tcp(Option<u16>),
+    /// A connection to any of these ports, which the specification does not name.
+    Open(Vec<u16>),
+    /// A connection to one of its TCP ports: the next one with the next number.
+    InTurn(u32),
+    Http(HttpTest),
+    Exec(Vec<String>),
+}
+
+/// A probe that is due.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Ask {
+    pub(crate) check: u8,
+    pub(crate) seq: u32,
+    pub(crate) test: Test,
+    pub(crate) timeout_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Verdict {
+    Same,
+    Ready,
+    NotReady(String),
+    /// It should get traffic although a check fails, for this reason.
+    Unhealthy(String),
+    /// The replica has to be restarted, for this reason.
+    Dead(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Monitor {
+    since: u64,
+    checks: Vec<Check>,
+    /// Whether this attempt is known to have been well, although no check has passed yet.
+    was_well: bool,
+    /// Whether the previous specification was healthy on this node.
+    follows_well: bool,
+    /// Whether the replica has data that no other has.
+    holds_data: bool,
+    /// Whether its port is tried for ever, since its end would not be reported.
+    unwatched: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Check {
+    role: Role,
+    pace: Pace,
+    next: Next,
+    seq: u32,
+    /// True until the first probe succeeds.
+    starting: bool,
+    delay: u64,
+    successes: u32,
+    failures: u32,
+    passing: bool,
+    failing: bool,
+    /// Whether the check has already asked for a restart.
+    condemned: bool,
+    /// Whether the last probe failed.
+    complains: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Next {
+    /// When to send the next probe.
+    Due(u64),
+    /// When the probe was sent that is still unanswered.
+    Asked(u64),
+    /// For nothing: it was asked whether the start is over, and it is.
+    Done,
+}
+
+impl Monitor {
+    pub(crate) fn new(plan: Plan, since: u64) -> Self {
+        let checks = plan.checks.into_iter();
+        Self {
+            since,
+            checks: checks
+                .map(|(role, pace)| Check::new(role, pace, since))
+                .collect(),
+            was_well: false,
+            follows_well: false,
+            holds_data: false,
+            unwatched: false,
+        }
+    }
+
+    /// The replica should open one of these ports before it gets traffic, or be given the time for it.
+    pub(crate) fn await_port(&mut self, ports: Vec<u16>) {
+        let check = Check::new(Role::Traffic, Pace::awaits(ports), self.since);
+        self.checks.push(check);
+    }
+
+    pub(crate) fn has_opened(&self) -> bool {
+        let mut checks = self.checks.iter();
+        checks.any(|check| check.pace.is_guess() && check.passing)
+    }
+
+    pub(crate) fn is_new(&self) -> bool {
+        self.checks.iter().all(|check| check.seq == 0)
+    }
+
+    /// The attempt was well before this monitor began: it may be restarted without having passed
+    /// again.
+    pub(crate) fn set_was_well(&mut self) {
+        self.was_well = true;
+    }
+
+    /// The attempt began long before this monitor: any of its ports shows that it listens.
+    pub(crate) fn set_taken_over(&mut self) {
+        for check in &mut self.checks {
+            check.pace.try_any_port();
+        }
+    }
+
+    /// The attempt was unwell before this monitor began: a check that was passed over is so at once, or its
+    /// callers would lose it with each restart of the daemon.
+    pub(crate) fn set_was_unwell(&mut self) {
+        for check in &mut self.checks {
+            check.failing = check.pace.origin == Origin::Image;
+        }
+    }
+
+    /// The replica takes the place of one with another specification that was well.
+    pub(crate) fn set_follows_well(&mut self) {
+        self.follows_well = true;
+    }
+
+    pub(crate) fn set_holds_data(&mut self) {
+        self.holds_data = true;
+    }
+
+    /// Sets whether the attempt's end would go unreported. While it would, its port is tried again
+    /// and again: that it was open once says nothing any more.
+    pub(crate) fn set_unwatched(&mut self, unwatched: bool, now: u64) {
+        self.unwatched = unwatched;
+        for check in self.checks.iter_mut().filter(|_| unwatched) {
+            if check.next == Next::Done {
+                check.next = Next::Due(now);
+            }
+        }
+    }
+
+    /// Whether its port was open, and accepts no connections any more.
+    pub(crate) fn is_deaf(&self) -> bool {
+        let lost = |check: &Check| !check.starting && check.failing;
+        let mut checks = self.checks.iter();
+        checks.any(|check| lost(check) && check.pace.tries_the_port())
+    }
+
+    /// Whether being ready says that the specification is good. It does not when a check is only
+    /// passed over which the specification before has passed.
+    pub(crate) fn proves(&self) -> bool {
+        let passed_over = |check: &Check| check.is_passed_over() && !check.pace.is_guess();
+        !(self.follows_well && self.checks.iter().any(passed_over))
+    }
+
+    /// Whether the replica should get traffic.
+    pub(crate) fn is_ready(&self) -> bool {
+        !self.checks.iter().any(Check::keeps_traffic_away)
+    }
+
+    /// What the checks say that somebody has defined; `None` when there are none.
+    pub(crate) fn health(&self) -> Option<Health> {
+        let defined = || self.checks.iter().filter(|check| !check.pace.once);
+        defined().next()?;
+        Some(if defined().any(|check| check.failing) {
+            Health::Unhealthy
+        } else if defined().all(|check| check.passing) {
+            Health::Healthy
+        } else {
+            Health::Starting
+        })
+    }
+
+    /// When to call [`Self::handle_timeout`], in milliseconds of the monotonic clock.
+    pub(crate) fn poll_timeout(&self) -> Option<u64> {
+        self.checks.iter().filter_map(Check::due).min()
+    }
+
+    pub(crate) fn handle_timeout(&mut self, now: u64) -> Vec<Ask> {
+        let mut asks = Vec::new();
+        for (index, check) in (0_u8..).zip(&mut self.checks) {
+            if check.due().is_some_and(|at| at <= now) {
+                check.seq = check.seq.wrapping_add(1);
+                check.next = Next::Asked(now);
+                asks.push(Ask {
+                    check: index,
+                    seq: check.seq,
+                    test: check.pace.test.clone(),
+                    timeout_ms: check.pace.timeout_ms,
+                });
+            }
+        }
+        asks
+    }
+
+    /// Nobody listened for a while: what was asked meanwhile is asked again.
+    pub(crate) fn listen_again(&mut self, now: u64) {
+        for check in &mut self.checks {
+            if let Next::Asked(_) = check.next {
+                check.next = Next::Due(now);
+            }
+        }
+    }
+
+    /// Handles a probe's answer; `random` spreads the next probe.
+    pub(crate) fn handle_probed(
+        &mut self,
+        check: u8,
+        seq: u32,
+        result: &Result<(), String>,
+        now: u64,
+        random: u64,
+    ) -> Verdict {
+        let (since, was_well, holds_data) = (self.since, self.was_well, self.holds_data);
+        let unwatched = self.unwatched;
+        let was_ready = self.is_ready();
+        let index = usize::from(check);
+        let Some(check) = self.checks.get_mut(index) else {
+            return Verdict::Same;
+        };
+        // An answer to an earlier question says nothing about now.
+        if check.seq != seq || !matches!(check.next, Next::Asked(_)) {
+            return Verdict::Same;
+        }
+        let only_reports = holds_data && check.pace.origin != Origin::Named;
+        let (unwell, reported) = match result {
+            Ok(()) => {
+                check.succeed();
+                (None, None)
+            }
+            Err(reason) => {
+                let age = now.saturating_sub(since);
+                let is_unwell = check.fail(age, only_reports);
+                // Nobody has said that it would open a port.
+                let is_missed = !(check.starting && check.pace.is_guess());
+                let unwell = (is_unwell && is_missed).then_some(reason);
+                (unwell, unwell.or(check.reports(age).then_some(reason)))
+            }
+        };
+        check.schedule(now, random, unwatched);
+        if let Some(reason) = unwell
+            && check.role.decides_restart()
+            && (was_well || !check.starting)
+            && !only_reports
+            && !check.condemned
+        {
+            check.condemned = true;
+            return Verdict::Dead(check.pace.complain(reason));
+        }
+        check.complains = reported.is_some();
+        let complaint = reported.map(|reason| check.pace.complain(reason));
+        // What keeps the traffic away is reported before what does not, and of two that complain in turn only
+        // one, or the news would go round the cluster every second.
+        let passed_over = check.is_passed_over();
+        let complains = |check: &Check| check.complains && !check.is_passed_over();
+        let earlier = self.checks.iter().take(index).any(complains);
+        let is_ready = self.is_ready();
+        let complaint = complaint.filter(|_| !earlier && (is_ready || !passed_over));
+        match (was_ready, is_ready, complaint) {
+            (_, true, Some(complaint)) => Verdict::Unhealthy(complaint),
+            (false, true, None) => Verdict::Ready,
+            (true, false, complaint) => Verdict::NotReady(complaint.unwrap_or_default()),
+            (true, true, None) | (false, false, None) => Verdict::Same,
+            // Said again and again while it lasts, so that the newest reason is shown.
+            (false, false, Some(complaint)) => Verdict::NotReady(complaint),
+        }
+    }
+}
+
+impl Check {
+    fn new(role: Role, pace: Pace, since: u64) -> Self {
+        Self {
+            role,
+            pace,
+            next: Next::Due(since),
+            seq: 0,
+            starting: true,
+            delay: FIRST_DELAY_MS,
+            successes: 0,
+            failures: 0,
+            passing: false,
+            failing: false,
+            condemned: false,
+            complains: false,
+        }
+    }
+
+    fn due(&self) -> Option<u64> {
+        match self.next {
+            Next::Due(at) => Some(at),
+            Next::Asked(at) => Some(
+                at.saturating_add(self.pace.timeout_ms)
+                    .saturating_add(PATIENCE_MS),
+            ),
+            Next::Done => None,
+        }
+    }
+
+    /// Whether traffic does not wait for it any longer although it has never passed.
+    fn is_passed_over(&self) -> bool {
+        self.pace.origin == Origin::Image && self.starting && self.failing
+    }
+
+    fn keeps_traffic_away(&self) -> bool {
+        self.role.decides_traffic() && !self.passing && !self.is_passed_over()
+    }
+
+    /// Whether its failures are reported `age` milliseconds after the start, although they do not count yet.
+    fn reports(&self, age: u64) -> bool {
+        self.starting && self.role.decides_traffic() && self.pace.speaks() && age >= REPORT_AFTER_MS
+    }
+
+    fn succeed(&mut self) {
+        self.failures = 0;
+        self.starting = false;
+        self.successes = self.successes.saturating_add(1);
+        self.passing |= self.successes >= self.pace.successes;
+        self.failing &= !self.passing;
+    }
+
+    /// Takes note of a failure `age` milliseconds after the start, which may take the traffic away unless
+    /// the check `only_reports`. Returns whether the replica is unwell.
+    fn fail(&mut self, age: u64, only_reports: bool) -> bool {
+        self.successes = 0;
+        if self.starting {
+            self.pace.try_next_port(age);
+            self.failing |= age >= self.pace.start_patience();
+            return self.failing;
+        }
+        self.failures = self.failures.saturating_add(1);
+        if self.failures < self.pace.retries {
+            return false;
+        }
+        self.passing &= only_reports;
+        self.failing = true;
+        true
+    }
+
+    fn schedule(&mut self, now: u64, random: u64, unwatched: bool) {
+        let is_over = self.passing || (self.pace.is_guess() && self.failing);
+        if is_over && self.pace.once && !unwatched {
+            self.next = Next::Done;
+            return;
+        }
+        // While somebody waits for it, and until it should have passed, it is asked quickly.
+        let wait = if self.keeps_traffic_away() || (self.starting && !self.failing) {
+            let wait = self.delay.min(self.pace.start_interval_ms);
+            self.delay = wait.saturating_add(wait / 2).max(1);
+            wait
+        } else {
+            self.delay = FIRST_DELAY_MS;
+            self.pace.interval_ms
+        };
+        let spread = wait / 10;
+        let at = now
+            .saturating_add(wait - spread)
+            .saturating_add(random % (spread * 2).max(1));
+        self.next = Next::Due(at);
+    }
+}

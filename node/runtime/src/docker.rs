@@ -1,0 +1,455 @@
+//! Replicas as containers of Docker (20.10 or newer) or Podman, through the Docker API.
+//!
+//! The engine keeps the truth: each container carries labels that say which cluster, node and
+//! attempt it belongs to, so nothing is stored here, and only containers with both our cluster's
+//! and our node's label are ever touched. The engine restarts nothing (restart policy `no`):
+//! when and where to restart is decided elsewhere.
+//!
+//! Ends are learnt from the engine's event stream. Whenever the stream is lost, all containers
+//! are listed again once a new one is open, so that no end is missed. While the engine does not
+//! answer, nothing is concluded: containers may well run on without it.
+//!
+//! What a replica sees: `DUNLIN_PORT_<port>` as with the process runtime (here they are the ports of
+//! the specification themselves), and volumes mounted where it says. Networks are bridges ([`walls`]),
+//! and addresses show which replica connects ([`sources`]).
+//!
+//! Nothing that a replica writes is lost: its container serves its next attempts too ([`former`]), and
+//! volumes are directories of ours ([`volumes`]), also those that only its image asks for
+//! ([`image_volumes`]).
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+use std::num::NonZero;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bollard::Docker;
+use bollard::errors::Error;
+use bollard::models::{ContainerInspectResponse, ContainerSummary};
+use bollard::query_parameters::ListContainersOptions;
+use dunlin_core::io::{Workload, WorkloadId};
+use dunlin_state::model::{self, ServiceKey, SlotId};
+use futures::future::{BoxFuture, FutureExt as _};
+use tokio::sync::{Mutex, Notify, Semaphore, watch};
+
+use super::exec::{ExecOrder, ExecStdio};
+use super::execute::Executed;
+use super::files::Files;
+use super::logs::{LogChunk, LogError, LogQuery};
+use super::ooms::OomKills;
+use super::outputs::OutputFiles;
+use super::select::Choice;
+use super::usage::Usage;
+use super::{Found, Live, Resolver, Runtime, RuntimesConfig, StartContext, StartError, VolumeRoot};
+use crate::deadline::Deadline;
+use crate::supervisor::freezer::Target;
+
+mod adopt;
+mod bridges;
+mod clients;
+mod connect;
+mod copy;
+mod create;
+mod exec;
+mod execute;
+mod fence;
+mod follow;
+mod freeze;
+mod gpus;
+mod health;
+mod hooks;
+mod image_volumes;
+pub(super) mod images;
+mod iptables;
+mod join;
+mod kept;
+pub(super) mod listening;
+mod log_files;
+mod lost;
+mod marks;
+mod naming;
+mod networks;
+mod options;
+mod prepare;
+mod previous;
+mod reach;
+mod read_log;
+mod resolv;
+mod restarted;
+mod rules;
+mod sources;
+mod start;
+mod stop;
+mod subnets;
+mod usage;
+mod volumes;
+mod waiters;
+
+use bridges::Bridges;
+use clients::Clients;
+use connect::Places;
+use fence::Fences;
+use health::ImageChecks;
+use images::Images;
+use lost::LostRules;
+pub use lost::RoutingRules;
+use naming::Owner;
+use networks::Networks;
+use reach::Reach;
+use restarted::Restarted;
+use sources::Sources;
+pub use subnets::MemberAddresses;
+use waiters::Waiters;
+
+/// Containers that are created and started at the same time, for each CPU and in all. Starting one
+/// keeps a CPU busy for some 0.1 s, and now and then waits for a lock of the kernel. On a 2-core host
+/// thirty took as long by fives as by eights and sixteens, and a fifth longer all at once; three
+/// engines that shared it were 4 % faster by fives than by tens.
+const STARTS_PER_CPU: usize = 2;
+/// On one slow CPU too a start that hangs shall not be all that goes on.
+const MIN_PARALLEL_STARTS: usize = 4;
+const MAX_PARALLEL_STARTS: usize = 16;
+
+/// Time between two questions about a container that is between two states: Podman takes part of a
+/// second to clean up after one.
+const BETWEEN_STATES: Duration = Duration::from_millis(100);
+/// Questions about a container that is between two states; then it counts as a failure.
+const BETWEEN_STATES_TRIES: usize = 50;
+
+#[derive(Debug, Clone)]
+struct Engine {
+    client: Docker,
+    /// Address of the engine's socket.
+    place: String,
+    /// Such as `20.10.24`.
+    version: String,
+    /// Whether containers have no address that this host can reach.
+    rootless: bool,
+    /// Whether it may be on another host, with another file system.
+    remote: bool,
+}
+
+/// The docker runtime of a node; the engine itself may come and go.
+pub(super) struct DockerRuntime {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    owner: Owner,
+    places: Places,
+    advertise: IpAddr,
+    resolver: Option<Resolver>,
+    files: Files,
+    outputs: OutputFiles,
+    volumes: VolumeRoot,
+    networks: Networks,
+    image_checks: ImageChecks,
+    sources: Sources,
+    clients: Clients,
+    reach: Reach,
+    lost: LostRules,
+    bridges: Bridges,
+    engine: watch::Sender<Option<Engine>>,
+    waiters: Waiters,
+    /// Notified when there may be containers that the daemon does not know of.
+    strays: Notify,
+    /// Notified when the engine failed to report a container's end.
+    doubts: Notify,
+    /// Notified when a container was removed, which may have been the last one of its networks.
+    removals: Notify,
+    starts: Semaphore,
+    images: Images,
+    restarted: Restarted,
+    oom_kills: OomKills,
+    fences: Fences,
+    /// Held while GPUs are chosen for a container.
+    gpus: Mutex<()>,
+}
+
+impl Engine {
+    /// What there is to know of a container. While one stops, Podman gives states that Docker does
+    /// not have, and the answer cannot be read: that passes.
+    async fn inspect(&self, container: &str) -> Result<ContainerInspectResponse, Error> {
+        patiently(|| self.client.inspect_container(container, None)).await
+    }
+
+    /// All containers with these labels, dead or alive.
+    async fn list(
+        &self,
+        filters: &HashMap<String, Vec<String>>,
+    ) -> Result<Vec<ContainerSummary>, Error> {
+        let options = ListContainersOptions {
+            all: true,
+            filters: Some(filters.clone()),
+            ..ListContainersOptions::default()
+        };
+        patiently(|| self.client.list_containers(Some(options.clone()))).await
+    }
+}
+
+async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    for _ in 1..BETWEEN_STATES_TRIES {
+        match ask().await {
+            Err(Error::JsonDataError { .. }) => {
+                tokio::time::sleep(BETWEEN_STATES).await;
+            }
+            answer => return answer,
+        }
+    }
+    ask().await
+}
+
+fn parallel_starts() -> usize {
+    let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
+    (STARTS_PER_CPU * cpus + 1).clamp(MIN_PARALLEL_STARTS, MAX_PARALLEL_STARTS)
+}
+
+impl DockerRuntime {
+    /// Looks for an engine once.
+    pub(super) async fn open(config: &RuntimesConfig, files: Files) -> Self {
+        let places = Places::new(config);
+        let engine = places.connect(connect::AT_START, false).await;
+        let opened = Self {
+            inner: Arc::new(Inner {
+                owner: Owner::new(&config.cluster, config.node),
+                places,
+                advertise: config.own_address(),
+                resolver: config.resolver.clone(),
+                files,
+                outputs: OutputFiles::below(&config.data_dir),
+                volumes: VolumeRoot::below(&config.data_dir),
+                networks: Networks::default(),
+                image_checks: ImageChecks::default(),
+                sources: Sources::default(),
+                clients: Clients::new(config.transparent.clone()),
+                reach: Reach::default(),
+                lost: LostRules::default(),
+                bridges: Bridges::default(),
+                engine: watch::Sender::new(engine),
+                waiters: Waiters::default(),
+                strays: Notify::new(),
+                doubts: Notify::new(),
+                removals: Notify::new(),
+                starts: Semaphore::new(parallel_starts()),
+                images: Images::new(config),
+                restarted: Restarted::read(&config.data_dir),
+                oom_kills: OomKills::default(),
+                fences: Fences::new(&config.supervisor_command, &config.data_dir),
+                gpus: Mutex::default(),
+            }),
+        };
+        // Before anything connects: who it is must be known.
+        if let Some(engine) = opened.inner.client() {
+            opened.inner.networks.list(&engine).await;
+            opened.inner.open_firewall(&engine).await;
+        }
+        opened
+    }
+
+    /// Sets who knows the addresses that no network here may have.
+    pub(super) fn spare_members(&self, members: Arc<dyn MemberAddresses>) {
+        // It is set once, at the start.
+        let _set = self.inner.bridges.members.set(members);
+    }
+
+    pub(super) async fn rules(&self) -> RoutingRules {
+        self.inner.rules().await
+    }
+
+    pub(super) fn version(&self) -> Option<String> {
+        let engine = self.inner.engine.borrow();
+        engine.as_ref().map(|engine| engine.version.clone())
+    }
+
+    /// Replicas that have gone on after out-of-memory kills since the last call, and how many processes were killed.
+    /// The end of others is reported with its cause.
+    pub(super) async fn oom_kills(&self) -> BTreeMap<SlotId, u64> {
+        let mut reported = BTreeMap::new();
+        for (container, (slot, count)) in self.inner.oom_kills.take() {
+            if self.inner.waiters.has(&container) && self.inner.goes_on(&container).await {
+                reported.insert(slot, count);
+            }
+        }
+        reported
+    }
+
+    /// Whether an address is that of a container of this host.
+    pub(super) fn has_container(&self, address: IpAddr) -> bool {
+        self.inner.networks.contain(address)
+    }
+
+    /// The networks of the replica whose container has this address, if it was noted.
+    pub(super) fn source(&self, address: IpAddr) -> Option<Arc<model::Networks>> {
+        self.inner.sources.get(address)
+    }
+
+    /// The same, for an address of a container that nobody has noted.
+    pub(super) fn find_source(
+        &self,
+        address: IpAddr,
+    ) -> BoxFuture<'_, Option<Arc<model::Networks>>> {
+        self.inner.source(address).boxed()
+    }
+
+    /// Returns when an engine has come or gone.
+    pub(super) fn changes(&self) -> impl Future<Output = ()> + Send + 'static {
+        let mut engine = self.inner.engine.subscribe();
+        async move {
+            // The sender lives as long as the runtime does.
+            let _ = engine.changed().await;
+        }
+    }
+
+    /// What this attempt has left will be removed: no start that is ordered later goes on with it.
+    pub(super) fn doom(&self, id: &WorkloadId) {
+        let name = self.inner.owner.name(id);
+        self.inner.waiters.set_doomed(&name, true);
+    }
+
+    /// Returns when what runs from an earlier life has to be asked for again: an engine has come that was
+    /// away then, or there are containers that nobody here waits for.
+    pub(super) fn strays(&self) -> impl Future<Output = ()> + Send + 'static {
+        let inner = Arc::clone(&self.inner);
+        async move { inner.strays.notified().await }
+    }
+
+    /// A container has ended and the engine has not said so: it may hang.
+    pub(super) fn doubt(&self) {
+        self.inner.doubts.notify_one();
+    }
+
+    /// Returns when the engine should have reported an end that has just happened.
+    pub(super) fn silence(&self) -> BoxFuture<'static, ()> {
+        let inner = Arc::clone(&self.inner);
+        async move { inner.silence().await }.boxed()
+    }
+
+    /// Follows the engine for ever: its events, its going and coming back.
+    pub(super) fn follow(&self) -> impl Future<Output = ()> + Send + 'static {
+        self.inner.clone().follow()
+    }
+}
+
+pub use connect::engines_of_users;
+
+/// Removes the rules of this host that serve the proxies of this daemon, which is ending.
+pub async fn forget_rules() {
+    reach::close_firewall().await;
+    marks::keep(&std::collections::BTreeSet::new()).await;
+    if let Err(error) = rules::keep_returns(&std::collections::BTreeSet::new()).await {
+        tracing::debug!(%error, "rules for the answers of replicas are left");
+    }
+}
+
+impl Inner {
+    fn client(&self) -> Option<Engine> {
+        self.engine.borrow().clone()
+    }
+
+    /// Waits until an engine answers.
+    async fn any_engine(&self) -> Option<Engine> {
+        let mut engine = self.engine.subscribe();
+        let there = engine.wait_for(Option::is_some).await;
+        // The sender lives as long as this.
+        there.ok()?.clone()
+    }
+}
+
+impl Runtime for DockerRuntime {
+    fn choice(&self) -> Choice {
+        Choice::Docker
+    }
+
+    fn adopt(&self) -> BoxFuture<'_, Vec<Found>> {
+        self.inner.clone().adopt().boxed()
+    }
+
+    fn fetch<'a>(
+        &'a self,
+        workload: &'a Workload,
+        context: StartContext<'a>,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
+        self.inner.bring(workload, context).boxed()
+    }
+
+    fn make<'a>(
+        &'a self,
+        workload: &'a Workload,
+        context: StartContext<'a>,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
+        self.inner.make_ready(workload, context).boxed()
+    }
+
+    fn start<'a>(
+        &'a self,
+        workload: &'a Workload,
+        context: StartContext<'a>,
+    ) -> BoxFuture<'a, Result<Live, StartError>> {
+        self.inner.clone().start(workload, context).boxed()
+    }
+
+    fn stop<'a>(
+        &'a self,
+        id: &'a WorkloadId,
+        signal: Option<String>,
+        grace_ms: u64,
+    ) -> BoxFuture<'a, ()> {
+        self.inner.clone().stop(id, signal, grace_ms).boxed()
+    }
+
+    fn extend<'a>(&'a self, id: &'a WorkloadId, dead_by: Deadline) -> BoxFuture<'a, ()> {
+        self.inner.fence(id, dead_by).boxed()
+    }
+
+    fn notify<'a>(&'a self, id: &'a WorkloadId, signal: &'a str) -> BoxFuture<'a, ()> {
+        self.inner.notify(id, signal).boxed()
+    }
+
+    fn remove<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, ()> {
+        self.inner.clone().remove(id).boxed()
+    }
+
+    fn target<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Option<Result<Target, String>>> {
+        self.inner.target(id).boxed()
+    }
+
+    fn execute<'a>(
+        &'a self,
+        id: &'a WorkloadId,
+        command: &'a [String],
+        limit: Duration,
+    ) -> BoxFuture<'a, Option<Result<Executed, String>>> {
+        self.inner.execute(id, command, limit).boxed()
+    }
+
+    fn forget_volume<'a>(&'a self, volume: &'a model::VolumeId) -> BoxFuture<'a, ()> {
+        self.inner.forget_volume(volume).boxed()
+    }
+
+    fn exec<'a>(
+        &'a self,
+        id: &'a WorkloadId,
+        order: &'a ExecOrder,
+        stdio: &'a mut ExecStdio,
+    ) -> BoxFuture<'a, Option<Result<i32, String>>> {
+        self.inner.exec(id, order, stdio).boxed()
+    }
+
+    fn usage<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Option<Result<Usage, String>>> {
+        self.inner.usage(id).boxed()
+    }
+
+    fn replaced<'a>(&'a self, service: &'a ServiceKey) -> BoxFuture<'a, Vec<WorkloadId>> {
+        self.inner.replaced(service).boxed()
+    }
+
+    fn logs<'a>(
+        &'a self,
+        query: &'a LogQuery,
+    ) -> BoxFuture<'a, Result<Option<LogChunk>, LogError>> {
+        self.inner.clone().read_log(query).boxed()
+    }
+}

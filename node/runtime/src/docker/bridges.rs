@@ -1,0 +1,522 @@
+//! A bridge of its own for each network of services, so that containers of this host that share
+//! none do not reach each other past the proxy either: engines let nothing pass between bridges.
+//!
+//! Containers in nothing but the default network of the default namespace stay on the engine's own
+//! bridge: most are, and it costs nothing. Bridges are made when they are first needed and removed
+//! when no container is in them, not even a dead one, which may be started again. Each gets a small subnet
+//! ([`subnets`](super::subnets)), and one that is internal leads nowhere but to this host
+//! ([`rules`](super::rules)).
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use bollard::errors::Error;
+use bollard::models::{
+    ContainerCreateBody, ContainerSummary, EndpointIpamConfig, EndpointSettings, Ipam, IpamConfig,
+    NetworkConnectRequest, NetworkCreateRequest, NetworkingConfig,
+};
+use bollard::query_parameters::ListNetworksOptions;
+use dunlin_core::io::Workload;
+use dunlin_state::model::{
+    Cidr, DEFAULT_NETWORK, Ipv6Options, Network, NetworkOptions, ServiceKey, networks_of,
+};
+use tokio::sync::{Mutex, RwLock, RwLockReadGuard};
+use tracing::{debug, warn};
+
+use super::super::StartError;
+use super::naming::Owner;
+use super::start::{message, refused, status};
+use super::subnets::{self, MemberAddresses, UsedSubnets};
+use super::{Engine, Inner, options, rules};
+
+const OWN_BRIDGE: &str = "bridge";
+
+/// The options of a bridge's device: its name and the size of its packets.
+const DEVICE: &str = "com.docker.network.bridge.name";
+const MTU: &str = "com.docker.network.driver.mtu";
+
+/// Subnets that are tried for one bridge: others on this host may take one at the same time.
+const SUBNETS: usize = 8;
+
+/// Keeps bridges from being removed while containers are being put into them.
+#[derive(Debug, Default)]
+pub(super) struct Bridges {
+    in_use: RwLock<()>,
+    making: Mutex<()>,
+    /// Set once the daemon knows other nodes.
+    pub(super) members: OnceLock<Arc<dyn MemberAddresses>>,
+}
+
+/// The networks of a replica by their full names, and what it wants of each.
+pub(super) type Wanted = BTreeMap<String, NetworkOptions>;
+
+/// The networks that a replica is to be in; none when its specification gives it another one.
+pub(super) fn wanted(workload: &Workload) -> Wanted {
+    let (service, spec) = (&workload.id.slot.service, &workload.spec);
+    if options::has_own_network(spec) {
+        return Wanted::new();
+    }
+    let special = spec.container.as_ref().map(|o| &o.network_options);
+    let of = |name: &str| {
+        special
+            .and_then(|s| s.get(name))
+            .cloned()
+            .unwrap_or_default()
+    };
+    if spec.networks.is_empty() {
+        let names = networks_of(service, &spec.networks);
+        return names
+            .into_iter()
+            .map(|name| (name, of(DEFAULT_NETWORK)))
+            .collect();
+    }
+    let one = |network: &Network| (network.full(service.namespace()), of(&network.to_string()));
+    spec.networks.iter().map(one).collect()
+}
+
+/// The bridges of one container: the one that it is created in, and the others.
+#[derive(Clone)]
+pub(super) struct AttachedBridges {
+    pub(super) first: String,
+    pub(super) others: Vec<String>,
+    /// The container's endpoint settings in each network.
+    ends: BTreeMap<String, EndpointSettings>,
+}
+
+/// Containers are made anew when this text is another one. What it is in a bridge is part of the
+/// specification, which shows that already.
+impl fmt::Debug for AttachedBridges {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut shown = f.debug_struct("Rooms");
+        shown.field("first", &self.first);
+        shown.field("others", &self.others).finish()
+    }
+}
+
+impl AttachedBridges {
+    /// `None` if the engine's default bridge suffices.
+    pub(super) fn of(owner: &Owner, wanted: &Wanted) -> Option<Self> {
+        if wanted
+            .iter()
+            .all(|(network, options)| is_plain(network, options))
+        {
+            return None;
+        }
+        let room = |(network, options): (&String, &NetworkOptions)| {
+            let name = match is_plain(network, options) {
+                true => OWN_BRIDGE.to_owned(),
+                false => owner.network_name(network, options),
+            };
+            (name, endpoint(options))
+        };
+        let ends: BTreeMap<String, EndpointSettings> = wanted.iter().map(room).collect();
+        let mut names = ends.keys().cloned();
+        Some(Self {
+            first: names.next()?,
+            others: names.collect(),
+            ends: ends.clone(),
+        })
+    }
+
+    /// Has the engine itself answer for the names of a replica, where this node cannot: then containers of one
+    /// host at least find each other. It does so in networks, and not on its own bridge.
+    pub(super) fn call(&mut self, workload: &Workload) {
+        let service = &workload.id.slot.service;
+        let own = [
+            service.name().to_owned(),
+            format!("{}.{}", service.name(), service.namespace()),
+        ];
+        let names = own
+            .into_iter()
+            .chain(workload.spec.traffic.names.iter().cloned());
+        let names: Vec<String> = names.collect();
+        for (_, end) in self.ends.iter_mut().filter(|(room, _)| *room != OWN_BRIDGE) {
+            end.aliases = Some(names.clone());
+        }
+    }
+
+    /// Sets the networks of a container that is to be created.
+    pub(super) fn apply(&self, body: &mut ContainerCreateBody) {
+        let host = body.host_config.get_or_insert_default();
+        host.network_mode = Some(self.first.clone());
+        let end = self.ends.get(&self.first).cloned().unwrap_or_default();
+        if end != EndpointSettings::default() {
+            let ends = HashMap::from([(self.first.clone(), end)]);
+            body.networking_config = Some(NetworkingConfig {
+                endpoints_config: Some(ends),
+            });
+        }
+    }
+
+    pub(super) fn connect(&self, container: &str, room: &str) -> NetworkConnectRequest {
+        let end = self.ends.get(room).cloned();
+        NetworkConnectRequest {
+            container: container.to_owned(),
+            endpoint_config: end.filter(|end| *end != EndpointSettings::default()),
+        }
+    }
+}
+
+/// Whether it is the network of services that say nothing of any.
+fn is_plain(network: &str, options: &NetworkOptions) -> bool {
+    let own = ServiceKey::DEFAULT_NAMESPACE;
+    network == format!("{own}/{DEFAULT_NETWORK}") && *options == NetworkOptions::default()
+}
+
+fn endpoint(options: &NetworkOptions) -> EndpointSettings {
+    let address = options.has_address().then(|| EndpointIpamConfig {
+        ipv4_address: options.ipv4_address.map(|address| address.to_string()),
+        ipv6_address: options.ipv6_address.map(|address| address.to_string()),
+        ..EndpointIpamConfig::default()
+    });
+    EndpointSettings {
+        ipam_config: address,
+        ..EndpointSettings::default()
+    }
+}
+
+impl Inner {
+    /// The bridges of a container that is to be started, all of which exist then, and what keeps
+    /// them until it runs.
+    pub(super) async fn attached(
+        &self,
+        engine: &Engine,
+        wanted: &Wanted,
+    ) -> Result<(Option<AttachedBridges>, RwLockReadGuard<'_, ()>), StartError> {
+        let in_use = self.bridges.in_use.read().await;
+        // The packet filter of a rootless engine's bridges is not the host's.
+        let internal = wanted.iter().find(|(_, options)| options.internal);
+        if let Some((network, _)) = internal.filter(|_| engine.rootless) {
+            return Err(cannot_seal(network, "its container engine is rootless"));
+        }
+        let attached = AttachedBridges::of(&self.owner, wanted);
+        if attached.is_some() {
+            let _one = self.bridges.making.lock().await;
+            let mut made = false;
+            for (network, options) in wanted {
+                made |= self.make(engine, network, options).await?;
+            }
+            if made {
+                // From now on its addresses are known to be containers'.
+                self.networks.list(engine).await;
+            }
+        }
+        Ok((attached, in_use))
+    }
+
+    /// Makes the bridge of a network, unless it exists; whether it was made.
+    async fn make(
+        &self,
+        engine: &Engine,
+        network: &str,
+        options: &NetworkOptions,
+    ) -> Result<bool, StartError> {
+        if is_plain(network, options) {
+            return Ok(false);
+        }
+        let name = self.owner.network_name(network, options);
+        let device = options.internal.then(|| device(&name));
+        if let Some(device) = &device {
+            if engine.remote {
+                return Err(cannot_seal(
+                    network,
+                    "its container engine may be on another host",
+                ));
+            }
+            // Before the bridge is there, and each time: the host may have started anew since.
+            let sealed = rules::seal(device, options.ipv6.is_some()).await;
+            sealed.map_err(|error| cannot_seal(network, &error.to_string()))?;
+        }
+        if engine.client.inspect_network(&name, None).await.is_ok() {
+            return Ok(false);
+        }
+        let device = device.into_iter().map(|device| (DEVICE.to_owned(), device));
+        let mtu = options.mtu.map(|mtu| (MTU.to_owned(), mtu.to_string()));
+        let request = NetworkCreateRequest {
+            name,
+            driver: Some("bridge".to_owned()),
+            labels: Some(self.owner.network_labels(network)),
+            options: Some(device.chain(mtu).collect()),
+            ..NetworkCreateRequest::default()
+        };
+        self.make_in_subnet(engine, (network, options), request)
+            .await
+    }
+
+    /// Makes a bridge with the subnet that is wanted, or else with one that is free.
+    async fn make_in_subnet(
+        &self,
+        engine: &Engine,
+        (network, options): (&str, &NetworkOptions),
+        mut request: NetworkCreateRequest,
+    ) -> Result<bool, StartError> {
+        let members = self.bridges.members.get().map(Arc::as_ref);
+        let mut taken = UsedSubnets::of(engine, members).await;
+        let is_fixed = options.fixed || options.has_address();
+        let free = |subnet: Option<Cidr>| match subnet.and_then(|s| Some((s, taken.by(s)?))) {
+            Some((subnet, by)) if is_fixed => Err(StartError::permanent(format!(
+                "{by} has addresses of {subnet}, the subnet of the network {network}; remove that, or give \
+                 the network another subnet"
+            ))),
+            Some((subnet, by)) => {
+                warn!(%subnet, %by, network, "a network gets another subnet, since this one is taken");
+                Ok(None)
+            }
+            None => Ok(subnet),
+        };
+        let mut wanted = free(options.subnet)?;
+        let v6 = match &options.ipv6 {
+            Some(_) if !engine.remote && !subnets::has_ipv6() => {
+                warn!(
+                    network,
+                    "this host has no IPv6, so the network's containers have none"
+                );
+                None
+            }
+            Some(v6) => {
+                let subnet = free(v6.subnet)?.or_else(|| subnets::unique_local(&request.name));
+                subnet.map(|subnet| ipam_v6(subnet, v6))
+            }
+            None => None,
+        };
+        request.enable_ipv6 = v6.is_some().then_some(true);
+        for _ in 0..SUBNETS {
+            let subnet = wanted.take().or_else(|| taken.free());
+            let v4 = subnet.map(|subnet| ipam(subnet, options));
+            let all: Vec<IpamConfig> = v4.into_iter().chain(v6.clone()).collect();
+            request.ipam = (!all.is_empty()).then(|| Ipam {
+                config: Some(all),
+                ..Ipam::default()
+            });
+            let error = match engine.client.create_network(request.clone()).await {
+                Ok(_) => return Ok(true),
+                // Of this name there is one already.
+                Err(error) if status(&error) == Some(409) => return Ok(false),
+                Err(error) => error,
+            };
+            match subnet.filter(|_| subnets::is_taken(&message(&error))) {
+                Some(subnet) => taken.add(subnet),
+                None => return Err(no_room(network, &error)),
+            }
+        }
+        Err(StartError::transient(format!(
+            "others on this host have just taken each subnet that was free for the network {network}"
+        )))
+    }
+
+    /// Connects a created container to its other networks.
+    pub(super) async fn enter(
+        &self,
+        engine: &Engine,
+        container: &str,
+        attached: &AttachedBridges,
+    ) -> Result<(), StartError> {
+        for room in &attached.others {
+            let request = attached.connect(container, room);
+            let entered = engine.client.connect_network(room, request).await;
+            entered.map_err(|error| refused("connect", &error))?;
+        }
+        Ok(())
+    }
+
+    /// The networks of ours.
+    pub(super) async fn bridges(
+        &self,
+        engine: &Engine,
+    ) -> Result<Vec<bollard::models::Network>, Error> {
+        let options = ListNetworksOptions {
+            filters: Some(self.owner.filter()),
+        };
+        engine.client.list_networks(Some(options)).await
+    }
+
+    /// Removes the bridges of ours that none of these containers is in, and puts back the rules of the others.
+    pub(super) async fn tear_down(&self, engine: &Engine, containers: &[ContainerSummary]) {
+        self.note_missing(engine).await;
+        self.sweep_returns().await;
+        self.open_firewall(engine).await;
+        let alone = self.bridges.in_use.try_write();
+        let Ok(networks) = self.bridges(engine).await else {
+            return;
+        };
+        seal_again(&networks).await;
+        self.note_installed(engine).await;
+        let Ok(_alone) = alone else {
+            return;
+        };
+        let used: BTreeSet<&String> = containers
+            .iter()
+            .filter_map(|c| c.network_settings.as_ref()?.networks.as_ref())
+            .flat_map(HashMap::keys)
+            .collect();
+        let unused = networks.into_iter().filter_map(|network| {
+            let name = network.name.filter(|name| !used.contains(name))?;
+            Some((name, network.options.unwrap_or_default().remove(DEVICE)))
+        });
+        for (name, device) in unused {
+            // The engine refuses while something of others is in it.
+            if let Err(error) = engine.client.remove_network(&name).await {
+                debug!(name, %error, "a bridge is left standing");
+            } else if let Some(device) = device {
+                rules::unseal(&device).await;
+            }
+        }
+    }
+}
+
+/// Puts back the seals of internal bridges: others remove rules that they do not know, as systemd-networkd does
+/// whenever it sets up a link.
+async fn seal_again(networks: &[bollard::models::Network]) {
+    for network in networks {
+        let Some(device) = device_of(network) else {
+            continue;
+        };
+        if let Err(error) = rules::seal(device, network.enable_ipv6 == Some(true)).await {
+            warn!(%error, device, "the containers of an internal network may reach the outside");
+        }
+    }
+}
+
+/// The device of a bridge that has to have a seal.
+pub(super) fn device_of(network: &bollard::models::Network) -> Option<&str> {
+    let device = network.options.as_ref()?.get(DEVICE)?;
+    Some(device.as_str())
+}
+
+/// The device of an internal bridge, which has to be known before it is there. The system allows 15 bytes.
+fn device(bridge: &str) -> String {
+    let hash = blake3::hash(bridge.as_bytes()).to_hex();
+    format!("dl{}", &hash[..12])
+}
+
+fn ipam(subnet: Cidr, options: &NetworkOptions) -> IpamConfig {
+    // What is said of the wanted subnet means nothing in another one.
+    let is_wanted = options.subnet == Some(subnet);
+    IpamConfig {
+        subnet: Some(subnet.to_string()),
+        ip_range: options
+            .ip_range
+            .filter(|_| is_wanted)
+            .map(|r| r.to_string()),
+        gateway: options.gateway.filter(|_| is_wanted).map(|g| g.to_string()),
+        ..IpamConfig::default()
+    }
+}
+
+fn ipam_v6(subnet: Cidr, options: &Ipv6Options) -> IpamConfig {
+    let is_wanted = options.subnet == Some(subnet);
+    let range = options.ip_range.filter(|_| is_wanted);
+    IpamConfig {
+        subnet: Some(subnet.to_string()),
+        ip_range: range.map(|range| range.to_string()),
+        gateway: options.gateway.filter(|_| is_wanted).map(|g| g.to_string()),
+        ..IpamConfig::default()
+    }
+}
+
+fn cannot_seal(network: &str, why: &str) -> StartError {
+    StartError::permanent(format!(
+        "the network {network} is internal, and this host cannot keep its containers from the outside: {why}"
+    ))
+}
+
+fn no_room(network: &str, error: &Error) -> StartError {
+    match refused("make a bridge for", error) {
+        StartError::Failed { reason, .. } if reason.contains("address pool") => {
+            StartError::permanent(format!(
+                "this host's container engine has no free subnet for the network {network}; give \
+                 it more with 'default-address-pools' in its daemon.json, or remove networks \
+                 that nobody uses (docker network prune): {reason}"
+            ))
+        }
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_state::model::NodeId;
+
+    use super::*;
+
+    fn owner() -> Owner {
+        Owner::new("c", NodeId::from_bytes([1; 32]))
+    }
+
+    fn attached(names: &[&str]) -> Option<(String, Vec<String>)> {
+        let wanted = names.iter();
+        let wanted = wanted.map(|name| ((*name).to_owned(), NetworkOptions::default()));
+        AttachedBridges::of(&owner(), &wanted.collect())
+            .map(|attached| (attached.first, attached.others))
+    }
+
+    #[test]
+    fn each_network_has_a_bridge_but_the_one_that_most_are_in() {
+        assert_eq!(attached(&["default/default"]), None);
+        let back = "dunlin-aeaqca-shop.back".to_owned();
+        assert_eq!(attached(&["shop/back"]), Some((back.clone(), vec![])));
+        let both = attached(&["default/default", "shop/back"]);
+        assert_eq!(both, Some(("bridge".to_owned(), vec![back])));
+        let default = attached(&["shop/default"]).map(|(first, _)| first);
+        assert_eq!(default.as_deref(), Some("dunlin-aeaqca-shop.default"));
+        // No namespace has an underscore in its name.
+        let shared = attached(&["*/all"]).map(|(first, _)| first);
+        assert_eq!(shared.as_deref(), Some("dunlin-aeaqca-_.all"));
+    }
+
+    #[test]
+    fn a_container_leaves_the_host_through_a_network_that_leads_outside() {
+        let inner = NetworkOptions {
+            internal: true,
+            ..NetworkOptions::default()
+        };
+        // The engine takes the first by name, so the internal one has to come last.
+        let wanted = Wanted::from([
+            ("shop/a".to_owned(), inner),
+            ("shop/b".to_owned(), NetworkOptions::default()),
+        ]);
+        let attached = AttachedBridges::of(&owner(), &wanted).unwrap();
+        assert_eq!(attached.first, "dunlin-aeaqca-shop.b");
+        assert!(attached.others[0].starts_with("internal-dunlin-aeaqca"));
+        assert!(device(&attached.others[0]).len() < 16);
+    }
+
+    #[test]
+    fn an_address_of_its_own_reaches_the_engine() {
+        let fixed = NetworkOptions {
+            subnet: "172.20.0.0/16".parse().ok(),
+            ipv4_address: Some([172, 20, 0, 9].into()),
+            ..NetworkOptions::default()
+        };
+        let wanted = Wanted::from([("shop/a".to_owned(), fixed.clone())]);
+        let attached = AttachedBridges::of(&owner(), &wanted).unwrap();
+        let mut body = ContainerCreateBody::default();
+        attached.apply(&mut body);
+        let ends = body.networking_config.unwrap().endpoints_config.unwrap();
+        let end = ends[&attached.first].ipam_config.clone().unwrap();
+        assert_eq!(end.ipv4_address.as_deref(), Some("172.20.0.9"));
+        // All services of the network share its bridge.
+        let others = Wanted::from([("shop/a".to_owned(), fixed.shared())]);
+        assert_eq!(
+            AttachedBridges::of(&owner(), &others).unwrap().first,
+            attached.first
+        );
+    }
+
+    /// Needs the right to change routes; without it there is nothing to test.
+    #[tokio::test]
+    async fn a_seal_that_others_have_removed_is_put_back() {
+        let device = "dltest00001";
+        if rules::seal(device, false).await.is_err() {
+            return;
+        }
+        rules::unseal(device).await;
+        assert_eq!(rules::tests::seals(device).await, 0);
+        let networks = serde_json::json!([{"Options": {DEVICE: device}}, {"Options": {}}]);
+        let networks: Vec<bollard::models::Network> = serde_json::from_value(networks).unwrap();
+        seal_again(&networks).await;
+        assert_eq!(rules::tests::seals(device).await, 1);
+        rules::unseal(device).await;
+    }
+}

@@ -1,0 +1,58 @@
+//! Whether the first process of a container lives, as the kernel has it: a container ends with that.
+//! Its engine knows that later, on slow hosts by seconds.
+
+use std::os::fd::OwnedFd;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+
+/// Shows whether a process has ended.
+#[derive(Debug)]
+pub(super) struct ProcessHandle(OwnedFd);
+
+impl ProcessHandle {
+    /// That of a process; `None` where the kernel is older than 5.3, or it has ended already.
+    pub(super) fn of(pid: i64) -> Option<Self> {
+        let pid = Pid::from_raw(i32::try_from(pid).ok()?)?;
+        pidfd_open(pid, PidfdFlags::empty()).ok().map(Self)
+    }
+
+    /// Costs one system call, which does not wait.
+    pub(super) fn is_over(&self) -> bool {
+        let mut process = [PollFd::new(&self.0, PollFlags::IN)];
+        let now = Timespec::default();
+        poll(&mut process, Some(&now)) == Ok(1)
+    }
+}
+
+/// Whether this process runs, as far as the kernel says.
+pub(in super::super) fn runs(pid: i64) -> bool {
+    let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
+        return false;
+    };
+    match pidfd_open(pid, PidfdFlags::empty()) {
+        Ok(process) => !ProcessHandle(process).is_over(),
+        Err(error) => error != Errno::SRCH,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_process_is_seen() {
+        let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
+        let process_handle = ProcessHandle::of(child.id().into()).unwrap();
+        assert!(!process_handle.is_over() && runs(child.id().into()));
+        child.kill().unwrap();
+        while !process_handle.is_over() {}
+        assert!(!runs(child.id().into()), "nobody has waited for it yet");
+        child.wait().unwrap();
+        assert!(!runs(child.id().into()));
+        assert!(ProcessHandle::of(child.id().into()).is_none());
+    }
+}

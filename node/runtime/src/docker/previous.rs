@@ -1,0 +1,350 @@
+//! The container of a slot outlives its attempts.
+//!
+//! As under Docker, what a program has written into its container is there when it starts again: after a
+//! crash, a stop, a restart of the engine or the host. So an attempt goes on with the container of the
+//! one before, which is given its name, as long as that was made for the same specification. A new
+//! specification gets a new container.
+//!
+//! - Parts of jobs begin anew each time.
+//! - What must never run twice finds the epoch of its claim in its environment, to fence what it writes
+//!   to, so each claim has a container of its own. Others may find that of an earlier claim.
+//! - A container that runs when the next attempt starts was started by others, or had been given up
+//!   because its engine was away. It is taken over, or stopped: a slot never runs twice here.
+
+use std::net::IpAddr;
+
+use bollard::errors::Error;
+use bollard::models::{
+    ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum, NetworkDisconnectRequest,
+};
+use bollard::query_parameters::{RenameContainerOptions, StopContainerOptions};
+use dunlin_core::io::{Workload, WorkloadId};
+use dunlin_state::model::{RunId, ServiceSpec, SlotId};
+use tracing::{info, warn};
+
+use super::super::{Live, Resolver, StartContext, StartError};
+use super::bridges::AttachedBridges;
+use super::follow::is_alive;
+use super::join::Joined;
+use super::naming::Labelled;
+use super::start::{message, refused, status};
+use super::{Engine, Inner, restarted};
+
+/// Seconds that a stray container gets to end, at most: less than a request to the engine may take.
+const MAX_STRAY_GRACE_S: u64 = 60;
+
+/// An existing container of the slot.
+#[derive(Debug, Clone)]
+pub(super) struct PreviousContainer {
+    pub(super) container: String,
+    pub(super) labelled: Labelled,
+    pub(super) runs: bool,
+    /// Whether it was made ready and never started.
+    pub(super) is_new: bool,
+    /// Whether the engine is removing it, or was when its host lost power: it never starts again.
+    is_going: bool,
+}
+
+impl PreviousContainer {
+    pub(super) fn of(owner: &super::naming::Owner, found: ContainerSummary) -> Option<Self> {
+        let name = found.names.unwrap_or_default().into_iter().next();
+        Some(Self {
+            labelled: owner.read(&found.labels.unwrap_or_default(), name.as_deref())?,
+            container: found.id?,
+            runs: found.state.is_some_and(is_alive),
+            is_new: found.state == Some(ContainerSummaryStateEnum::CREATED),
+            is_going: found.state.is_some_and(is_going),
+        })
+    }
+
+    /// Whether this attempt may reuse the container.
+    pub(super) fn fits(&self, workload: &Workload, setting: &str) -> bool {
+        let made_with = self.labelled.setting.as_ref();
+        self.is_like(workload) && made_with.is_none_or(|known| known == setting)
+    }
+
+    /// The same as far as it depends on the specification alone.
+    pub(super) fn is_like(&self, workload: &Workload) -> bool {
+        let Labelled {
+            made_for, revision, ..
+        } = &self.labelled;
+        let same_claim = made_for.epoch == workload.id.epoch;
+        !self.is_going
+            && is_kept(workload)
+            && restarted::is_same(revision, &workload.revision, &workload.spec)
+            && (same_claim || !workload.spec.policy.is_strict())
+    }
+}
+
+fn is_going(state: ContainerSummaryStateEnum) -> bool {
+    use ContainerSummaryStateEnum::{DEAD, REMOVING};
+    matches!(state, REMOVING | DEAD)
+}
+
+/// Whether later attempts may reuse the replica's container.
+fn is_kept(workload: &Workload) -> bool {
+    !workload.reports_outputs && RunId::of_service(&workload.id.slot.service).is_none()
+}
+
+/// With what a container is made beyond its specification: what of it cannot be changed later, and would
+/// be wrong when it has changed.
+pub(super) fn setting(
+    workload: &Workload,
+    resolver: Option<&Resolver>,
+    (publish_on, attached, joined): (Option<IpAddr>, Option<&AttachedBridges>, &Joined),
+) -> String {
+    let text = format!(
+        "{:?}",
+        (&workload.given, resolver, publish_on, attached, joined)
+    );
+    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
+}
+
+impl Inner {
+    /// A container of ours, with the revision that it runs for.
+    pub(super) fn previous(&self, found: ContainerSummary) -> Option<PreviousContainer> {
+        let mut previous = PreviousContainer::of(&self.owner, found)?;
+        let labelled = std::mem::take(&mut previous.labelled.revision);
+        previous.labelled.revision = self.restarted.revision(&previous.container, labelled);
+        Some(previous)
+    }
+
+    /// All containers of a slot, the newest first.
+    pub(super) async fn previous_containers(
+        &self,
+        engine: &Engine,
+        slot: &SlotId,
+    ) -> Result<Vec<PreviousContainer>, StartError> {
+        let list = engine.list(&self.owner.filter_slot(slot)).await;
+        let list = list.map_err(|error| refused("list the containers of", &error))?;
+        let previous_containers = list.into_iter().filter_map(|c| self.previous(c));
+        let stays = |previous: &PreviousContainer| {
+            let name = self.owner.name(&previous.labelled.id);
+            previous.runs || !self.waiters.is_doomed(&name)
+        };
+        let mut previous_containers: Vec<PreviousContainer> =
+            previous_containers.filter(stays).collect();
+        previous_containers.sort_by(|a, b| b.labelled.id.cmp(&a.labelled.id));
+        Ok(previous_containers)
+    }
+
+    /// Goes on with a container of the slot, if one fits. What runs besides, and nobody waits for, is
+    /// stopped first.
+    pub(super) async fn go_on(
+        &self,
+        engine: &Engine,
+        workload: &Workload,
+        previous_containers: &[PreviousContainer],
+        setting: &str,
+        (context, attached): (&StartContext<'_>, Option<&AttachedBridges>),
+    ) -> Result<Option<Live>, StartError> {
+        let fitting = || {
+            previous_containers
+                .iter()
+                .filter(|f| f.fits(workload, setting))
+        };
+        // A repeated start finds what it has started, whatever that is made with.
+        let is_repeated = |previous: &&PreviousContainer| {
+            previous.runs
+                && previous.labelled.id == workload.id
+                && previous.labelled.revision == workload.revision
+        };
+        let taken = previous_containers.iter().find(is_repeated);
+        let taken = taken
+            .or_else(|| fitting().find(|previous| previous.runs))
+            .or_else(|| fitting().next());
+        let is_taken =
+            |previous: &PreviousContainer| taken.is_some_and(|t| t.container == previous.container);
+        for stray in previous_containers
+            .iter()
+            .filter(|f| f.runs && !is_taken(f))
+        {
+            self.end_stray(engine, stray, &workload.spec).await;
+        }
+        let Some(previous) = taken else {
+            return Ok(None);
+        };
+        if previous.labelled.revision != workload.revision {
+            let revision = &workload.revision;
+            self.restarted.note(&previous.container, revision).await;
+        }
+        if previous.runs {
+            return self
+                .take_running(engine, workload, previous)
+                .await
+                .map(Some);
+        }
+        let _permit = self.permit(context).await?;
+        if !self.rename(engine, previous, &workload.id).await? {
+            return Ok(None);
+        }
+        let live = self.start_again(engine, workload, previous, (context, attached));
+        let live = live.await;
+        if live.is_err() {
+            // What failed has left nothing, and what was there before is still called as before.
+            let named = self.owner.name(&workload.id);
+            self.rename_back(engine, &named, previous).await;
+        }
+        live.map(Some)
+    }
+
+    async fn start_again(
+        &self,
+        engine: &Engine,
+        workload: &Workload,
+        previous: &PreviousContainer,
+        (context, attached): (&StartContext<'_>, Option<&AttachedBridges>),
+    ) -> Result<Live, StartError> {
+        let container = &previous.container;
+        self.stand_in_files(workload, previous).await;
+        if let Err(error) = engine.client.start_container(container, None).await {
+            let Some(attached) = attached.filter(|_| lacks_network(&error)) else {
+                return Err(refused("start", &error));
+            };
+            self.enter_anew(engine, container, attached).await?;
+            let started = engine.client.start_container(container, None);
+            started.await.map_err(|error| refused("start", &error))?;
+        }
+        let ready = self.post_start(engine, container, &workload.spec, context);
+        let live = match ready.await {
+            Ok(()) => self.watch(engine, workload, container).await,
+            Err(error) => Err(error),
+        };
+        if live.is_err() {
+            self.end_stray(engine, previous, &workload.spec).await;
+        }
+        live
+    }
+
+    async fn rename_back(&self, engine: &Engine, from: &str, previous: &PreviousContainer) {
+        let name = self.owner.name(&previous.labelled.id);
+        if name == from {
+            return;
+        }
+        let renamed = engine
+            .client
+            .rename_container(&previous.container, RenameContainerOptions { name });
+        if let Err(error) = renamed.await {
+            // The next attempt finds it by its labels.
+            warn!(name = from, %error, "a container keeps the name of an attempt that failed");
+        }
+    }
+
+    /// Assigns a running container to this attempt.
+    async fn take_running(
+        &self,
+        engine: &Engine,
+        workload: &Workload,
+        previous: &PreviousContainer,
+    ) -> Result<Live, StartError> {
+        if previous.labelled.id != workload.id {
+            info!(slot = %workload.id.slot, "taking over a container that runs already");
+            self.rename(engine, previous, &workload.id).await?;
+            self.stand_in_files(workload, previous).await;
+        }
+        self.watch(engine, workload, &previous.container).await
+    }
+
+    /// Gives a container the name of an attempt. Whether it is still there.
+    async fn rename(
+        &self,
+        engine: &Engine,
+        previous: &PreviousContainer,
+        id: &WorkloadId,
+    ) -> Result<bool, StartError> {
+        if previous.labelled.id == *id {
+            return Ok(true);
+        }
+        let name = self.owner.name(id);
+        let renamed = engine
+            .client
+            .rename_container(&previous.container, RenameContainerOptions { name });
+        match renamed.await {
+            Ok(()) => Ok(true),
+            Err(error) if status(&error) == Some(404) => Ok(false),
+            Err(error) => Err(refused("rename", &error)),
+        }
+    }
+
+    /// Its secrets and configs are mounted from where they were for the attempt that it was made for.
+    async fn stand_in_files(&self, workload: &Workload, previous: &PreviousContainer) {
+        let (files, made_for) = (self.files.clone(), previous.labelled.made_for.clone());
+        let id = workload.id.clone();
+        let moved = tokio::task::spawn_blocking(move || files.stand_in(&id, &made_for));
+        if let Ok(Err(error)) | Err(error) = moved.await.map_err(std::io::Error::other) {
+            // The engine says that they are missing.
+            warn!(slot = %workload.id.slot, %error, "its secrets and configs are not in their place");
+        }
+    }
+
+    /// Puts a dead container into the bridges anew: those that it was in were removed and made again.
+    async fn enter_anew(
+        &self,
+        engine: &Engine,
+        container: &str,
+        attached: &AttachedBridges,
+    ) -> Result<(), StartError> {
+        for room in std::iter::once(&attached.first).chain(&attached.others) {
+            let leave = NetworkDisconnectRequest {
+                container: container.to_owned(),
+                force: Some(true),
+            };
+            // It may not know of this one.
+            let _left = engine.client.disconnect_network(room, leave).await;
+            let enter = attached.connect(container, room);
+            let entered = engine.client.connect_network(room, enter).await;
+            entered.map_err(|error| refused("connect", &error))?;
+        }
+        Ok(())
+    }
+
+    /// Stops a container that runs beside what is about to start. Its files stay.
+    async fn end_stray(&self, engine: &Engine, stray: &PreviousContainer, spec: &ServiceSpec) {
+        let slot = &stray.labelled.id.slot;
+        warn!(%slot, "stopping a container of another specification that nobody watches");
+        let grace = spec.stop_grace_ms().div_ceil(1_000).min(MAX_STRAY_GRACE_S);
+        let options = StopContainerOptions {
+            t: i32::try_from(grace).ok(),
+            ..StopContainerOptions::default()
+        };
+        let stopped = engine
+            .client
+            .stop_container(&stray.container, Some(options));
+        if let Err(error) = stopped.await {
+            warn!(%slot, %error, "it cannot be stopped");
+        }
+    }
+
+    pub(super) async fn watch(
+        &self,
+        engine: &Engine,
+        workload: &Workload,
+        container: &str,
+    ) -> Result<Live, StartError> {
+        let ended = self.waiters.wait(container);
+        let found = engine.inspect(container).await;
+        let found = found.map_err(|error| refused("inspect", &error))?;
+        self.note_start(container, &found);
+        self.check_reach(engine, &found).await?;
+        Ok(Live {
+            running: self.running(engine, workload, &found).await,
+            ended: self.tied(engine, &found, ended),
+        })
+    }
+
+    /// Which life of a container is waited for. It may have ended before anyone waited.
+    pub(super) fn note_start(&self, container: &str, found: &ContainerInspectResponse) {
+        let state = found.state.clone().unwrap_or_default();
+        if let Some(ending) = super::follow::ending(&state) {
+            self.waiters.settle(container, ending);
+        } else {
+            self.waiters.note_begin(container, state.started_at);
+        }
+    }
+}
+
+/// Whether a bridge that it was in is not there any more.
+fn lacks_network(error: &Error) -> bool {
+    let text = message(error);
+    text.contains("network") && text.contains("not found")
+}

@@ -1,0 +1,141 @@
+//! Delivers messages about what is wrong, and says what is wrong with this host.
+//!
+//! Which node sends what is decided in `dunlin_core::alerts`. Here a message becomes what its receiver's service
+//! takes ([`formats`]) and is sent ([`post`], [`mail`]), with a few tries. The engine never waits: it puts a message
+//! into a bounded queue, and hears what has become of it.
+
+mod formats;
+mod mail;
+mod problems;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use dunlin_api::{AlertAddress, AlertService};
+use dunlin_core::alerts::Message;
+use dunlin_state::model::{ItemKey, Receiver};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::api::Context;
+use crate::daemon::clock::wall_millis;
+use crate::daemon::record_event;
+use crate::post::{self, Undelivered};
+use dunlin_core::io::Event;
+use formats::Letter;
+pub(crate) use problems::watch;
+
+/// Messages that may wait to be sent: the engine writes one to a receiver every few seconds.
+pub(crate) const QUEUE: usize = 64;
+
+/// Messages under way at a time.
+const AT_ONCE: usize = 16;
+
+/// How long one try may take: services answer within a second, mail servers within several.
+const TRY: Duration = Duration::from_secs(12);
+
+/// Pauses before further tries. After them another node has its turn; the sum is below the engine's patience.
+const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
+
+/// Sends what comes until `stop` is cancelled.
+pub(crate) async fn send_all(
+    context: Context,
+    mut messages: mpsc::Receiver<Message>,
+    stop: CancellationToken,
+) {
+    let mut underway = JoinSet::new();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            Some(_sent) = underway.join_next() => {}
+            message = messages.recv(), if underway.len() < AT_ONCE => match message {
+                Some(message) => {
+                    underway.spawn(answer(context.clone(), message));
+                }
+                None => return,
+            },
+        }
+    }
+}
+
+async fn answer(context: Context, message: Message) {
+    let id = message.id;
+    let letter = Letter::new(&context.info.cluster.to_string(), &message, wall_millis());
+    let delivered = match deliver(&context, &message.receiver, &letter).await {
+        Ok(()) => true,
+        Err(Undelivered { reason, .. }) => {
+            let name = Receiver::name(&message.receiver).unwrap_or_default();
+            let text = format!("an alert has not reached {name} from here: {reason}");
+            let event = Event {
+                warning: true,
+                text,
+                slot: None,
+                node: None,
+            };
+            record_event(&context.events, event);
+            false
+        }
+    };
+    if let Err(error) = context.engine.notified(id, delivered) {
+        tracing::debug!(%error, "the engine does not hear that an alert was sent");
+    }
+}
+
+/// Tries a few times.
+async fn deliver(
+    context: &Context,
+    receiver: &ItemKey,
+    letter: &Letter,
+) -> Result<(), Undelivered> {
+    let address = address(context, receiver)?;
+    let mut pauses = PAUSES.into_iter();
+    loop {
+        match send(&address, letter).await {
+            Err(undelivered) if !undelivered.permanent => match pauses.next() {
+                Some(pause) => sleep(pause).await,
+                None => return Err(undelivered),
+            },
+            done => return done,
+        }
+    }
+}
+
+/// Opens the secret with the address.
+fn address(context: &Context, receiver: &ItemKey) -> Result<AlertAddress, Undelivered> {
+    let value = context.vault.value(receiver);
+    let value =
+        value.ok_or_else(|| Undelivered::permanent("this node has no key of its address yet"))?;
+    let text = String::from_utf8_lossy(&value);
+    let address = text.parse::<AlertAddress>();
+    address.map_err(|error| Undelivered::permanent(error.to_string()))
+}
+
+/// Sends a message once, to see whether it arrives.
+pub(crate) async fn test(context: &Context, receiver: &ItemKey) -> Result<(), Undelivered> {
+    let letter = Letter::test(&context.info.cluster.to_string(), wall_millis());
+    send(&address(context, receiver)?, &letter).await
+}
+
+async fn send(address: &AlertAddress, letter: &Letter) -> Result<(), Undelivered> {
+    let sending = async {
+        match address.service {
+            AlertService::Mail => mail::send(address, letter).await,
+            _ => {
+                let body = formats::body(address, letter);
+                post::json(&address.url, &formats::path(address), &[], &body).await
+            }
+        }
+    };
+    match timeout(TRY, sending).await {
+        Ok(done) => done,
+        Err(_elapsed) => Err(Undelivered::transient(format!(
+            "{} does not answer within {} s",
+            address.url.host,
+            TRY.as_secs()
+        ))),
+    }
+}

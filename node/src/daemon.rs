@@ -1,0 +1,493 @@
+//! The composition root: builds a node in the order of its dependencies, binds before it serves,
+//! and stops it in the reverse order.
+//!
+//! Everything that can be refused is refused before anything is started, with a text that says
+//! what to do. Afterwards every task has an owner here; one that ends by itself ends the node.
+
+mod asleep;
+mod call_limiter;
+pub(crate) mod clock;
+mod closed;
+mod connections;
+mod driver;
+pub(crate) mod handle;
+mod joining;
+mod measuring;
+mod memory;
+mod naming;
+mod own;
+mod peers;
+mod publishing;
+mod recovery;
+pub(crate) mod rejoin;
+pub(crate) mod rights;
+mod roles;
+mod setup;
+pub(crate) mod shares;
+mod trust;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use thiserror::Error;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::alerts;
+use crate::api::{ApiServer, BindError, Context, EventLog, TlsError};
+use crate::cluster::{Belonging, ClusterError};
+use crate::config::UpConfig;
+use crate::follower::Follower;
+use crate::handover::Handover;
+use crate::history;
+use crate::host;
+use crate::http_proxy::HttpProxyTask;
+use crate::identity::{Identity, IdentityError};
+use crate::shipping;
+use crate::store::{Store, StoreError};
+use crate::tags;
+use crate::vips::Vips;
+use asleep::SleepersPorts;
+use driver::Driver;
+pub use driver::DriverError;
+pub(crate) use driver::{KnownSources, record_event};
+use dunlin_core::io::Effect;
+use dunlin_dns::{DnsServer, Suffix};
+use dunlin_gossip::net::{NetError, NetTasks};
+use dunlin_lb::Publisher;
+use dunlin_lb::proxy::node_link::NodeLinkTask;
+use dunlin_runtime::secrets::{KeyWriter, SecretVault};
+use dunlin_runtime::{OpenError, RuntimesError};
+use dunlin_state::route::RouteTable;
+use dunlin_trust::BadTicket;
+use joining::Joining;
+use measuring::Measuring;
+use setup::BuiltNode;
+use trust::CertificateWriter;
+
+/// How long the parts may take to stop. Workloads are not stopped: they are adopted again.
+const SHUTDOWN: Duration = Duration::from_secs(5);
+
+/// Why a node did not start, or ended by itself.
+#[derive(Debug, Error)]
+pub enum UpError {
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error("the cluster does not let this host in: {0}")]
+    NotLetIn(String),
+    #[error("cannot read the ticket from {path}: {source}")]
+    TicketFile {
+        path: PathBuf,
+        source: std::io::Error,
+    },
+    #[error("this node neither belongs to a cluster nor has a ticket: join with a new ticket")]
+    NoIdentity,
+    /// The word after `--join` is neither a ticket nor a file.
+    #[error(
+        "--join: there is no file {0}, and it is no ticket either: a ticket starts with 'dunlin2-'; `dunlin ticket` on a member prints one"
+    )]
+    NoTicketFile(PathBuf),
+    #[error("--join: {0}")]
+    Ticket(#[from] BadTicket),
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Name(#[from] dunlin_state::model::BadName),
+    #[error("cannot listen on UDP {address}: {source}; choose another --port or --advertise")]
+    Bind {
+        address: std::net::SocketAddr,
+        source: std::io::Error,
+    },
+    #[error(transparent)]
+    Api(#[from] BindError),
+    #[error(transparent)]
+    ApiTls(#[from] TlsError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The state file is intact, but its content is invalid.
+    #[error(transparent)]
+    State(#[from] dunlin_core::engine::StartError),
+    #[error(transparent)]
+    Runtimes(#[from] OpenError),
+    #[error(transparent)]
+    Net(#[from] NetError),
+    #[error("--dns-suffix: {0}")]
+    Suffix(#[from] dunlin_dns::BadSuffix),
+    #[error(transparent)]
+    Dns(#[from] dunlin_dns::BindError),
+    #[error(transparent)]
+    DnsServe(#[from] dunlin_dns::ServeError),
+    #[error("cannot set up TLS for the HTTP proxy: {0}")]
+    Certificates(String),
+    #[error(transparent)]
+    Vips(#[from] crate::vips::VipError),
+    #[error(
+        "cannot listen on UDP {address} for connections to replicas: {source}; choose another --port"
+    )]
+    BindNodeLink {
+        address: std::net::SocketAddr,
+        source: std::io::Error,
+    },
+    #[error(transparent)]
+    NodeLink(#[from] dunlin_lb::proxy::node_link::NodeLinkSetupError),
+    #[error(transparent)]
+    Publish(#[from] dunlin_lb::PublishError),
+    #[error(transparent)]
+    Driver(#[from] DriverError),
+    #[error(transparent)]
+    RuntimeTask(#[from] RuntimesError),
+    #[error("{0}")]
+    Task(String),
+    #[error("cannot listen for signals: {0}")]
+    Signals(#[source] std::io::Error),
+}
+
+/// Runs a node until it is stopped by SIGTERM or SIGINT, or has left its cluster. Workloads
+/// go on running and are adopted at the next start, except after leaving. A node that goes over to
+/// another cluster lives once more.
+pub async fn run(config: UpConfig) -> Result<(), UpError> {
+    loop {
+        let mut config = config.clone();
+        let data_dir = config.data_dir.clone();
+        let on_trial = rejoin::prepare(&mut config)?;
+        let ended = live(config, on_trial).await;
+        let is_planned = rejoin::is_planned(&data_dir);
+        match ended {
+            Ok(End::Left) if is_planned => {}
+            Err(error) if on_trial && is_planned => rejoin::go_back(&data_dir, &error)?,
+            ended => return ended.map(|_end| ()),
+        }
+    }
+}
+
+enum End {
+    Asked,
+    Left,
+}
+
+/// Runs the node until it stops or leaves its cluster.
+async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
+    let started = Instant::now();
+    host::raise_descriptors();
+    let mut terminate = signal(SignalKind::terminate()).map_err(UpError::Signals)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(UpError::Signals)?;
+    let data_dir = config.data_dir.clone();
+    let parts = setup::build(config, started).await?;
+    let refusal = parts.refusal.clone();
+    let belonging = parts.writer.belonging.clone();
+    let mut node = Node::start(parts, &data_dir);
+    let left = node.context.left.clone();
+    let result = tokio::select! {
+        _ = terminate.recv() => Ok("asked to; workloads go on running"),
+        _ = interrupt.recv() => Ok("interrupted; workloads go on running"),
+        () = left.cancelled() => Ok("left the cluster"),
+        reason = refused(refusal) => Err(UpError::NotLetIn(reason)),
+        reason = rejoin::in_vain(on_trial, data_dir.clone(), belonging) => Err(UpError::NotLetIn(reason)),
+        error = node.failed() => Err(error),
+    };
+    match &result {
+        Ok(reason) => tracing::info!("stopping: {reason}"),
+        // The command says it.
+        Err(UpError::NotLetIn(_)) => {}
+        Err(error) => tracing::error!(%error, "stopping"),
+    }
+    node.shutdown().await;
+    let has_left = left.is_cancelled();
+    // What it goes back to, if another cluster does not let it in, is kept.
+    if has_left && !rejoin::is_planned(&data_dir) {
+        // Nothing of this cluster may leak into the next one that this node joins.
+        Store::forget(&data_dir)?;
+        Belonging::forget(&data_dir)?;
+        SecretVault::forget(&data_dir).map_err(IdentityError::from)?;
+        crate::http_proxy::forget(&data_dir)?;
+        EventLog::forget(&data_dir);
+        Follower::forget(&data_dir);
+        dunlin_runtime::forget_logs(&data_dir);
+        SleepersPorts::forget(&data_dir);
+    }
+    result.map(|_reason| if has_left { End::Left } else { End::Asked })
+}
+
+/// Waits until it is certain that this node is not let in with its ticket.
+async fn refused(mut refusal: watch::Receiver<Option<String>>) -> String {
+    let known = refusal.wait_for(Option::is_some).await;
+    match known.ok().and_then(|known| known.clone()) {
+        Some(reason) => reason,
+        // The sender is gone: this node stops.
+        None => std::future::pending().await,
+    }
+}
+
+/// A part's name, or why it ended.
+type Part = Result<&'static str, UpError>;
+
+struct Node {
+    context: Context,
+    /// What serves people, applications and other nodes.
+    tasks: JoinSet<Part>,
+    /// The engine and what it runs workloads with.
+    engine: JoinSet<Part>,
+    net: NetTasks,
+    stop_api: CancellationToken,
+    stop_driver: CancellationToken,
+    stop_rest: CancellationToken,
+    vips: Vips,
+    handover: Arc<Handover>,
+    /// Keeps other daemons out of the data directory.
+    identity: Identity,
+}
+
+/// Starts the DNS server and the HTTP proxy.
+fn spawn_listeners(
+    tasks: &mut JoinSet<Part>,
+    dns: Option<(DnsServer, Suffix)>,
+    http_proxy: HttpProxyTask,
+    routes: &watch::Receiver<Arc<RouteTable>>,
+    stop: &CancellationToken,
+) {
+    if let Some((server, suffix)) = dns {
+        let (routes, stop) = (routes.clone(), stop.clone());
+        tasks.spawn(async move {
+            server.serve(routes, suffix, stop).await?;
+            Ok("the DNS server")
+        });
+    }
+    let stop = stop.clone();
+    tasks.spawn(async move {
+        http_proxy.run(stop).await;
+        Ok("the HTTP proxy")
+    });
+}
+
+fn spawn_engine(
+    driver: Driver,
+    first: Vec<Effect>,
+    runtimes: impl Future<Output = Result<(), RuntimesError>> + Send + 'static,
+    routes: watch::Receiver<Arc<RouteTable>>,
+    stop: CancellationToken,
+) -> JoinSet<Part> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(async move {
+        // Held here so that the table outlives a moment with no reader.
+        let _routes = routes;
+        driver.run(first, stop).await?;
+        Ok("the engine")
+    });
+    // Ends when the engine drops its end of the commands.
+    tasks.spawn(async move {
+        runtimes.await?;
+        Ok("the runtimes")
+    });
+    tasks
+}
+
+fn spawn_proxies(
+    tasks: &mut JoinSet<Part>,
+    publisher: Publisher,
+    node_link: NodeLinkTask,
+    routes: watch::Receiver<Arc<RouteTable>>,
+    stop: &CancellationToken,
+) {
+    let publishing = publisher.run(routes, stop.clone());
+    let through = CancellationToken::new();
+    let node_link = node_link.used_until(through.clone());
+    tasks.spawn(async move {
+        let _cancelled_however_it_ends = through.drop_guard();
+        publishing.await?;
+        Ok("the publisher of ports")
+    });
+    let stop = stop.clone();
+    tasks.spawn(async move {
+        node_link.run(stop, publishing::DRAIN).await;
+        Ok("the way to other nodes' replicas")
+    });
+}
+
+/// Gives the driver the ports at which services were asleep, and keeps that on disk.
+fn keep_ports(
+    data_dir: &Path,
+    driver: &mut Driver,
+    routes: &watch::Receiver<Arc<RouteTable>>,
+    stop: &CancellationToken,
+) -> impl Future<Output = ()> + use<> {
+    let sleepers = SleepersPorts::open(data_dir);
+    driver.remember(sleepers.saved().clone());
+    sleepers.run(routes.clone(), stop.clone())
+}
+
+/// Keeps what happened and what was used, and notifies people of what is wrong.
+fn notify(
+    context: &Context,
+    driver: &mut Driver,
+    stop: &CancellationToken,
+) -> impl Future<Output = ()> + use<> {
+    let (alerts, messages) = mpsc::channel(alerts::QUEUE);
+    driver.notify_through(alerts);
+    let (context, stop) = (context.clone(), stop.clone());
+    async move {
+        let events = context.events.clone();
+        tokio::join!(
+            events.keep(stop.clone()),
+            alerts::send_all(context.clone(), messages, stop.clone()),
+            alerts::watch(context.clone(), stop.clone()),
+            shipping::run(context.clone(), stop.clone()),
+            tags::follow(context.clone(), stop.clone()),
+            history::record(context, stop),
+        );
+    }
+}
+
+/// Runs the node's background tasks until `stop` is cancelled.
+async fn watch_and_keep(
+    (joining, measuring): (Joining, Measuring),
+    (writer, key_writer): (CertificateWriter, KeyWriter),
+    notifying: impl Future<Output = ()>,
+    ports: impl Future<Output = ()>,
+    stop: CancellationToken,
+) {
+    tokio::join!(
+        joining.run(stop.clone()),
+        measuring.run(stop.clone()),
+        writer.run(stop.clone()),
+        key_writer.run(stop.clone()),
+        notifying,
+        ports,
+        memory::give_back(stop),
+    );
+}
+
+impl Node {
+    fn start(parts: BuiltNode, data_dir: &Path) -> Self {
+        let BuiltNode {
+            context,
+            api,
+            mut driver,
+            first,
+            runtimes,
+            commands,
+            events,
+            servers: (peers, streams),
+            joining,
+            writer,
+            key_writer,
+            measuring,
+            net,
+            routes,
+            dns,
+            publisher,
+            node_link,
+            http_proxy,
+            vips,
+            handover,
+            identity,
+            refusal: _,
+        } = parts;
+        let [stop_api, stop_driver, stop_rest] = std::array::from_fn(|_| CancellationToken::new());
+        let mut tasks = JoinSet::new();
+        spawn_listeners(&mut tasks, dns, http_proxy, &routes, &stop_rest);
+        let ports = keep_ports(data_dir, &mut driver, &routes, &stop_rest);
+        let notifying = notify(&context, &mut driver, &stop_rest);
+        let (events_shown, stop) = (context.events.clone(), stop_rest.clone());
+        let record = move |event| record_event(&events_shown, event);
+        let handle = context.info.runtimes.clone();
+        let ooms = dunlin_runtime::ooms::watch(data_dir.to_owned(), handle, record, stop);
+        spawn_proxies(&mut tasks, publisher, node_link, routes.clone(), &stop_rest);
+        let runtimes = async move { runtimes.run(commands, events).await };
+        let engine = spawn_engine(driver, first, runtimes, routes, stop_driver.clone());
+        let stop = stop_rest.clone();
+        tasks.spawn(async move {
+            tokio::join!(peers.run(stop.clone()), streams.run(stop));
+            Ok("the answers to peers")
+        });
+        let stop = stop_rest.clone();
+        tasks.spawn(async move {
+            let writers = (writer, key_writer);
+            let kept = watch_and_keep((joining, measuring), writers, notifying, ports, stop);
+            tokio::join!(kept, ooms);
+            Ok("the watch for members or load, or a keeper of certificates, keys or memory")
+        });
+        let (stop, served) = (stop_api.clone(), context.clone());
+        tasks.spawn(async move {
+            ApiServer::serve(api, served, stop).await?;
+            Ok("the API")
+        });
+        Self {
+            context,
+            tasks,
+            engine,
+            net,
+            stop_api,
+            stop_driver,
+            stop_rest,
+            vips,
+            handover,
+            identity,
+        }
+    }
+
+    /// Waits until a task fails; none ends normally while the node runs.
+    async fn failed(&mut self) -> UpError {
+        let ended = tokio::select! {
+            ended = self.tasks.join_next() => ended,
+            ended = self.engine.join_next() => ended,
+            ended = self.net.ended() => return match ended {
+                Ok(part) => UpError::Task(format!("the {part} ended unexpectedly")),
+                Err(panic) => UpError::Task(format!("a network task failed: {panic}")),
+            },
+        };
+        match ended {
+            Some(Ok(Ok(part))) => UpError::Task(format!("{part} ended unexpectedly")),
+            Some(Ok(Err(error))) => error,
+            Some(Err(panic)) => UpError::Task(format!("a task of the node failed: {panic}")),
+            None => UpError::Task("all tasks ended unexpectedly".to_owned()),
+        }
+    }
+
+    /// Stops in order: no new requests, then the engine with everything on disk, then what it
+    /// spoke through.
+    async fn shutdown(mut self) {
+        self.identity.end();
+        self.stop_api.cancel();
+        if self.context.left.is_cancelled() {
+            // The goodbye travels in a few datagrams; without it peers would wait for silence.
+            tokio::time::sleep(setup::GOODBYE).await;
+            self.stop_driver.cancel();
+        }
+        self.stop_rest.cancel();
+        end("connections or background tasks", &mut self.tasks).await;
+        // Peers start the replicas of a silent node elsewhere: the engine speaks until connections have ended.
+        self.stop_driver.cancel();
+        end("the engine or the runtimes", &mut self.engine).await;
+        self.context.events.flush().await;
+        if !self.net.shutdown().await {
+            tracing::warn!("the network did not stop in time and was cut off");
+        }
+        // Else the holder does it, when nobody comes.
+        if !self.handover.is_done() {
+            // Only one daemon of a host has routes, and rules beside them.
+            if self.vips.has_routes() {
+                dunlin_runtime::forget_rules().await;
+            }
+            self.vips.release().await;
+        }
+    }
+}
+
+async fn end(what: &str, tasks: &mut JoinSet<Part>) {
+    let ended = async {
+        while let Some(ended) = tasks.join_next().await {
+            match ended {
+                Ok(Ok(_part)) => {}
+                Ok(Err(error)) => tracing::warn!(%error, "a part failed while it stopped"),
+                Err(panic) => tracing::error!("a task of the node failed: {panic}"),
+            }
+        }
+    };
+    if tokio::time::timeout(SHUTDOWN, ended).await.is_err() {
+        tracing::warn!("{what} did not stop in time and were cut off");
+        tasks.shutdown().await;
+    }
+}

@@ -1,0 +1,245 @@
+//! The HTTP proxy of this node: where it listens for HTTP and HTTPS, and the certificates that it shows.
+//!
+//! [`dunlin_lb::http`] leads requests to services. Here are the sockets, opened when the first service names a
+//! host and never before, and given up where a service publishes the same port; and the certificates
+//! ([`certificates`]), which every node has, whoever made them.
+
+mod announced;
+mod certificates;
+mod config;
+mod listener;
+mod quic;
+mod view;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_api::EventRecord;
+use dunlin_lb::Publisher;
+use dunlin_lb::http::{HttpProxy, Router};
+use dunlin_lb::publish::Sockets;
+use dunlin_state::model::{HttpCertificate, NodeId, Protocol, PublishMode};
+use dunlin_state::route::RouteTable;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use self::certificates::CertificateManager;
+pub(crate) use self::certificates::{
+    Asked, Certificates, Members, Membership, Setup, forget, serve,
+};
+pub use self::config::{AccountBinding, AcmeConfig, HttpProxyConfig, ListenOn};
+pub(crate) use self::listener::Succession;
+use self::listener::{Listener, Outcome};
+pub(crate) use self::view::HttpProxyView;
+use crate::api::EventLog;
+use crate::daemon::clock::wall_millis;
+use crate::handover::Handover;
+
+/// How often ports that could not be opened are tried again, and idle connections are looked at.
+const TICK: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Http,
+    Https,
+}
+
+impl Kind {
+    /// Under which name its socket is handed to the next daemon.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Http => "front door: http",
+            Self::Https => "front door: https",
+        }
+    }
+
+    fn word(self) -> &'static str {
+        match self {
+            Self::Http => "HTTP",
+            Self::Https => "HTTPS",
+        }
+    }
+}
+
+/// A port of the HTTP proxy, as it is shown to people.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PortState {
+    pub(crate) kind: Kind,
+    pub(crate) address: SocketAddr,
+    /// Why the port is closed although services need it.
+    pub(crate) failure: Option<String>,
+    /// Whether that is meant to be so: a service publishes the port.
+    pub(crate) left: bool,
+    pub(crate) open: bool,
+}
+
+pub(crate) struct HttpProxyTask {
+    proxy: Arc<HttpProxy>,
+    certificates: Arc<Certificates>,
+    places: Vec<((Kind, SocketAddr), Succession)>,
+    routes: watch::Receiver<Arc<RouteTable>>,
+    events: EventLog,
+    node: NodeId,
+    states: watch::Sender<Vec<PortState>>,
+}
+
+impl HttpProxyTask {
+    /// The door of a node, which leads where this publisher does. Nothing is opened yet.
+    pub(crate) fn new(
+        (config, publish_ip): (&HttpProxyConfig, IpAddr),
+        (publisher, successions): (&Publisher, [Succession; 2]),
+        certificates: Arc<Certificates>,
+        routes: watch::Receiver<Arc<RouteTable>>,
+        (node, events): (NodeId, EventLog),
+    ) -> (Self, HttpProxyView) {
+        let proxy = HttpProxy::new(
+            publisher,
+            Arc::clone(&certificates) as _,
+            config.trusted.clone(),
+        );
+        let (states, ports) = watch::channel(Vec::new());
+        let places = [
+            (Kind::Http, config.http.address(publish_ip, 80)),
+            (Kind::Https, config.https.address(publish_ip, 443)),
+        ];
+        let places = places.into_iter().zip(successions);
+        let view = HttpProxyView {
+            proxy: Arc::clone(&proxy),
+            certificates: Arc::clone(&certificates),
+            ports,
+        };
+        let http_proxy = Self {
+            proxy,
+            certificates,
+            places: places
+                .filter_map(|((kind, at), succession)| Some(((kind, at?), succession)))
+                .collect(),
+            routes,
+            events,
+            node,
+            states,
+        };
+        (http_proxy, view)
+    }
+
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let manager = CertificateManager {
+            certificates: Arc::clone(&self.certificates),
+            events: self.events.clone(),
+        };
+        tokio::join!(manager.run(stop.clone()), self.listen(stop));
+    }
+
+    /// Opens and closes the ports as routes change.
+    async fn listen(mut self, stop: CancellationToken) {
+        let mut listeners: Vec<Listener> = std::mem::take(&mut self.places)
+            .into_iter()
+            .map(|(place, succession)| {
+                Listener::new(place, Arc::clone(&self.certificates), succession)
+            })
+            .collect();
+        let (mut tasks, mut alive) = (JoinSet::new(), true);
+        loop {
+            let table = self.routes.borrow_and_update().clone();
+            self.proxy.follow(&table);
+            let router = Router::new(&table);
+            for listener in &mut listeners {
+                let wanted = wants(&router, listener.kind);
+                let holder = holder(&table, (listener.address, Protocol::Tcp));
+                let outcome = listener.follow(wanted, holder, &self.proxy, &mut tasks);
+                self.report(listener, outcome);
+            }
+            self.show(&listeners);
+            tokio::select! {
+                () = stop.cancelled() => break,
+                changed = self.routes.changed(), if alive => alive = changed.is_ok(),
+                () = tokio::time::sleep(TICK), if !router.is_empty() => self.proxy.reap(),
+                Some(ended) = tasks.join_next() => if let Err(error) = ended {
+                    tracing::error!(%error, "a port of the HTTP proxy failed");
+                },
+            }
+        }
+        for listener in &mut listeners {
+            listener.stop();
+        }
+        while tasks.join_next().await.is_some() {}
+        self.proxy.end().await;
+    }
+
+    fn show(&self, listeners: &[Listener]) {
+        let states: Vec<PortState> = listeners.iter().map(Listener::state).collect();
+        let open = |kind| move |l: &&Listener| l.kind == kind && l.is_open();
+        let https = listeners.iter().find(open(Kind::Https));
+        let http = listeners.iter().any(|l| open(Kind::Http)(&l));
+        self.certificates
+            .set_ports(https.map(|listener| listener.address.port()), http);
+        self.states.send_if_modified(|old| {
+            let changed = *old != states;
+            *old = states;
+            changed
+        });
+    }
+
+    fn report(&self, listener: &Listener, outcome: Outcome) {
+        let (kind, address) = (listener.kind.word(), listener.address);
+        let (warning, text) = match outcome {
+            Outcome::Same => return,
+            Outcome::Opened => (false, format!("the HTTP proxy answers {kind} at {address}")),
+            Outcome::Closed => (
+                false,
+                format!("the HTTP proxy no longer answers {kind} at {address}"),
+            ),
+            Outcome::Left(service) => {
+                let text = format!(
+                    "the HTTP proxy leaves {kind} at {address} to {service}, which publishes the port"
+                );
+                (false, text)
+            }
+            Outcome::Failed(why) => {
+                let text = format!("the HTTP proxy cannot answer {kind} at {address}: {why}");
+                (true, text)
+            }
+        };
+        if warning {
+            tracing::warn!("{text}");
+        } else {
+            tracing::info!("{text}");
+        }
+        self.events.push(EventRecord {
+            at: wall_millis(),
+            warning,
+            text,
+            node: Some(self.node),
+            ..EventRecord::default()
+        });
+    }
+}
+
+/// Takes over the previous daemon's sockets for both ports.
+pub(crate) fn succeed(inherited: &mut Sockets, handover: &Arc<Handover>) -> [Succession; 2] {
+    [Kind::Http, Kind::Https].map(|kind| Succession::take(kind, inherited, handover))
+}
+
+fn wants(router: &Router, kind: Kind) -> bool {
+    let mut entries = router.entries();
+    match kind {
+        Kind::Http => !router.is_empty(),
+        Kind::Https => entries.any(|entry| entry.route.certificate() != HttpCertificate::Off),
+    }
+}
+
+/// The service that publishes this port: a file that brings its own web server means that one.
+fn holder(table: &RouteTable, (address, protocol): (SocketAddr, Protocol)) -> Option<String> {
+    let publishes = |port: &dunlin_state::model::PortSpec| {
+        port.protocol == protocol
+            && port.publish_mode == PublishMode::Ingress
+            && port
+                .publications()
+                .any(|place| place.port == address.port())
+    };
+    let mut services = table.services.iter();
+    let found = services.find(|(_, route)| route.ports.iter().any(publishes));
+    found.map(|(service, _)| service.to_string())
+}

@@ -1,0 +1,120 @@
+//! Questions to an authority that fail for reasons that pass. An order that is given up for one counts to the authority's
+//! limits, and the next one has to wait.
+
+use std::io;
+use std::time::Duration;
+
+use instant_acme::Error;
+use tokio::time::sleep;
+
+const ATTEMPTS: u32 = 6;
+
+/// Pause before the second one. It doubles.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Asks until there is an answer that counts. No function, since futures of closures that borrow are not known to be
+/// `Send`.
+macro_rules! again {
+    ($ask:expr) => {{
+        let mut attempts = $crate::http_proxy::certificates::acme::again::Attempts::default();
+        loop {
+            match $ask.await {
+                Ok(answer) => break Ok(answer),
+                Err(error) => {
+                    if let Err(error) = attempts.failed(error).await {
+                        break Err(error);
+                    }
+                }
+            }
+        }
+    }};
+}
+pub(super) use again;
+
+pub(super) struct Attempts {
+    left: u32,
+    pause: Duration,
+}
+
+impl Default for Attempts {
+    fn default() -> Self {
+        Self {
+            left: ATTEMPTS - 1,
+            pause: PAUSE,
+        }
+    }
+}
+
+impl Attempts {
+    /// Returns when it is time to ask again, or the error if that is no use.
+    pub(super) async fn failed(&mut self, error: Error) -> Result<(), Error> {
+        if self.left == 0 || !passes(&error) {
+            return Err(error);
+        }
+        tracing::debug!(%error, "an authority is asked again");
+        sleep(self.pause).await;
+        self.left -= 1;
+        self.pause *= 2;
+        Ok(())
+    }
+}
+
+/// Whether it may go better next time: the connection broke, the authority has trouble, or it did not take the number
+/// that every request needs and that it gives out itself.
+fn passes(error: &Error) -> bool {
+    match error {
+        Error::Api(problem) => {
+            is(problem.r#type.as_deref(), "badNonce") || problem.status.is_some_and(|s| s >= 500)
+        }
+        Error::Other(cause) => match cause.downcast_ref::<io::Error>() {
+            // Its certificate, for one, stays as it is.
+            Some(error) => error.kind() != io::ErrorKind::InvalidData,
+            None => cause.is::<hyper::Error>(),
+        },
+        _ => false,
+    }
+}
+
+/// Whether the authority has forgotten the account.
+pub(super) fn is_unknown_account(error: &Error) -> bool {
+    matches!(error, Error::Api(problem) if is(problem.r#type.as_deref(), "accountDoesNotExist"))
+}
+
+fn is(kind: Option<&str>, name: &str) -> bool {
+    kind.and_then(|kind| kind.strip_prefix("urn:ietf:params:acme:error:")) == Some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use instant_acme::Problem;
+
+    use super::*;
+
+    fn refused(kind: &str) -> Error {
+        let text = format!(r#"{{"type": "urn:ietf:params:acme:error:{kind}", "status": 400}}"#);
+        Error::Api(serde_json::from_str::<Problem>(&text).unwrap())
+    }
+
+    #[tokio::test]
+    async fn only_what_may_go_better_is_asked_again() {
+        let broken = || Error::Other(io::Error::from(io::ErrorKind::ConnectionReset).into());
+        let program = || Error::Other("the owner's program failed".into());
+        for (error, expected) in [
+            (&(|| refused("badNonce")) as &dyn Fn() -> Error, ATTEMPTS),
+            (&broken, ATTEMPTS),
+            (&program, 1),
+            (&|| refused("rateLimited"), 1),
+        ] {
+            let mut attempts = Attempts {
+                pause: Duration::ZERO,
+                ..Attempts::default()
+            };
+            let mut asked = 1;
+            while attempts.failed(error()).await.is_ok() {
+                asked += 1;
+            }
+            assert_eq!(asked, expected, "{}", error());
+        }
+        assert!(is_unknown_account(&refused("accountDoesNotExist")));
+    }
+}

@@ -1,0 +1,161 @@
+//! What nodes ask each other about certificates.
+
+use std::time::Duration;
+
+use dunlin_state::model::NodeId;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::authority::SIGNED;
+use super::bundle::{Bundle, MAX_PEM};
+use super::plan::{self, OrderState};
+use super::wanted::is_authority;
+use super::{Certificates, alpn};
+use crate::streams::{Destination, Opening, Stream, StreamRequest};
+
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The same for a node that may have died.
+const UNSURE: Duration = Duration::from_millis(500);
+
+/// Bytes of an answer: a chain and its key, and a little more.
+const MAX_REPLY: u64 = 3 * MAX_PEM as u64;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Asked {
+    /// The certificate for a name, with its key.
+    Certificate(String),
+    /// The response to the ACME challenge with this token.
+    Challenge(String),
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Reply {
+    pub(super) bundle: Option<Bundle>,
+    #[serde(rename = "standing")]
+    pub(super) order: OrderState,
+    pub(super) proof: Option<String>,
+    /// Of an authority: whether this node signs for others.
+    pub(super) signs: bool,
+}
+
+/// Answers another node. Whoever is a member may have every certificate: each of them serves every host.
+pub(crate) async fn serve(
+    certificates: &Certificates,
+    (mut stream, from): (Stream, Option<NodeId>),
+    asked: Asked,
+) {
+    let reply = match asked {
+        Asked::Certificate(name) if is_authority(&name) => certificates.authority_for(&name, from),
+        Asked::Certificate(name) => match name.strip_prefix(SIGNED) {
+            Some(host) => certificates.signed_for(host),
+            None => certificates.reply(&name),
+        },
+        Asked::Challenge(token) => Reply {
+            proof: certificates.with_state(|state| state.challenges.get(&token).cloned()),
+            ..Reply::default()
+        },
+    };
+    let Ok(text) = serde_json::to_vec(&reply) else {
+        return;
+    };
+    // The asker may have gone.
+    let _gone = timeout(PATIENCE, async {
+        stream.write_all(&text).await?;
+        stream.shutdown().await
+    })
+    .await;
+}
+
+impl Certificates {
+    fn reply(&self, name: &str) -> Reply {
+        self.with_state(|state| {
+            let trouble = state.troubles.get(name).cloned().unwrap_or_default();
+            Reply {
+                bundle: state.bundles.get(name).cloned(),
+                order: OrderState {
+                    able: self.is_able(name),
+                    pause: trouble.barred.saturating_sub(super::now()),
+                    reason: trouble.reason,
+                    ..trouble.order
+                },
+                ..Reply::default()
+            }
+        })
+    }
+
+    /// Asks nodes at the same time.
+    pub(super) fn asking(
+        &self,
+        nodes: &[NodeId],
+        asked: &Asked,
+    ) -> JoinSet<Option<(NodeId, Reply)>> {
+        let mut asking = JoinSet::new();
+        let Some(streams) = self.streams.get() else {
+            return asking;
+        };
+        let table = self.setup.routes.borrow().clone();
+        for node in nodes {
+            let Some(route) = table.nodes.get(node) else {
+                continue;
+            };
+            let destination = Destination {
+                node: *node,
+                name: route.name.clone(),
+                address: route.address,
+            };
+            let opening = Opening {
+                purpose: StreamRequest::Certificate(asked.clone()),
+                author: String::new(),
+                chain: None,
+            };
+            let patience = if route.serving { PATIENCE } else { UNSURE };
+            let (streams, node) = (streams.clone(), *node);
+            asking.spawn(async move {
+                let answer = async {
+                    let stream = streams.open(&destination, &opening).await.ok()?;
+                    let mut text = Vec::new();
+                    let mut limited = stream.take(MAX_REPLY);
+                    limited.read_to_end(&mut text).await.ok()?;
+                    serde_json::from_slice::<Reply>(&text).ok()
+                };
+                Some((node, timeout(patience, answer).await.ok()??))
+            });
+        }
+        asking
+    }
+
+    /// The authority may ask any node; the one that has ordered knows the answer.
+    pub(super) async fn challenge_elsewhere(&self, host: &str, token: &str) -> Option<String> {
+        // Else anybody could make this node ask others about anything.
+        let fits = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
+        let is_token = (16..=128).contains(&token.len()) && token.bytes().all(fits);
+        let is_token = is_token || (token == alpn::key(host) && self.shown(host).is_some());
+        let _place = self.asking.try_acquire().ok().filter(|_| is_token)?;
+        let order = plan::order(host, self.members(), 0);
+        let asked = Asked::Challenge(token.to_owned());
+        let asking = self.asking(&plan::asked(&order, self.me()), &asked);
+        let replies = replies(asking, |reply| reply.proof.is_some()).await;
+        replies.into_iter().find_map(|(_, reply)| reply.proof)
+    }
+}
+
+/// What nodes reply, until one has what is looked for: others may have died, and take their time. Those that do not
+/// answer are left out.
+pub(super) async fn replies(
+    mut asking: JoinSet<Option<(NodeId, Reply)>>,
+    is_found: impl Fn(&Reply) -> bool,
+) -> Vec<(NodeId, Reply)> {
+    let mut replies = Vec::new();
+    while let Some(reply) = asking.join_next().await {
+        replies.extend(reply.ok().flatten());
+        if replies.last().is_some_and(|(_, reply)| is_found(reply)) {
+            break;
+        }
+    }
+    replies
+}

@@ -1,0 +1,67 @@
+//! Configuration of the HTTP proxy by `dunlin up`.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use dunlin_state::model::Cidr;
+
+#[derive(Debug, Clone, Default)]
+pub struct HttpProxyConfig {
+    /// Address for HTTP; opened once a service names a host.
+    pub http: ListenOn,
+    pub https: ListenOn,
+    /// Proxies in front of this host, which are believed when they say who asks.
+    pub trusted: Vec<Cidr>,
+    /// Authority for public certificates; none are ordered if `None`.
+    pub acme: Option<AcmeConfig>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ListenOn {
+    /// The default port, on the address that publishes service ports.
+    #[default]
+    Usual,
+    /// This port, on the address that publishes service ports.
+    Port(u16),
+    Off,
+    At(SocketAddr),
+}
+
+impl ListenOn {
+    pub(super) fn address(self, publish_ip: IpAddr, usual: u16) -> Option<SocketAddr> {
+        match self {
+            Self::Usual => Some(SocketAddr::new(publish_ip, usual)),
+            Self::Port(port) => Some(SocketAddr::new(publish_ip, port)),
+            Self::Off => None,
+            Self::At(address) => Some(address),
+        }
+    }
+}
+
+/// A certificate authority that speaks ACME (RFC 8555).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AcmeConfig {
+    /// URL of its ACME directory.
+    pub directory: String,
+    /// Email address for the authority; setting it accepts the authority's terms.
+    pub contact: Option<String>,
+    /// A program that changes records in DNS, for names that are to be checked there.
+    pub dns: Option<PathBuf>,
+    /// A file with the certificate that its own web server is to be known by; the system's when absent.
+    pub root: Option<PathBuf>,
+    /// What binds an account to a customer, for authorities that want it (RFC 8555, 7.3.4).
+    pub binding: Option<AccountBinding>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct AccountBinding {
+    pub id: String,
+    pub key: Vec<u8>,
+}
+
+impl fmt::Debug for AccountBinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "AccountBinding({})", self.id)
+    }
+}

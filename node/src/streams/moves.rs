@@ -1,0 +1,295 @@
+//! Moves volumes to other nodes, with what uses them: does what the engine decides ([`dunlin_core::handover`]), and
+//! reports to the users who wait.
+
+mod drain;
+mod plan;
+mod session;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dunlin_api::{ErrorBody, ErrorCode};
+use dunlin_core::handover::{Change, Order, Round, Task};
+use dunlin_state::model::VolumeId;
+use tokio::sync::{Mutex as Turn, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::server::StreamServer;
+use super::standby::{CopyAct, Pace, Sender, destination, take_over};
+use super::volume;
+use crate::daemon::clock::wall_millis;
+
+use drain::Drain;
+pub(super) use session::{Request, serve};
+
+/// Tasks of the engine that wait: a few for each move.
+pub(crate) const QUEUE: usize = 64;
+/// What is reported of one move at the most.
+const REPORTS: usize = 64;
+/// How often data is looked for that was given away long ago.
+const CLEAN_EVERY: Duration = Duration::from_secs(600);
+/// Milliseconds for which data that was given away is kept.
+const KEEP_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Pause after a round that found little while services end: they need the processor and the disk.
+const PAUSE: Duration = Duration::from_millis(100);
+/// That many bytes are little.
+const LITTLE: u64 = 1 << 20;
+
+/// What a user who waits for a move hears of it.
+#[derive(Debug)]
+enum Progress {
+    /// A round of copying has ended.
+    Copied {
+        text: String,
+        round: Round,
+    },
+    Ended(Result<(), String>),
+}
+
+/// Somebody who waits for a move.
+#[derive(Debug)]
+struct Waiting {
+    progress: mpsc::Sender<Progress>,
+    /// Bytes a second.
+    limit: Option<u64>,
+    /// Whether the other node has been asked to make itself ready.
+    is_prepared: bool,
+}
+
+/// The moves that this node was asked for.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Moves(Arc<Mutex<BTreeMap<u64, Waiting>>>);
+
+impl Moves {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Waiting>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn report(&self, id: u64, progress: Progress) {
+        if let Some(waiting) = self.lock().get(&id) {
+            // Whoever waited may have gone.
+            let _gone = waiting.progress.try_send(progress);
+        }
+    }
+}
+
+/// The rounds of copying of one move.
+#[derive(Debug, Clone, Default)]
+struct Rounds {
+    /// Cancelled with the move: what it still sends would only keep the next one waiting.
+    over: CancellationToken,
+    /// Each round begins with what the one before has sent.
+    turn: Arc<Turn<()>>,
+}
+
+/// Performs the engine's tasks.
+pub(crate) struct MoveTask {
+    pub(crate) tasks: mpsc::Receiver<Task>,
+    pub(crate) server: StreamServer,
+    pub(crate) sender: Sender,
+}
+
+impl MoveTask {
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        let mut working = JoinSet::new();
+        let mut copying: BTreeMap<u64, Rounds> = BTreeMap::new();
+        let (mut drain, mut draining) = (Drain::default(), interval(drain::LOOK_EVERY));
+        draining.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut cleaning = interval(CLEAN_EVERY);
+        cleaning.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                task = self.tasks.recv() => {
+                    let Some(task) = task else { return };
+                    let worker = Worker {
+                        server: self.server.clone(),
+                        sender: self.sender.clone(),
+                    };
+                    let rounds = match &task {
+                        Task::Copy { order, .. } => copying.entry(order.id).or_default().clone(),
+                        Task::End { id, .. } => {
+                            copying.remove(id).iter().for_each(|rounds| rounds.over.cancel());
+                            Rounds::default()
+                        }
+                        Task::Hand { .. } | Task::Move { .. } | Task::TakeOver { .. } => {
+                            Rounds::default()
+                        }
+                    };
+                    working.spawn(async move {
+                        let performing = worker.perform(task, &rounds.turn);
+                        rounds.over.run_until_cancelled(performing).await;
+                    });
+                }
+                Some(_done) = working.join_next() => {}
+                _ = draining.tick() => drain.go_on(&self.server).await,
+                _ = cleaning.tick() => clean(&self.server).await,
+            }
+        }
+    }
+}
+
+struct Worker {
+    server: StreamServer,
+    sender: Sender,
+}
+
+impl Worker {
+    async fn perform(self, task: Task, turn: &Turn<()>) {
+        let change = match task {
+            Task::Copy { order, round } => self.copy(order, round, turn).await,
+            Task::Hand { order, generations } => self.hand(order, generations).await,
+            Task::Move { slot, to } => return drain::even_out(&self.server, slot, to).await,
+            Task::TakeOver { volume, generation } => {
+                return take_over(&self.server, &volume, generation).await;
+            }
+            Task::End { id, result } => {
+                if let Err(why) = &result {
+                    tracing::info!("data stays here: {why}");
+                }
+                return self.server.moves.report(id, Progress::Ended(result));
+            }
+        };
+        if let Err(error) = self.server.engine.handover(change) {
+            // The engine asks again, or gives up in time.
+            tracing::warn!(%error, "the engine did not hear of a move");
+        }
+    }
+
+    async fn copy(&self, order: Order, round: Round, turn: &Turn<()>) -> Change {
+        let id = order.id;
+        let copied = {
+            let _turn = turn.lock().await;
+            self.try_copy(&order, round).await
+        };
+        match copied {
+            Ok((took, bytes)) => {
+                if round == Round::Stopping && bytes < LITTLE {
+                    sleep(PAUSE).await;
+                }
+                let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+                Change::Copied { id, round, took_ms }
+            }
+            Err(body) => Change::Failed {
+                id,
+                why: in_words(&body),
+            },
+        }
+    }
+
+    /// Returns how long it took, and how many bytes.
+    async fn try_copy(&self, order: &Order, round: Round) -> Result<(Duration, u64), ErrorBody> {
+        let node = order.to;
+        let to = self
+            .server
+            .engine
+            .ask(move |engine| destination(engine, node));
+        let to = to.await.map_err(volume::unanswered)?;
+        let (limit, is_prepared) = match self.server.moves.lock().get_mut(&order.id) {
+            Some(waiting) => {
+                let was = std::mem::replace(&mut waiting.is_prepared, true);
+                (waiting.limit, was)
+            }
+            None => (None, false),
+        };
+        if !is_prepared && round == Round::Live {
+            for volume in &order.volumes {
+                self.sender.ask(&to, volume, CopyAct::Prepare).await?;
+            }
+        }
+        let begun = Instant::now();
+        let mut bytes = 0;
+        for volume in &order.volumes {
+            if round == Round::Stopping && !self.sender.may_send_any_time(&to, volume) {
+                continue;
+            }
+            let (pace, limit) = match round {
+                Round::Live => (Pace::Live, limit),
+                Round::Stopping => (Pace::Live, None),
+                Round::Last => (Pace::Still, None),
+            };
+            bytes += self.sender.bring(&to, volume, pace, limit).await?;
+        }
+        let took = begun.elapsed();
+        let seconds = took.as_secs_f32();
+        let megabytes = bytes.div_ceil(1_000_000);
+        let sent = format!("{megabytes} MB in {seconds:.1} s");
+        let text = match round {
+            Round::Live => format!("sent {sent}"),
+            Round::Stopping => format!("sent {sent} while services end"),
+            Round::Last => format!("sent the last {sent}; nothing ran meanwhile"),
+        };
+        if round != Round::Stopping || bytes >= LITTLE {
+            let progress = Progress::Copied { text, round };
+            self.server.moves.report(order.id, progress);
+        }
+        Ok((took, bytes))
+    }
+
+    async fn hand(&self, order: Order, generations: Vec<(VolumeId, u64)>) -> Change {
+        let (id, node) = (order.id, order.to);
+        let to = self
+            .server
+            .engine
+            .ask(move |engine| destination(engine, node));
+        let Ok(to) = to.await else {
+            return Change::Unanswered { id };
+        };
+        let Some((first, _)) = generations.first().cloned() else {
+            return Change::Taken { id };
+        };
+        let act = CopyAct::Take { generations };
+        match self.sender.ask(&to, &first, act).await {
+            Ok(()) => {
+                order
+                    .volumes
+                    .iter()
+                    .for_each(|volume| self.sender.forget(volume));
+                Change::Taken { id }
+            }
+            Err(body) if body.code == ErrorCode::Refused => Change::Refused {
+                id,
+                why: in_words(&body),
+            },
+            Err(body) => {
+                tracing::warn!(why = body.message, "{} has not taken the data yet", to.name);
+                Change::Unanswered { id }
+            }
+        }
+    }
+}
+
+fn in_words(body: &ErrorBody) -> String {
+    match &body.hint {
+        Some(hint) => format!("{}; {hint}", body.message),
+        None => body.message.clone(),
+    }
+}
+
+/// Deletes data that was given away a day ago.
+async fn clean(server: &StreamServer) {
+    let (me, now) = (server.node, wall_millis());
+    let old = server.engine.ask(move |engine| {
+        let copies = engine.volumes().into_iter();
+        let old = copies.filter(|copy| {
+            let given = copy
+                .held
+                .given
+                .map(|given| given.at.saturating_add(KEEP_MS));
+            copy.node == me && !copy.counts && given.is_some_and(|until| until <= now)
+        });
+        old.map(|copy| copy.held.volume).collect::<Vec<_>>()
+    });
+    for volume in old.await.unwrap_or_default() {
+        match volume::erase(server, &volume).await {
+            Ok(()) => {
+                tracing::info!("deleted the data of volume {volume}, which was moved a day ago")
+            }
+            Err(body) => tracing::warn!("cannot delete old data of {volume}: {}", body.message),
+        }
+    }
+}

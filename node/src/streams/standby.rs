@@ -1,0 +1,424 @@
+//! Copies that this node has of volumes whose data counts on another one.
+//!
+//! The node that has the data lists its copy here, sends what differs, and hands the data over when its replicas have
+//! ended. That node decides about the data anyway, so it needs no other right for that.
+
+mod keep;
+mod send;
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY};
+use dunlin_core::engine::Engine;
+use dunlin_core::io::VolumeEvent;
+use dunlin_runtime::archive::{PieceReader, PieceWriter, discard, pieces, put_in_place, set_aside};
+use dunlin_runtime::transfer::{CopyError, CopyState};
+use dunlin_state::model::{NodeId, Slot, SlotId, VolumeId};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::server::StreamServer;
+use super::volume::{failed, take, unanswered};
+use super::{Stream, frames};
+
+pub(crate) use keep::{report, run as keep};
+pub(crate) use send::{Pace, Sender, destination};
+
+/// Time for the disk to take note of data that has come.
+const SAVED: Duration = Duration::from_secs(10);
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
+
+/// What a node with the data of a volume wants of one that has a copy, or shall have one.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum CopyAct {
+    /// Get the images of the services that use the volume.
+    Prepare,
+    /// Say what the copy has; this content has the mark from now on. Its state comes first.
+    List(CopyState),
+    /// Change the copy from one content to the next by the differences that follow.
+    Update { base: String, next: CopyState },
+    /// The copies are the data from now on, each in place of an original of this generation.
+    Take { generations: Vec<(VolumeId, u64)> },
+}
+
+/// What a node says of its copy at the end of the list.
+#[derive(Debug, Serialize, Deserialize)]
+struct Listed {
+    #[serde(flatten)]
+    state: CopyState,
+    /// Whether it can rename files. Earlier releases do not say this.
+    #[serde(default)]
+    renames: bool,
+}
+
+pub(super) struct Order {
+    pub(super) from: NodeId,
+    pub(super) volume: VolumeId,
+    pub(super) act: CopyAct,
+}
+
+pub(super) async fn serve(
+    server: &StreamServer,
+    stream: Stream,
+    order: Order,
+    stop: CancellationToken,
+) {
+    let (from, mut to) = tokio::io::split(stream);
+    let done = match allows(server, &order).await {
+        Err(body) => Err(body),
+        Ok(seed) => tokio::select! {
+            done = act(server, &order, seed, from, &mut to) => done,
+            () = stop.cancelled() => {
+                Err(ErrorBody::new(ErrorCode::Unavailable, "the daemon stops"))
+            }
+        },
+    };
+    if !matches!(order.act, CopyAct::Prepare)
+        && let Err(error) = report(&server.engine, &server.copies).await
+    {
+        tracing::warn!(%error, "the engine did not hear of a copy");
+    }
+    let last = match done {
+        Ok(()) => ExecFrame::Exit(0),
+        Err(body) => ExecFrame::Failed(body),
+    };
+    // The other side may have gone.
+    let _gone = frames::write(&mut to, &last).await;
+    let _gone = to.shutdown().await;
+}
+
+/// Whether the asking node has the data, and this one none that would be lost. Returns whether data lies here that
+/// was given away once, and is older than all of the other's.
+async fn allows(server: &StreamServer, order: &Order) -> Result<bool, ErrorBody> {
+    if let CopyAct::List(state) | CopyAct::Update { next: state, .. } = &order.act
+        && state.from != order.from
+    {
+        let text = "it is a copy in the name of another node";
+        return Err(ErrorBody::new(ErrorCode::Forbidden, text));
+    }
+    let (me, name) = (server.node, server.name.clone());
+    let (from, volume) = (order.from, order.volume.clone());
+    let taking = matches!(order.act, CopyAct::Take { .. });
+    let asked = server.engine.ask(move |engine| {
+        let copies = engine.volumes().into_iter();
+        let copies: Vec<_> = copies.filter(|copy| copy.held.volume == volume).collect();
+        let own = copies.iter().find(|copy| copy.node == me);
+        let home = copies.iter().find(|copy| copy.counts).map(|copy| copy.node);
+        if home == Some(me) && taking {
+            // It has been taken already, and the answer was lost.
+            return Ok(false);
+        }
+        if home != Some(from) {
+            let text = format!("as far as {name} knows, you have not the data of volume {volume}");
+            return Err(ErrorBody::new(ErrorCode::Forbidden, text));
+        }
+        match own {
+            None => Ok(false),
+            Some(own) if own.held.given.is_some() => Ok(true),
+            Some(own) if !own.held.used => Ok(false),
+            Some(_) => {
+                let text =
+                    format!("{name} has older data of volume {volume} that it did not give away");
+                let hint = format!(
+                    "save what you need of it, then `dunlin volume rm --node {name} {volume}`"
+                );
+                Err(ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint))
+            }
+        }
+    });
+    asked.await.map_err(unanswered)?
+}
+
+async fn act(
+    server: &StreamServer,
+    order: &Order,
+    has_given: bool,
+    from: impl AsyncRead + Unpin,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    match &order.act {
+        CopyAct::Prepare => prepare(server, &order.volume, to).await,
+        CopyAct::List(named) => list(server, order, named, has_given, to).await,
+        CopyAct::Update { base, next } => update(server, order, (base, next), from, to).await,
+        CopyAct::Take { generations } => put_all(server, order.from, generations, to).await,
+    }
+}
+
+/// Gets the images of services that are to run here, so that they need not wait for them.
+async fn prepare(
+    server: &StreamServer,
+    volume: &VolumeId,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let asked = volume.clone();
+    let slots = server.engine.ask(move |engine| users(engine, &asked)).await;
+    for (slot, revision, spec) in slots.map_err(unanswered)? {
+        let name = slot.service.clone();
+        let fetching = server.runtimes.fetch(slot, revision, spec);
+        let mut fetching = std::pin::pin!(fetching);
+        let fetched = loop {
+            match timeout(PING_EVERY, &mut fetching).await {
+                Ok(fetched) => break fetched,
+                Err(_elapsed) => frames::write(to, &ExecFrame::Ping)
+                    .await
+                    .map_err(|error| failed(&error))?,
+            }
+        };
+        let text = |why| format!("{name} cannot be started on {}: {why}", server.name);
+        fetched.map_err(|why| failed(&text(why)))?;
+    }
+    Ok(())
+}
+
+type User = (
+    SlotId,
+    String,
+    std::sync::Arc<dunlin_state::model::ServiceSpec>,
+);
+
+/// One slot of each running service that uses the volume.
+fn users(engine: &Engine, volume: &VolumeId) -> Vec<User> {
+    let services = engine.desired().services.iter();
+    let slots = services
+        .filter(|(_, service)| service.running)
+        .filter_map(|(key, service)| {
+            let mut slots = (0..service.replicas.max(1)).map(|index| SlotId {
+                service: key.clone(),
+                slot: Slot::Replica(index),
+            });
+            let uses = |slot: &SlotId| {
+                let mut mounts = service.spec.volumes.iter();
+                mounts.any(|mount| mount.volume(slot).as_ref() == Some(volume))
+            };
+            let slot = slots.find(uses)?;
+            Some((
+                slot,
+                service.revision.clone(),
+                std::sync::Arc::clone(&service.spec),
+            ))
+        });
+    slots.collect()
+}
+
+async fn list(
+    server: &StreamServer,
+    order: &Order,
+    named: &CopyState,
+    has_given: bool,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let volume = order.volume.clone();
+    let place = server.volumes.path(&volume);
+    if has_given {
+        // From now on it is the copy.
+        let event = VolumeEvent::Dropped(volume.clone());
+        server.engine.volume(event).map_err(unanswered)?;
+    }
+    let seed: Option<PathBuf> = has_given.then_some(place);
+    let (sender, mut list) = pieces();
+    let (copies, named) = (server.copies.clone(), named.clone());
+    let listing = spawn_blocking(move || {
+        let seed = seed.filter(|seed| seed.exists());
+        copies.list(&volume, &named, seed.as_deref(), PieceWriter(sender))
+    });
+    loop {
+        let frame = match timeout(PING_EVERY, list.recv()).await {
+            Ok(Some(piece)) => ExecFrame::Output(piece.map_err(|error| failed(&error))?),
+            Ok(None) => break,
+            Err(_elapsed) => ExecFrame::Ping,
+        };
+        frames::write(to, &frame)
+            .await
+            .map_err(|error| failed(&error))?;
+    }
+    let listed = listing.await.map_err(|panic| failed(&panic))?;
+    listed.map_err(|error| refusal(&error))?;
+    // Whether it is whole decides how it may be changed.
+    let renames = true;
+    let state = server
+        .copies
+        .state(&order.volume)
+        .map(|state| serde_json::to_vec(&Listed { state, renames }));
+    let state = state
+        .transpose()
+        .map_err(|error| failed(&error))?
+        .unwrap_or_default();
+    let last = ExecFrame::Error(Bytes::from(state));
+    frames::write(to, &last)
+        .await
+        .map_err(|error| failed(&error))
+}
+
+fn refusal(error: &CopyError) -> ErrorBody {
+    let code = match error {
+        CopyError::Busy => ErrorCode::Busy,
+        CopyError::Unknown => ErrorCode::Conflict,
+        CopyError::Io(_) => ErrorCode::Refused,
+    };
+    ErrorBody::new(code, error.to_string())
+}
+
+async fn update(
+    server: &StreamServer,
+    order: &Order,
+    (base, next): (&str, &CopyState),
+    from: impl AsyncRead + Unpin,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let (sender, differences) = pieces();
+    let (copies, volume) = (server.copies.clone(), order.volume.clone());
+    let (base, next) = (base.to_owned(), next.clone());
+    let mut updating =
+        spawn_blocking(move || copies.update(&volume, &base, &next, PieceReader::new(differences)));
+    let mut taking = std::pin::pin!(take(from, sender));
+    let mut takes = true;
+    let updated = loop {
+        tokio::select! {
+            done = &mut updating => break done,
+            () = &mut taking, if takes => takes = false,
+            () = sleep(PING_EVERY) => {
+                frames::write(to, &ExecFrame::Ping).await.map_err(|error| failed(&error))?;
+            }
+        }
+    };
+    let updated = updated.map_err(|panic| failed(&panic))?;
+    updated.map_err(|error| refusal(&error))
+}
+
+/// Makes the copies the data. Once the first one is in place, every other fault is one that passes.
+async fn put_all(
+    server: &StreamServer,
+    from: NodeId,
+    generations: &[(VolumeId, u64)],
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let me = server.node;
+    let copies = server.engine.ask(|engine| engine.volumes()).await;
+    let copies = copies.map_err(unanswered)?;
+    let has = |volume: &VolumeId, generation: u64| {
+        let mut own = copies.iter().filter(|copy| copy.node == me);
+        own.any(|copy| copy.held.volume == *volume && copy.held.generation > generation)
+    };
+    let mut missing = generations.to_vec();
+    missing.retain(|(volume, generation)| !has(volume, *generation));
+    let some_are_here = missing.len() < generations.len();
+    for (volume, generation) in &missing {
+        let state = server.copies.state(volume);
+        let is_it = |state: CopyState| {
+            state.at.is_some() && state.generation == *generation && state.from == from
+        };
+        if !state.is_some_and(is_it) {
+            let text = format!(
+                "the copy of volume {volume} on {} is not whole",
+                server.name
+            );
+            let code = match some_are_here {
+                true => ErrorCode::Unavailable,
+                false => ErrorCode::Refused,
+            };
+            return Err(ErrorBody::new(code, text));
+        }
+    }
+    for (volume, generation) in missing {
+        let put = put(server, &volume, generation, VolumeEvent::Taken).await;
+        put.map_err(|mut body| {
+            body.code = ErrorCode::Unavailable;
+            body
+        })?;
+        frames::write(to, &ExecFrame::Ping)
+            .await
+            .map_err(|error| failed(&error))?;
+    }
+    Ok(())
+}
+
+/// Lets the copy of this node count from now on, or older data that is here.
+pub(super) async fn promote(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let (asked, me) = (volume.clone(), server.node);
+    let known = server.engine.ask(move |engine| {
+        let copies = engine.volumes().into_iter();
+        let copies: Vec<_> = copies.filter(|copy| copy.held.volume == asked).collect();
+        let is_here = copies.iter().any(|copy| copy.node == me && copy.held.used);
+        let generations = copies.iter().map(|copy| copy.held.generation);
+        (is_here, generations.max().unwrap_or(0))
+    });
+    let (is_here, generation) = known.await.map_err(unanswered)?;
+    if !is_here {
+        put(server, volume, generation, VolumeEvent::Taken).await?;
+        return report(&server.engine, &server.copies)
+            .await
+            .map_err(unanswered);
+    }
+    let event = VolumeEvent::Taken(volume.clone(), generation);
+    server.engine.volume(event).map_err(unanswered)
+}
+
+/// Lets the copy of this node count in place of data on a lost one, if the engine still wants that.
+pub(super) async fn take_over(server: &StreamServer, volume: &VolumeId, generation: u64) {
+    let put = put(server, volume, generation, VolumeEvent::TakenOver).await;
+    if let Err(body) = put {
+        tracing::warn!(
+            "the copy of volume {volume} does not count: {}",
+            body.message
+        );
+    }
+    if let Err(error) = report(&server.engine, &server.copies).await {
+        tracing::warn!(%error, "the engine did not hear of a copy");
+    }
+}
+
+/// Makes a copy the data of its volume, in place of an original of this generation.
+async fn put(
+    server: &StreamServer,
+    volume: &VolumeId,
+    generation: u64,
+    event: fn(VolumeId, u64) -> VolumeEvent,
+) -> Result<(), ErrorBody> {
+    let (root, place) = (
+        server.volumes.root().to_owned(),
+        server.volumes.path(volume),
+    );
+    let (copies, taken) = (server.copies.clone(), volume.clone());
+    let put = spawn_blocking(move || {
+        copies.take(&taken, |data| {
+            // Nothing that counts. An exchange of the two would be undone by the next try, should a crash come now.
+            let aside = set_aside(&root, &place)?;
+            put_in_place(&root, data, &place)?;
+            aside.map_or(Ok(()), |aside| discard(&aside))
+        })
+    });
+    let put = put.await.map_err(|panic| failed(&panic))?;
+    put.map_err(|error| refusal(&error))?;
+    let event = event(volume.clone(), generation);
+    server.engine.volume(event).map_err(unanswered)?;
+    let until = Instant::now() + SAVED;
+    loop {
+        let asked = volume.clone();
+        let saved = server
+            .engine
+            .ask(move |engine| engine.is_volume_saved(&asked));
+        if saved.await.map_err(unanswered)? {
+            break;
+        }
+        if until <= Instant::now() {
+            return Err(failed(&"the disk does not take note of the volume"));
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    let (copies, volume) = (server.copies.clone(), volume.clone());
+    let removed = spawn_blocking(move || copies.remove(&volume)).await;
+    let removed = removed
+        .map_err(io::Error::other)
+        .map(|removed| removed.map_err(io::Error::other));
+    if let Err(error) | Ok(Err(error)) = removed {
+        tracing::warn!(%error, "what a copy has left could not be deleted");
+    }
+    Ok(())
+}
