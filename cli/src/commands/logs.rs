@@ -36,7 +36,7 @@ pub struct LogsArgs {
     pub all: bool,
     /// Also lines of replicas that are gone: replaced by an update, moved to another node, or removed; --grep
     /// and --since look there too
-    #[arg(long, alias = "former")]
+    #[arg(long)]
     pub previous: bool,
     /// Begin each line with its time
     #[arg(short, long)]

@@ -63,7 +63,7 @@ pub struct UpArgs {
     /// Give the metrics of replicas this label of their services; may be given again
     #[arg(long, value_name = "LABEL", requires = "metrics")]
     pub metrics_label: Vec<String>,
-    /// Keep the logs of replicas that are gone so long (`dunlin logs --former`), 256 MB at most; 0 to keep none
+    /// Keep the logs of replicas that are gone so long (`dunlin logs --previous`), 256 MB at most; 0 to keep none
     /// [default: 7d]
     #[arg(long, value_name = "TIME", value_parser = words::duration)]
     pub keep_logs: Option<Duration>,

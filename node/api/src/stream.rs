@@ -22,7 +22,7 @@ pub struct LogQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grep: Option<String>,
     /// First the lines of replicas that are gone: replaced, moved, or ended for good.
-    #[serde(alias = "former", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub previous: bool,
     /// Whether to keep sending lines as they are written.
     pub follow: bool,

@@ -257,7 +257,7 @@ fn upstream(bytes: &[u8]) {
 
 /// The header of a stream between two nodes.
 fn hop(bytes: &[u8]) {
-    if let Some(again) = dunlin_lb::proxy::hop::reread_request(bytes) {
+    if let Some(again) = dunlin_lb::proxy::node_link::reread_request(bytes) {
         assert_eq!(again, bytes, "it has a second form");
     }
 }

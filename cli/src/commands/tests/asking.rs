@@ -347,7 +347,7 @@ async fn logs_name_the_nodes_that_are_missing() {
     assert_eq!(
         asked(&daemon)[0].line,
         format!(
-            "GET /v1/services/default/web/logs?follow=false&former=true&since={since}&slot=0&tail=5"
+            "GET /v1/services/default/web/logs?follow=false&previous=true&since={since}&slot=0&tail=5"
         )
     );
 }
