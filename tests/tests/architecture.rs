@@ -110,7 +110,7 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     (
         "axum",
         "dunlin-node",
-        &["node/src/api", "node/runtime/src/docker/execute/tests.rs"],
+        &["node/src/api", "node/runtime/src/docker/execute/tests"],
     ),
     ("quinn", "dunlin-lb", &["lb/src/proxy", "lb/src/http"]),
     ("saphyr-parser", "dunlin-compose", &["node/compose/src"]),
@@ -169,13 +169,10 @@ const PURE_PLACES: &[&str] = &[
     "gossip/src/overlay",
     "dns/src/zone",
     "dns/src/wire",
-    "dns/src/wire.rs",
     "dns/src/respond",
-    "dns/src/respond.rs",
-    "dns/src/answer.rs",
-    "dns/src/suffix.rs",
+    "dns/src/answer",
+    "dns/src/suffix",
     "lb/src/balance",
-    "lb/src/balance.rs",
 ];
 const IMPURE_WORDS: &[&str] = &[
     "Instant::now",
@@ -227,8 +224,7 @@ fn modules_use_those_that_they_are_said_to_use() {
         for module in &modules {
             let mut used = BTreeSet::new();
             for (path, text) in module_sources(folder, module) {
-                let top = path.parent() == Some(&root().join(folder))
-                    || path == root().join(folder).join(module).join("mod.rs");
+                let top = path.parent() == Some(&root().join(folder));
                 used.extend(named_modules(&code(&text), top));
             }
             used.retain(|name| name != module && modules.contains(name));
@@ -258,7 +254,8 @@ fn each_library_with_a_job_has_one_owner() {
                 if !names(&text, &word) {
                     continue;
                 }
-                let place = folders.iter().find(|f| path.starts_with(root().join(f)));
+                let module = path.with_extension("");
+                let place = folders.iter().find(|f| module.starts_with(root().join(f)));
                 let place = place.unwrap_or_else(|| panic!("{} names {library}", path.display()));
                 unused.remove(place);
             }
@@ -342,6 +339,13 @@ fn a_deploy_passes_few_files() {
     let each: BTreeSet<&&str> = files.iter().collect();
     assert!(files.len() <= 10, "{files:?}");
     assert_eq!(each.len(), files.len(), "{files:?}");
+}
+
+#[test]
+fn a_module_is_in_a_file_of_its_name() {
+    for (path, _) in CRATE_FOLDERS.iter().flat_map(|folder| sources(folder)) {
+        assert!(!path.ends_with("mod.rs"), "{}", path.display());
+    }
 }
 
 #[test]
@@ -429,12 +433,7 @@ fn modules(folder: &str) -> BTreeSet<String> {
 
 /// The sources of a module that are not tests.
 fn module_sources(folder: &str, module: &str) -> Vec<(PathBuf, String)> {
-    let places = [
-        format!("{folder}/{module}.rs"),
-        format!("{folder}/{module}"),
-    ];
-    let places = places.iter().filter(|place| root().join(place).exists());
-    let all = places.flat_map(|place| sources(place));
+    let all = sources(&format!("{folder}/{module}")).into_iter();
     all.filter(|(path, _)| !of_tests(path)).collect()
 }
 
@@ -501,12 +500,12 @@ fn manifests(kind: Option<&str>) -> Vec<(String, Vec<String>)> {
 /// All sources in a folder, or the one file.
 fn sources(place: &str) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
-    let mut left = vec![root().join(place)];
+    let mut left = vec![root().join(place), root().join(format!("{place}.rs"))];
     while let Some(path) = left.pop() {
         if path.is_dir() {
             let entries = fs::read_dir(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
             left.extend(entries.map(|entry| entry.expect("a readable folder").path()));
-        } else if path.extension().is_some_and(|e| e == "rs") {
+        } else if path.is_file() && path.extension().is_some_and(|e| e == "rs") {
             let text = fs::read_to_string(&path).expect("a readable source");
             found.push((path, text));
         }
