@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use dunlin_api::client::{Credentials, Host};
+use dunlin_node::runtime::durable::{FileError, io_error, write_durably};
 use dunlin_state::model::check_label;
 use dunlin_trust::{Chain, PublicKey, SecretKey, Verified};
 use serde::{Deserialize, Serialize};
@@ -43,12 +44,8 @@ pub enum ContextError {
     Open { path: PathBuf, mode: u32 },
     #[error("{path} is no context of this version of dunlin ({reason})")]
     Damaged { path: PathBuf, reason: String },
-    #[error("cannot {action} {path}: {source}")]
-    Io {
-        action: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Io(#[from] FileError),
 }
 
 #[derive(Debug, Clone)]
@@ -101,7 +98,7 @@ impl Contexts {
         let entries = match fs::read_dir(&directory) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(source) => return Err(io_error("list", &directory)(source)),
+            Err(source) => return Err(io_error("list", &directory)(source).into()),
         };
         let mut names = Vec::new();
         for entry in entries {
@@ -123,7 +120,7 @@ impl Contexts {
         match fs::read_to_string(&path) {
             Ok(name) => Ok(Some(name.trim().to_owned()).filter(|name| name != LOCAL)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(io_error("read", &path)(source)),
+            Err(source) => Err(io_error("read", &path)(source).into()),
         }
     }
 
@@ -132,7 +129,7 @@ impl Contexts {
         if name == LOCAL {
             return match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    Err(io_error("remove", &path)(error))
+                    Err(io_error("remove", &path)(error).into())
                 }
                 Ok(()) | Err(_) => Ok(()),
             };
@@ -148,7 +145,7 @@ impl Contexts {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(ContextError::Unknown(name.to_owned()));
             }
-            Err(source) => return Err(io_error("read", &path)(source)),
+            Err(source) => return Err(io_error("read", &path)(source).into()),
         };
         let metadata = fs::metadata(&path).map_err(io_error("look at", &path))?;
         let mode = metadata.permissions().mode() & 0o7777;
@@ -188,7 +185,7 @@ impl Contexts {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(ContextError::Unknown(name.to_owned()));
             }
-            Err(source) => return Err(io_error("remove", &path)(source)),
+            Err(source) => return Err(io_error("remove", &path)(source).into()),
         }
         if self.current()?.as_deref() == Some(name) {
             self.set_current(LOCAL)?;
@@ -247,32 +244,7 @@ fn write(path: &Path, content: &[u8]) -> Result<(), ContextError> {
     builder
         .create(directory)
         .map_err(io_error("create", directory))?;
-    let beside = path.with_extension("new");
-    // A leftover of a crash may have another mode.
-    match fs::remove_file(&beside) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(io_error("replace", &beside)(error));
-        }
-        Ok(()) | Err(_) => {}
-    }
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600);
-    let mut file = options.open(&beside).map_err(io_error("create", &beside))?;
-    file.write_all(content)
-        .map_err(io_error("write", &beside))?;
-    file.sync_all().map_err(io_error("sync", &beside))?;
-    fs::rename(&beside, path).map_err(io_error("replace", path))?;
-    let parent = File::open(directory).map_err(io_error("open", directory))?;
-    parent.sync_all().map_err(io_error("sync", directory))
-}
-
-fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ContextError {
-    let path = path.to_owned();
-    move |source| ContextError::Io {
-        action,
-        path,
-        source,
-    }
+    Ok(write_durably(path, content)?)
 }
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ impl Failure {
                 ContextError::BadName(_) | ContextError::Local => Exit::Usage,
                 ContextError::Unknown(_) => Exit::NotFound,
                 ContextError::Exists(_) | ContextError::Open { .. } => Exit::Refused,
-                ContextError::Damaged { .. } | ContextError::Io { .. } => Exit::Failed,
+                ContextError::Damaged { .. } | ContextError::Io(_) => Exit::Failed,
             },
             // Whoever read the output has seen enough: `dunlin ps | head -1` is no failure.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,

@@ -60,7 +60,7 @@ pub use jobs::{
 };
 pub use keys::Aspect;
 pub use published::PublishedPorts;
-pub use rebase::{Adopted, MAX_DOCUMENT_BYTES, TOMBSTONE_AGE_MS};
+pub use rebase::{Adopted, MAX_LOADED_BYTES, TOMBSTONE_AGE_MS};
 pub use refused::{LoadError, Refused};
 pub use register::{Actor, Stamp};
 pub use rejection::Rejection;

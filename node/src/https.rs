@@ -2,13 +2,14 @@
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use dunlin_api::tls::provider;
-use http_body_util::{BodyExt as _, Limited};
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use http_body_util::BodyStream;
 use hyper::body::Body;
 use hyper::client::conn::http1;
 use hyper::header::{HOST, HeaderValue};
@@ -53,18 +54,46 @@ pub(crate) fn client_config(root: Option<&Path>) -> Result<ClientConfig, String>
     Ok(config.with_root_certificates(roots).with_no_client_auth())
 }
 
-type Fault = Box<dyn Error + Send + Sync>;
+pub(crate) type Fault = Box<dyn Error + Send + Sync>;
 
 trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
+
+/// A body that is read as it comes.
+pub(crate) type Pieces = BoxStream<'static, Result<Bytes, Fault>>;
 
 /// Sends a request to the server that its URI names, over a connection of its own, and reads up to `limit` bytes of the
 /// answer.
 pub(crate) async fn ask<B>(
     config: Arc<ClientConfig>,
-    mut request: Request<B>,
+    request: Request<B>,
     limit: usize,
 ) -> Result<Response<Bytes>, Fault>
+where
+    B: Body + Send + 'static,
+    B::Data: Send,
+    B::Error: Into<Fault>,
+{
+    let (parts, pieces) = open(config, request).await?.into_parts();
+    Ok(Response::from_parts(parts, whole(pieces, limit).await?))
+}
+
+pub(crate) async fn whole(mut pieces: Pieces, limit: usize) -> Result<Bytes, Fault> {
+    let mut whole = BytesMut::new();
+    while let Some(piece) = pieces.next().await {
+        whole.extend_from_slice(&piece?);
+        if whole.len() > limit {
+            return Err("the answer is too long".into());
+        }
+    }
+    Ok(whole.freeze())
+}
+
+/// Like [`ask`], but the caller streams the body.
+pub(crate) async fn open<B>(
+    config: Arc<ClientConfig>,
+    mut request: Request<B>,
+) -> Result<Response<Pieces>, Fault>
 where
     B: Body + Send + 'static,
     B::Data: Send,
@@ -92,18 +121,23 @@ where
     let path = uri.path_and_query().cloned();
     *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The answer is read here, so that the connection needs no task of its own.
-    let asked = async {
-        let (parts, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, limit).collect().await?.to_bytes();
-        Ok(Response::from_parts(parts, body))
-    };
-    let (mut connection, mut asked) = (pin!(connection), pin!(asked));
-    tokio::select! {
-        answered = &mut asked => answered,
+    let mut connection = Box::pin(connection);
+    let mut asked = Box::pin(async move { sender.send_request(request).await });
+    let answer = tokio::select! {
+        answer = &mut asked => answer?,
         ended = &mut connection => match ended {
-            Ok(()) => asked.await,
-            Err(error) => Err(error.into()),
+            Ok(()) => asked.await?,
+            Err(error) => return Err(error.into()),
         },
-    }
+    };
+    // Reading the body drives the connection, which so needs no task of its own.
+    let driven = stream::once(connection).filter_map(async |_ended| None);
+    let pieces = |body| {
+        let frames = BodyStream::new(body).map(|frame| match frame {
+            Ok(frame) => frame.into_data().ok().map(Ok),
+            Err(error) => Some(Err(Fault::from(error))),
+        });
+        stream::select(frames.filter_map(std::future::ready), driven).boxed()
+    };
+    Ok(answer.map(pieces))
 }

@@ -18,6 +18,7 @@ mod http_proxy;
 mod https;
 mod identity;
 mod post;
+mod pulls;
 mod registry;
 mod seal;
 mod shipping;

@@ -9,6 +9,7 @@
 //! volume may keep copies of it on others. Dropping either end ends what is done at the other.
 
 mod backup;
+mod blobs;
 mod copies;
 mod exec;
 mod files;
@@ -96,6 +97,13 @@ pub(crate) enum StreamRequest {
         #[serde(default, skip_serializing_if = "is_zero")]
         after: u64,
     },
+    /// A blob of an image that the other node pulls too, from an offset on.
+    Blob {
+        image: String,
+        slot: SlotId,
+        digest: String,
+        offset: u64,
+    },
     /// Say what an image holds, for a replica of the asking node. Earlier releases close the stream.
     DescribeImage {
         image: String,
@@ -157,6 +165,7 @@ impl StreamRequest {
         match self {
             Self::Exec { slot, .. }
             | Self::Image { slot, .. }
+            | Self::Blob { slot, .. }
             | Self::DescribeImage { slot, .. } => slot.service.namespace(),
             Self::Volume { volume, .. } | Self::Move { volume, .. } | Self::Copy { volume, .. } => {
                 volume.namespace()

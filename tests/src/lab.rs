@@ -13,6 +13,7 @@ mod engine;
 mod hardware;
 mod https;
 mod net;
+mod registry;
 mod report;
 mod resolve;
 mod router;

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap_complete::Shell;
 use dunlin_api::Exit;
+use dunlin_node::runtime::durable;
 use dunlin_trust::Ticket;
 
 use super::{completions, man, ticket};
@@ -143,24 +144,8 @@ fn install(root: &Path, ticket: Option<&Ticket>, own: &Path) -> Result<Vec<PathB
 fn put(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Failure> {
     let folder = path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(folder).map_err(trouble("make", folder))?;
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    let beside = PathBuf::from(beside);
-    let written = (|| {
-        // One that an earlier try has left may have another mode.
-        if beside.exists() {
-            fs::remove_file(&beside)?;
-        }
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&beside)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&beside, path)
-    })();
-    written.map_err(trouble("write", path))
+    let written = durable::write_with_mode(path, bytes, mode);
+    written.map_err(|error| trouble("write", path)(error.source))
 }
 
 fn trouble(verb: &str, path: &Path) -> impl FnOnce(std::io::Error) -> Failure {

@@ -275,7 +275,9 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
         hand_over: args.hand_over.unwrap_or(HOLD),
         metrics: args.metrics,
         keep_logs: args.keep_logs.unwrap_or(KEEP_LOGS),
-        images: args.images.settings(),
+        images: args
+            .images
+            .settings(matches!(args.profile, ProfileChoice::Wan)),
         metrics_labels: args.metrics_label,
         dns_suffix: args.dns_suffix,
         data_dir: args.data_dir.unwrap_or_else(default_data_dir),
@@ -386,6 +388,7 @@ mod tests {
             keep: Duration::from_secs(2 * 86_400),
             full: 70,
             rate: Some(20 << 20),
+            share: false,
         };
         assert_eq!(config.images, images);
     }

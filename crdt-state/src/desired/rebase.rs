@@ -23,7 +23,7 @@ use super::undo::REMOVED_ITEM_AGE_MS;
 
 /// Bytes of a whole document from a peer. The design size (1,000 services with full history)
 /// takes a tenth of it.
-pub const MAX_DOCUMENT_BYTES: usize = 64 * 1024 * 1024;
+pub const MAX_LOADED_BYTES: usize = 64 * 1024 * 1024;
 
 /// Age at which a tombstone is purged, in milliseconds: seven days. A node that was isolated for
 /// longer may bring back what was removed meanwhile.
@@ -152,11 +152,11 @@ impl Document {
         if theirs.epoch > ours.epoch.saturating_add(MAX_EPOCH_LEAP) {
             return Err(Refused::CounterLeap);
         }
-        if saved.len() > MAX_DOCUMENT_BYTES {
+        if saved.len() > MAX_LOADED_BYTES {
             return Err(Refused::TooLarge {
                 what: "a document",
                 bytes: saved.len(),
-                max: MAX_DOCUMENT_BYTES,
+                max: MAX_LOADED_BYTES,
             });
         }
         Ok(())

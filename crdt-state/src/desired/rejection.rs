@@ -323,7 +323,7 @@ pub(super) fn similar<'a>(
 ) -> Vec<ServiceKey> {
     let mut near: Vec<(usize, &ServiceKey)> = existing
         .filter_map(|key| {
-            let distance = distance(wanted.name(), key.name());
+            let distance = strsim::levenshtein(wanted.name(), key.name());
             (distance <= 2 && distance < wanted.name().len()).then_some((distance, key))
         })
         .collect();
@@ -332,22 +332,6 @@ pub(super) fn similar<'a>(
         .take(3)
         .map(|(_, key)| key.clone())
         .collect()
-}
-
-/// Levenshtein distance; both are DNS labels, so it is at most 63 by 63 steps.
-fn distance(a: &str, b: &str) -> usize {
-    let b = b.as_bytes();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// A cycle as a person follows it, the first service again at its end.

@@ -66,6 +66,21 @@ pub struct Previous {
     pub revision: String,
 }
 
+impl Desired {
+    /// The labels of a node: its `own` from its command line, overridden by those that the cluster gives it.
+    pub fn labels_of(
+        &self,
+        node: NodeId,
+        own: &BTreeMap<String, String>,
+    ) -> BTreeMap<String, String> {
+        let mut labels = own.clone();
+        if let Some(intent) = self.nodes.get(&node) {
+            labels.extend(intent.labels.clone());
+        }
+        labels
+    }
+}
+
 impl Service {
     /// The specification of a revision, if it is this one's or the one before.
     pub fn spec_of(&self, revision: &str) -> Option<&Arc<ServiceSpec>> {

@@ -383,6 +383,8 @@ pub enum RuntimeEvent {
     Adopted(Vec<Adopted>),
     /// The image is being fetched.
     Preparing(WorkloadId),
+    /// Bytes of the image that have arrived so far.
+    Fetched(WorkloadId, u64),
     /// What an attempt needs is there, or why not.
     Prepared {
         id: WorkloadId,

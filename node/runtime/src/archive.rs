@@ -16,7 +16,7 @@ mod whole;
 
 pub(crate) use pack::names;
 pub use pack::{pack, pack_as};
-pub use pipe::{PIECE, Piece, PieceReader, PieceWriter, pieces};
+pub use pipe::{PIECE, Piece, PieceReader, PieceWriter, Tee, pieces};
 pub use removed::{KeptData, expire, forget, keep, kept};
 pub use shelf::{discard, put_in_place, scratch, set_aside, sync};
 pub(crate) use shelf::{recover, sweep};

@@ -50,6 +50,8 @@ pub struct ImageSettings {
     pub full: u8,
     /// Most bytes a second that are sent to other nodes, all images together.
     pub rate: Option<u64>,
+    /// Whether nodes that pull an image at the same time get its layers from each other.
+    pub share: bool,
 }
 
 impl Default for ImageSettings {
@@ -58,6 +60,7 @@ impl Default for ImageSettings {
             keep: Duration::from_secs(7 * 24 * 3_600),
             full: 85,
             rate: None,
+            share: true,
         }
     }
 }

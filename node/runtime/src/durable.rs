@@ -12,30 +12,37 @@ use thiserror::Error;
 pub struct FileError {
     action: &'static str,
     path: PathBuf,
-    source: io::Error,
+    pub source: io::Error,
 }
 
 /// Writes a file so that after a crash it holds either the old content or the new one, readable by
 /// its owner only.
 pub fn write_durably(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let temporary = path.with_extension("new");
+    write_with_mode(path, content, 0o600)
+}
+
+/// Like [`write_durably`], with other permissions.
+pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError> {
+    let temporary = path.with_added_extension("new");
+    // One that a crash has left may have another mode.
+    let _absent = fs::remove_file(&temporary);
     let mut file = OpenOptions::new()
-        .create(true)
-        .truncate(true)
+        .create_new(true)
         .write(true)
-        .mode(0o600)
+        .mode(mode)
         .open(&temporary)
         .map_err(io_error("create", &temporary))?;
     file.write_all(content)
         .map_err(io_error("write", &temporary))?;
-    file.sync_all().map_err(io_error("sync", &temporary))?;
-    fs::rename(&temporary, path).map_err(io_error("replace", path))?;
-    if let Some(dir) = path.parent() {
-        File::open(dir)
-            .and_then(|d| d.sync_all())
-            .map_err(io_error("sync", dir))?;
-    }
-    Ok(())
+    replace(&file, &temporary, path).map_err(io_error("replace", path))
+}
+
+/// Syncs a complete file, renames it, and syncs the new name.
+pub fn replace(file: &File, temporary: &Path, path: &Path) -> io::Result<()> {
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    let folder = path.parent().filter(|folder| *folder != Path::new(""));
+    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Makes an error out of the system's, with what was done to which path.

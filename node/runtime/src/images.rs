@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 use super::RuntimesHandle;
 pub use super::docker::images::{
     Access, Borrowed, Description, Found, ImagePeers, Lent, Look, Meaning, NotLent, Piles,
-    SentImage, StoredImage, Verdict, spared_files,
+    SentImage, Shared, StoredImage, Verdict, spared_files,
 };
 
 const NO_CONTAINERS: &str = "this node runs no containers";
@@ -122,11 +122,30 @@ impl RuntimesHandle {
         }
     }
 
+    /// Waits until a replica takes an image while the engine's disk is nearly full.
+    pub async fn image_disk_fills(&self) {
+        match &self.shared.docker {
+            Some(docker) => docker.image_disk_fills().await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// How many layers of an image are here for services of a namespace, from the lowest on.
     pub async fn count_image_layers(&self, layers: &[String], namespace: &str) -> usize {
         match &self.shared.docker {
             Some(docker) => docker.count_layers(layers, namespace).await,
             None => 0,
+        }
+    }
+
+    /// Applies the bandwidth limit for images to a stream.
+    pub fn paced(
+        &self,
+        pieces: BoxStream<'static, io::Result<Bytes>>,
+    ) -> BoxStream<'static, io::Result<Bytes>> {
+        match &self.shared.docker {
+            Some(docker) => docker.paced(pieces),
+            None => pieces,
         }
     }
 

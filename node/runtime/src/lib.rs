@@ -66,8 +66,8 @@ pub use exec::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
 pub use images::{
     Access as RegistryAccess, Borrowed as BorrowedImage, Description as ImageDescription,
     Found as FoundImage, ImagePeers, Lent as LentImage, Look as LookAtImage, Meaning as TagMeaning,
-    NotLent as ImageNotLent, Piles as ImagePiles, SentImage, StoredImage, Verdict as LoginVerdict,
-    spared_files as spared_image_files,
+    NotLent as ImageNotLent, Piles as ImagePiles, SentImage, Shared as SharedImage, StoredImage,
+    Verdict as LoginVerdict, spared_files as spared_image_files,
 };
 use kept_logs::KeptLogs;
 pub use kept_logs::{KEEP_LOGS, KeptLine, forget_logs};

@@ -1,3 +1,5 @@
+use std::net::SocketAddr;
+
 use dunlin_api::tls::provider;
 use rustls::RootCertStore;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -51,31 +53,47 @@ async fn serve(listener: TcpListener) {
     }
 }
 
+impl Registry {
+    /// A registry without TLS on this host.
+    pub(crate) fn at(address: SocketAddr, path: &str) -> Self {
+        let config = ClientConfig::builder_with_provider(provider());
+        let config = config.with_safe_default_protocol_versions().unwrap();
+        let config = config.with_root_certificates(RootCertStore::empty());
+        Self {
+            origin: format!("http://{address}"),
+            path: path.to_owned(),
+            trusted: Arc::new(config.with_no_client_auth()),
+            login: None,
+            authorization: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn trusted(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.trusted)
+    }
+}
+
 async fn registry(login: Option<&str>) -> (Registry, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let config = ClientConfig::builder_with_provider(provider());
-    let config = config.with_safe_default_protocol_versions().unwrap();
-    let config = config.with_root_certificates(RootCertStore::empty());
-    let registry = Registry {
-        origin: format!("http://{address}"),
-        trusted: Arc::new(config.with_no_client_auth()),
-        login: login.map(|name| RegistryLogin {
-            username: name.to_owned(),
-            password: "pass".to_owned(),
-            ..RegistryLogin::default()
-        }),
-    };
+    let mut registry = Registry::at(address, "team/web");
+    registry.login = login.map(|name| RegistryLogin {
+        username: name.to_owned(),
+        password: "pass".to_owned(),
+        ..RegistryLogin::default()
+    });
     (registry, tokio::spawn(serve(listener)))
 }
 
 #[tokio::test]
 async fn all_tags_are_listed_with_a_token_for_the_login() {
-    let (registry, server) = registry(Some("ann")).await;
-    let tags = registry.tags("team/web").await.unwrap();
+    let (mut registry, server) = registry(Some("ann")).await;
+    let tags = registry.tags().await.unwrap();
     assert_eq!(tags, ["1.3", "1.4", "1.5"]);
-    assert_eq!(registry.tags("none").await.unwrap(), Vec::<String>::new());
-    let limited = registry.tags("limited").await.unwrap_err();
+    registry.path = "none".to_owned();
+    assert_eq!(registry.tags().await.unwrap(), Vec::<String>::new());
+    registry.path = "limited".to_owned();
+    let limited = registry.tags().await.unwrap_err();
     assert!(limited.contains("Too Many Requests"), "{limited}");
     server.abort();
 }
@@ -84,7 +102,7 @@ async fn all_tags_are_listed_with_a_token_for_the_login() {
 async fn who_has_no_login_gets_no_tags_of_what_is_private() {
     for login in [None, Some("eve")] {
         let (registry, server) = registry(login).await;
-        let refused = registry.tags("team/web").await.unwrap_err();
+        let refused = registry.tags().await.unwrap_err();
         assert!(refused.contains("401"), "{refused}");
         server.abort();
     }
@@ -94,10 +112,8 @@ async fn who_has_no_login_gets_no_tags_of_what_is_private() {
 async fn a_login_is_sent_nowhere_without_tls_for_a_registry_that_has_it() {
     let (mut registry, server) = registry(Some("ann")).await;
     registry.origin = "https://lab".to_owned();
-    let refusal =
-        Response::builder().header(WWW_AUTHENTICATE, "Bearer realm=\"http://127.0.0.1:1/\"");
-    let refusal = refusal.body(Bytes::new()).unwrap();
-    let error = registry.authorize(&refusal).await.unwrap_err();
+    let wanted = "Bearer realm=\"http://127.0.0.1:1/\"";
+    let error = registry.authorize(wanted).await.unwrap_err();
     assert!(error.contains("not secure"), "{error}");
     server.abort();
 }

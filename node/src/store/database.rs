@@ -263,12 +263,8 @@ fn create_file(path: &Path) -> Result<(), redb::Error> {
         _removed_or_never_there => {}
     }
     create_tables(&builder().create(&beside)?)?;
-    std::fs::File::open(&beside)?.sync_all()?;
-    std::fs::rename(&beside, path)?;
-    match path.parent() {
-        Some(dir) => Ok(std::fs::File::open(dir)?.sync_all()?),
-        None => Ok(()),
-    }
+    let file = std::fs::File::open(&beside)?;
+    Ok(dunlin_runtime::durable::replace(&file, &beside, path)?)
 }
 
 /// Opens the file after a failed write. A write that failed at its very end may be there all the

@@ -26,12 +26,14 @@ use super::server::StreamServer;
 use super::spares;
 use super::{Destination, Opening, Stream, StreamRequest, Streams};
 use crate::daemon::handle::EngineHandle;
+use crate::pulls::Pulls;
 use crate::tags::look_here;
 use dunlin_runtime::{
     BorrowedImage, ImageDescription, ImageNotLent, ImagePeers, ImagePiles, LentImage,
+    RegistryAccess, SharedImage,
 };
 
-mod arriving;
+pub(super) mod arriving;
 
 /// Bytes of an archive in one frame.
 const PIECE: usize = 32 * 1024;
@@ -82,7 +84,7 @@ pub(super) async fn serve(
 }
 
 /// Checks that the asking node needs the image of its order, and returns the namespace for which it does.
-async fn check(server: &StreamServer, order: &Order) -> Result<String, ErrorBody> {
+pub(super) async fn check(server: &StreamServer, order: &Order) -> Result<String, ErrorBody> {
     let Order { from, slot, image } = order;
     let (from, slot, image) = (*from, slot.clone(), image.clone());
     let namespace = slot.service.namespace().to_owned();
@@ -150,7 +152,7 @@ async fn send(
                 .map_err(gone)?,
         }
     };
-    let mut lent = lent.map_err(refused)?;
+    let lent = lent.map_err(refused)?;
     let kind = match lent.private {
         _ if after > 0 => REST,
         true => PRIVATE,
@@ -158,14 +160,20 @@ async fn send(
     };
     let first = ExecFrame::Output(Bytes::from_static(kind));
     frames::write(stream, &first).await.map_err(gone)?;
+    pass_on(stream, lent.pieces).await.map_err(gone)
+}
+
+/// Sends all pieces, and a ping whenever the next one is late.
+pub(super) async fn pass_on(
+    stream: &mut Stream,
+    mut pieces: BoxStream<'static, io::Result<Bytes>>,
+) -> io::Result<()> {
     loop {
-        let mut piece = match timeout(PING_EVERY, lent.pieces.next()).await {
-            Ok(Some(piece)) => piece.map_err(gone)?,
+        let mut piece = match timeout(PING_EVERY, pieces.next()).await {
+            Ok(Some(piece)) => piece?,
             Ok(None) => return Ok(()),
             Err(_elapsed) => {
-                frames::write(stream, &ExecFrame::Ping)
-                    .await
-                    .map_err(gone)?;
+                frames::write(stream, &ExecFrame::Ping).await?;
                 continue;
             }
         };
@@ -173,7 +181,7 @@ async fn send(
             let part = piece.split_to(piece.len().min(PIECE));
             let frame = ExecFrame::Output(part).encode();
             // What is written after the last piece takes it along.
-            stream.write_all(&frame).await.map_err(gone)?;
+            stream.write_all(&frame).await?;
         }
     }
 }
@@ -275,7 +283,7 @@ pub(super) async fn load(
     let _gone = to.shutdown().await;
 }
 
-fn stops() -> ErrorBody {
+pub(super) fn stops() -> ErrorBody {
     ErrorBody::new(ErrorCode::Unavailable, "the daemon stops")
 }
 
@@ -321,8 +329,9 @@ fn needs(engine: &Engine, node: NodeId, slot: &SlotId, image: &str) -> bool {
 /// Asks the other nodes of the cluster for images.
 #[derive(Clone)]
 pub(crate) struct Peers {
-    pub(crate) streams: Streams,
-    pub(crate) engine: EngineHandle,
+    pub(super) streams: Streams,
+    pub(super) engine: EngineHandle,
+    pub(super) pulls: Arc<Pulls>,
 }
 
 impl ImagePeers for Peers {
@@ -343,14 +352,24 @@ impl ImagePeers for Peers {
     ) -> BoxFuture<'a, BorrowedImage> {
         self.find((image, slot), here, failed).boxed()
     }
+
+    fn share<'a>(
+        &'a self,
+        image: &'a str,
+        slot: &'a SlotId,
+        access: RegistryAccess,
+    ) -> BoxFuture<'a, Option<SharedImage>> {
+        self.pull_together(image, slot, access).boxed()
+    }
 }
 
 impl Peers {
     /// Pass the result to the runtimes, which then fetch images through it.
-    pub(crate) fn new(streams: &Streams, engine: &EngineHandle) -> Arc<Self> {
+    pub(crate) fn new(streams: &Streams, engine: &EngineHandle, pulls: &Arc<Pulls>) -> Arc<Self> {
         Arc::new(Self {
             streams: streams.clone(),
             engine: engine.clone(),
+            pulls: Arc::clone(pulls),
         })
     }
 
@@ -523,7 +542,7 @@ fn candidates(
 }
 
 /// Whether another node gets the same image for a digest of several platforms.
-fn alike(engine: &Engine) -> impl Fn(&NodeRegister) -> bool {
+pub(super) fn alike(engine: &Engine) -> impl Fn(&NodeRegister) -> bool {
     let me = engine.register(engine.me().node);
     let platform = |facts: &Facts| (facts.os.clone(), facts.arch.clone());
     let own = me.map(|register| platform(&register.report.facts));
@@ -531,7 +550,7 @@ fn alike(engine: &Engine) -> impl Fn(&NodeRegister) -> bool {
 }
 
 /// The other nodes that have a container engine and answer.
-fn lenders(engine: &Engine) -> impl Iterator<Item = &Arc<NodeRegister>> {
+pub(super) fn lenders(engine: &Engine) -> impl Iterator<Item = &Arc<NodeRegister>> {
     let me = engine.me().node;
     engine.observed().filter(move |register| {
         let facts = &register.report.facts;
@@ -542,7 +561,7 @@ fn lenders(engine: &Engine) -> impl Iterator<Item = &Arc<NodeRegister>> {
     })
 }
 
-fn destination(register: &Arc<NodeRegister>) -> Destination {
+pub(super) fn destination(register: &Arc<NodeRegister>) -> Destination {
     Destination {
         node: register.node,
         name: register.report.name.clone(),

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    IncomingStream, MoveTask, Moves, Opening, StreamRequest, backup, exec, image, moves, spares,
-    standby, stored, take_opening, volume,
+    IncomingStream, MoveTask, Moves, Opening, StreamRequest, backup, blobs, exec, image, moves,
+    spares, standby, stored, take_opening, volume,
 };
 use crate::api::{Authority, Caller, EventLog, GateAuthority, judge};
 use crate::backups::Backups;
@@ -21,6 +21,7 @@ use crate::daemon::clock::wall_millis;
 use crate::daemon::handle::EngineHandle;
 use crate::daemon::shares::{Pool, Wanted};
 use crate::http_proxy::{self, Certificates};
+use crate::pulls::Pulls;
 use dunlin_runtime::transfer::Copies;
 use dunlin_runtime::{ImagePiles, RuntimesHandle, VolumeRoot};
 
@@ -55,6 +56,7 @@ pub(crate) struct StreamServer {
     pub(crate) backups: Backups,
     pub(crate) copies: Copies,
     pub(crate) moves: Moves,
+    pub(crate) pulls: Arc<Pulls>,
 }
 
 impl StreamServerTask {
@@ -71,7 +73,13 @@ impl StreamServerTask {
         let keeping = standby::keep(server.clone(), moves.sender.clone(), stop.clone());
         let moving = moves.run(stop.clone());
         let saving = backup::follow(server.clone(), stop.clone());
-        let images = async { tokio::join!(stored::follow(&server), spares::follow(&server)) };
+        let images = async {
+            tokio::join!(
+                stored::follow(&server),
+                spares::follow(&server),
+                server.pulls.expire()
+            )
+        };
         let images = stop.run_until_cancelled(images);
         tokio::join!(
             serve(incoming_streams, &server, &stop),
@@ -171,6 +179,15 @@ impl StreamServer {
                 let order = image::Order { from, slot, image };
                 let there = ImagePiles::decode(&there);
                 image::serve(&self, stream, (order, there, after), stop).await;
+            }
+            StreamRequest::Blob {
+                image,
+                slot,
+                digest,
+                offset,
+            } => {
+                let order = image::Order { from, slot, image };
+                blobs::serve(&self, stream, (order, digest, offset), stop).await;
             }
             StreamRequest::DescribeImage { image, slot } => {
                 let order = image::Order { from, slot, image };

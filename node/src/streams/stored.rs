@@ -93,7 +93,11 @@ pub(super) async fn follow(server: &StreamServer) {
     // The daemon has just started: services may not be known yet.
     ticks.tick().await;
     loop {
-        ticks.tick().await;
+        // Updates in quick succession fill a small disk between two ticks.
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = server.runtimes.image_disk_fills() => {}
+        }
         let Some(needed) = needed(&server.engine).await else {
             return;
         };

@@ -283,6 +283,7 @@ impl Simulation {
             }
             RuntimeEvent::Adopted(_)
             | RuntimeEvent::Preparing(_)
+            | RuntimeEvent::Fetched(..)
             | RuntimeEvent::Prepared { .. }
             | RuntimeEvent::Listening { .. }
             | RuntimeEvent::Started(_)
@@ -562,7 +563,9 @@ impl Simulation {
 fn describe(event: &RuntimeEvent) -> String {
     match event {
         RuntimeEvent::Adopted(found) => format!("finds {} workloads", found.len()),
-        RuntimeEvent::Preparing(id) => format!("prepares {}", id.slot),
+        RuntimeEvent::Preparing(id) | RuntimeEvent::Fetched(id, _) => {
+            format!("prepares {}", id.slot)
+        }
         RuntimeEvent::Prepared { id, result, .. } => match result {
             Ok(()) => format!("has all for {} #{}", id.slot, id.attempt),
             Err(obstacle) => format!("cannot prepare {}: {}", id.slot, obstacle.reason),

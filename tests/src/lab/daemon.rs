@@ -324,6 +324,25 @@ impl Host {
         engine.map_or(Ok(0), Engine::running)
     }
 
+    /// Runs the `docker` command against the host's engine.
+    pub fn docker(&self, words: &[&str]) -> Result<String, LabError> {
+        let engine = self.engine.as_ref();
+        engine
+            .ok_or_else(|| LabError::broken("the host has no engine"))?
+            .docker(words)
+    }
+
+    /// Restarts the host with an empty engine on a disk of this size, and returns where that is mounted.
+    pub(super) async fn with_small_engine(&mut self, size: &str) -> Result<PathBuf, LabError> {
+        self.power_off();
+        let data = self.engine.as_ref().map(Engine::data).unwrap_or_default();
+        self.disk = Some(Disk::empty(&data, size)?);
+        self.start(None)?;
+        let answers = async || Ok(self.docker(&["version"]).is_ok() && self.alive().await? > 1);
+        eventually("the host is back", 30, answers).await?;
+        Ok(data)
+    }
+
     pub fn engine_address(&self) -> Option<String> {
         self.engine.as_ref().map(Engine::address)
     }

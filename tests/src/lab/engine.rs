@@ -55,10 +55,17 @@ pub(super) fn missing() -> Option<String> {
     if fs::read_dir("/proc/1/fd").is_err() {
         return Some("it needs root".to_owned());
     }
-    ["dockerd", "docker", "busybox", "bash", "unshare"]
-        .into_iter()
-        .find(|name| program(name).is_none())
-        .map(|name| format!("there is no {name} on this machine"))
+    [
+        "dockerd",
+        "docker",
+        "docker-registry",
+        "busybox",
+        "bash",
+        "unshare",
+    ]
+    .into_iter()
+    .find(|name| program(name).is_none())
+    .map(|name| format!("there is no {name} on this machine"))
 }
 
 fn program(name: &str) -> Option<PathBuf> {
@@ -135,6 +142,7 @@ impl Engine {
             .arg("--pidfile")
             .arg(self.folder.join("pid"))
             .args(["--host", &self.address()])
+            .args(["--insecure-registry", super::registry::ADDRESS])
             .args(self.keeps.then_some("--live-restore"))
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(trouble)?)
@@ -267,7 +275,7 @@ impl Engine {
         output.lines().map(str::to_owned).collect()
     }
 
-    fn docker(&self, arguments: &[&str]) -> Result<String, LabError> {
+    pub(super) fn docker(&self, arguments: &[&str]) -> Result<String, LabError> {
         let output = Command::new("docker")
             .args(["--host", &self.address()])
             .args(arguments)
@@ -355,7 +363,7 @@ impl Engine {
         Ok(())
     }
 
-    fn data(&self) -> PathBuf {
+    pub(super) fn data(&self) -> PathBuf {
         self.folder.join("data")
     }
 }
@@ -366,7 +374,7 @@ impl Drop for Engine {
     }
 }
 
-fn checked(what: &str, output: std::io::Result<Output>) -> Result<String, LabError> {
+pub(super) fn checked(what: &str, output: std::io::Result<Output>) -> Result<String, LabError> {
     let output = output.map_err(|e| LabError::new(what, e))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

@@ -166,6 +166,33 @@ impl Network {
         ip(&["-n", &space, "route", "add", "default", "dev", "wg0"])
     }
 
+    /// Limits what each host, and the lab itself, sends: to a rate in the words of `tc`, or not any more.
+    pub(super) fn limit(&self, rate: Option<&str>) -> Result<(), LabError> {
+        let hosts =
+            (0..self.hosts).map(|host| format!("-n {} qdisc VERB dev eth0", self.namespace(host)));
+        let lab = format!("qdisc VERB dev {}", self.bridge(Side::A));
+        hosts.chain([lab]).try_for_each(|link| {
+            let words = match rate {
+                Some(rate) => format!(
+                    "{} root tbf rate {rate} burst 256k latency 20ms",
+                    link.replace("VERB", "add")
+                ),
+                None => format!("{} root", link.replace("VERB", "del")),
+            };
+            let output = Command::new("tc").args(words.split(' ')).output();
+            super::engine::checked("limit a link", output).map(drop)
+        })
+    }
+
+    /// Bytes that servers of the lab itself have sent to hosts.
+    pub(super) fn sent_by_lab(&self) -> Result<u64, LabError> {
+        sent(&self.bridge(Side::A))
+    }
+
+    pub(super) fn received(&self, host: usize) -> Result<u64, LabError> {
+        sent(&self.outer(host))
+    }
+
     /// Pulls the cable of a host, or plugs it in again.
     pub fn cable(&self, host: usize, plugged: bool) -> Result<(), LabError> {
         let outer = self.outer(host);
@@ -206,6 +233,12 @@ impl Network {
     pub(super) fn outer(&self, host: usize) -> String {
         format!("dl{}v{host}", self.tag)
     }
+}
+
+fn sent(device: &str) -> Result<u64, LabError> {
+    let text = std::fs::read_to_string(format!("/sys/class/net/{device}/statistics/tx_bytes"));
+    let bytes = text.ok().and_then(|text| text.trim().parse().ok());
+    bytes.ok_or_else(|| LabError::broken(format!("{device} has no statistics")))
 }
 
 /// Does something in a namespace. A thread cannot leave one, so one enters it for this alone. What

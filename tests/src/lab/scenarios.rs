@@ -11,6 +11,7 @@ mod deploy;
 mod hostile;
 mod https;
 mod idle;
+mod images;
 mod isolated;
 mod kill;
 mod load;
@@ -102,13 +103,17 @@ pub enum Scenario {
     DockerClients,
     /// A Compose project with databases, through everything that happens to containers and hosts.
     DockerStack,
+    /// Images travel between nodes, also without their registry.
+    DockerImages,
+    /// The same with large images and slow links, beside `docker pull`.
+    Images,
     /// An earlier release and this one in one cluster, and an upgrade host by host.
     Upgrade,
 }
 
 impl Scenario {
     /// The scenarios that CI runs, in this order.
-    pub const CI: [Self; 19] = [
+    pub const CI: [Self; 20] = [
         Self::Deploy,
         Self::Kill,
         Self::Partition,
@@ -128,6 +133,7 @@ impl Scenario {
         Self::DockerNames,
         Self::DockerClients,
         Self::DockerStack,
+        Self::DockerImages,
     ];
 
     /// Its name on the command line.
@@ -157,6 +163,8 @@ impl Scenario {
             Self::DockerNames => "docker-names",
             Self::DockerClients => "docker-clients",
             Self::DockerStack => "docker-stack",
+            Self::DockerImages => "docker-images",
+            Self::Images => "images",
             Self::Upgrade => "upgrade",
         }
     }
@@ -168,6 +176,8 @@ impl Scenario {
             | Self::DockerNames
             | Self::DockerClients
             | Self::DockerStack
+            | Self::DockerImages
+            | Self::Images
             | Self::Upgrade => Workloads::Containers,
             Self::Deploy
             | Self::Kill
@@ -195,7 +205,7 @@ impl Scenario {
         Self::CI
             .into_iter()
             .chain([Self::Idle, Self::Load, Self::Https, Self::Siege])
-            .chain([Self::Torture, Self::Upgrade])
+            .chain([Self::Images, Self::Torture, Self::Upgrade])
             .find(|s| s.name() == name)
     }
 
@@ -231,6 +241,8 @@ impl Scenario {
             Self::DockerNames => calls::run(lab, figures).await,
             Self::DockerClients => clients::run(lab, figures).await,
             Self::DockerStack => stack::run(lab, pace.rounds, figures).await,
+            Self::DockerImages => images::check(lab, figures).await,
+            Self::Images => images::measure(lab, figures).await,
             Self::Upgrade => upgrade::run(lab, pace.former.as_deref(), figures).await,
         }
     }

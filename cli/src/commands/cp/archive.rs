@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 use dunlin_node::runtime::archive::{
-    Output, PIECE, Piece, PieceReader, PieceWriter, build, finish, open,
+    Output, PIECE, Piece, PieceReader, PieceWriter, Tee, build, finish, open,
 };
 use tar::{Archive, Builder, EntryType};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -83,15 +83,15 @@ pub(super) fn rename(from: mpsc::Receiver<Piece>, names: &Names, to: mpsc::Sende
 /// Passes an archive on as it is. One that is cut ends with an error: what unpacks it would take a part for
 /// the whole.
 pub(super) fn check(from: mpsc::Receiver<Piece>, to: mpsc::Sender<Piece>) {
-    let mut passing = Passing {
+    let mut tee = Tee {
         from: PieceReader::new(from),
         to: PieceWriter(to.clone()),
     };
-    let checked = match open(&mut passing) {
+    let checked = match open(&mut tee) {
         Ok(mut archive) => read_all(&mut archive).and_then(|()| finish(archive)),
         // Container engines unpack these too.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            io::copy(&mut passing, &mut io::sink()).map(drop)
+            io::copy(&mut tee, &mut io::sink()).map(drop)
         }
         Err(error) => Err(error),
     };
@@ -103,20 +103,6 @@ pub(super) fn check(from: mpsc::Receiver<Piece>, to: mpsc::Sender<Piece>) {
 
 fn read_all(archive: &mut Archive<impl Read>) -> io::Result<()> {
     archive.entries()?.try_for_each(|entry| entry.map(drop))
-}
-
-/// Hands on all that is read.
-struct Passing {
-    from: PieceReader,
-    to: PieceWriter,
-}
-
-impl Read for Passing {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let count = self.from.read(into)?;
-        self.to.write_all(&into[..count])?;
-        Ok(count)
-    }
 }
 
 fn pass(

@@ -23,15 +23,19 @@ pub struct ImageArgs {
     /// Send images to other nodes with at most so many bytes a second in all, such as 20mb
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub image_rate: Option<u64>,
+    /// Pull every image from its registry, also when other nodes of the zone pull it too; implied by --profile wan
+    #[arg(long)]
+    pub no_shared_pulls: bool,
 }
 
 impl ImageArgs {
-    pub(super) fn settings(&self) -> ImageSettings {
+    pub(super) fn settings(&self, is_wan: bool) -> ImageSettings {
         let usual = ImageSettings::default();
         ImageSettings {
             keep: self.keep_images.unwrap_or(usual.keep),
             full: self.keep_images_until.unwrap_or(usual.full),
             rate: self.image_rate,
+            share: !self.no_shared_pulls && !is_wan,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use dunlin_node::runtime::durable;
 use rustix::fs::{FlockOperation, flock};
 
 /// Added to the name while the archive comes. It is always the same, so that exports which were killed leave
@@ -48,13 +49,9 @@ impl Backup {
         let Some(part) = &self.part else {
             return Ok(());
         };
-        file.sync_all()?;
-        fs::rename(part, &self.path)?;
+        durable::replace(file, part, &self.path)?;
         self.part = None;
-        match self.path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => File::open(parent)?.sync_all(),
-            Some(_) | None => File::open(".")?.sync_all(),
-        }
+        Ok(())
     }
 }
 

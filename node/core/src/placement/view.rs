@@ -73,7 +73,7 @@ impl NodeView {
             id,
             name: report.name.clone(),
             facts: report.facts.clone(),
-            labels: merged_labels(&report.labels, intent),
+            labels: desired.labels_of(id, &report.labels),
             capacity: report.capacity,
             committed: Resources::ZERO,
             offered: Resources::ZERO,
@@ -159,16 +159,4 @@ fn files(volumes: &[HeldVolume]) -> BTreeSet<ServiceKey> {
             ServiceKey::new(volume.namespace(), service).ok()
         });
     owners.collect()
-}
-
-/// Labels of the command line, overridden by those that the cluster gives the node.
-fn merged_labels(
-    own: &BTreeMap<String, String>,
-    intent: Option<&NodeIntent>,
-) -> BTreeMap<String, String> {
-    let mut labels = own.clone();
-    if let Some(intent) = intent {
-        labels.extend(intent.labels.clone());
-    }
-    labels
 }

@@ -4,15 +4,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use dunlin_state::desired::Desired;
-use dunlin_state::model::{Availability, HeldVolume, NodeId, ServiceKey, Standby, VolumeId};
+use dunlin_state::model::{
+    Availability, HeldVolume, NodeId, ServiceKey, Standby, VolumeId, ZONE_LABEL,
+};
 
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::placement::{NodeView, matches_constraints};
-
-/// The label of nodes that fail together, such as those of one rack.
-const ZONE: &str = "zone";
 
 /// A volume of this node of which others are to have copies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,8 +75,7 @@ fn places(
     };
     let zone = |node: NodeId| {
         let report = &cluster.register(node)?.report;
-        let labels = NodeView::conditions(node, report, NodeHealth::Alive, desired).labels;
-        labels.get(ZONE).cloned()
+        desired.labels_of(node, &report.labels).remove(ZONE_LABEL)
     };
     let own_zone = zone(me);
     // Other data of the volume there is not to be lost.

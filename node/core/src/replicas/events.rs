@@ -38,6 +38,11 @@ impl Reconciler {
                     replica.on_preparing(&id, &mut around);
                 }
             }
+            RuntimeEvent::Fetched(id, bytes) => {
+                if let Some((replica, mut around)) = self.find(&id.slot, view, now, out) {
+                    replica.on_fetched(&id, bytes, &mut around);
+                }
+            }
             RuntimeEvent::Prepared {
                 id,
                 revision,

@@ -34,6 +34,20 @@ impl Write for PieceWriter {
     }
 }
 
+/// A reader that also writes all that it reads.
+pub struct Tee<R, W> {
+    pub from: R,
+    pub to: W,
+}
+
+impl<R: Read, W: Write> Read for Tee<R, W> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(into)?;
+        self.to.write_all(&into[..count])?;
+        Ok(count)
+    }
+}
+
 /// Reads from a channel; blocking.
 pub struct PieceReader {
     from: mpsc::Receiver<Piece>,

@@ -8,16 +8,17 @@
 //! the tag means there by now. An image that was built or loaded by hand has no digest that a registry knows: it
 //! is named by what it holds, and other nodes get it from those that have it ([`peers`]).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use bollard::query_parameters::ListImagesOptions;
 use bytes::Bytes;
 use dunlin_core::io::{RuntimeEvent, Workload};
 use dunlin_state::model::{ContentId, ImageRef, PullPolicy, RegistryLogin, SlotId};
 use futures::stream::BoxStream;
+use tokio::sync::Notify;
 
 use super::super::{ImageSettings, RuntimesConfig, StartContext, StartError};
 use super::start::refused;
@@ -31,6 +32,7 @@ use peers::Lending;
 use permits::Permits;
 use registry::Refusal;
 use sweep::Brought;
+use transfers::{Transfer, Transfers};
 
 mod access;
 mod archive;
@@ -47,13 +49,14 @@ mod permits;
 mod registry;
 mod sent;
 mod sweep;
+mod transfers;
 
 pub use access::Access;
 pub use check::Verdict;
 pub use elsewhere::Description;
 pub use layers::Piles;
 pub use look::{Found, Look};
-pub use peers::{Borrowed, ImagePeers, Lent, NotLent};
+pub use peers::{Borrowed, ImagePeers, Lent, NotLent, Shared};
 pub use registry::Meaning;
 pub use sent::{SentImage, spared_files};
 pub use sweep::StoredImage;
@@ -77,7 +80,9 @@ pub(super) struct Images {
     files: LayerFiles,
     brought: Brought,
     lending: Lending,
-    fetching: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    transfers: Transfers,
+    /// Notified when a replica takes an image, which may be a new one.
+    used: Notify,
 }
 
 impl Images {
@@ -92,16 +97,13 @@ impl Images {
             files: LayerFiles::default(),
             brought: Brought::read(&config.data_dir),
             lending: Lending::new(config.images.rate),
-            fetching: Mutex::default(),
+            transfers: Transfers::default(),
+            used: Notify::new(),
         }
     }
 
-    /// Lock that lets only one task fetch this image.
-    fn turn(&self, image: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut images = self.fetching.lock().unwrap_or_else(PoisonError::into_inner);
-        // Those that nobody holds are done with.
-        images.retain(|name, turn| name == image || Arc::strong_count(turn) > 1);
-        images.entry(image.to_owned()).or_default().clone()
+    fn transfer(&self, image: &str) -> Arc<Transfer> {
+        self.transfers.of(image)
     }
 
     /// Remembers that an image was brought which was not among those before.
@@ -151,8 +153,8 @@ impl DockerRuntime {
     pub(crate) async fn keep_image(&self, image: &str, slot: &SlotId) -> Result<bool, String> {
         let engine = self.inner.client().ok_or(NO_ENGINE)?;
         let images = &self.inner.images;
-        let turn = images.turn(image);
-        let _one = turn.lock().await;
+        let transfer = images.transfer(image);
+        let _one = transfer.turn.lock().await;
         let here = images.find(&engine, image).await;
         if here.map_err(|error| error.to_string())?.is_some() {
             return Ok(false);
@@ -219,23 +221,24 @@ impl Inner {
         workload: &Workload,
         context: &StartContext<'_>,
     ) -> Result<Image, StartError> {
+        let image = with_tag(&workload.spec.image);
+        let transfer = self.images.transfer(&image);
         let got = async {
-            let image = with_tag(&workload.spec.image);
             let image = match self.here(engine, workload, &image).await? {
                 Some(here) => here,
                 None => {
                     // Replicas of one service wait for one transfer.
-                    let turn = self.images.turn(&image);
-                    let _one = match turn.try_lock() {
+                    let _one = match transfer.turn.try_lock() {
                         Ok(one) => one,
                         Err(_taken) => {
                             prepares(workload, context).await;
-                            turn.lock().await
+                            transfer.turn.lock().await
                         }
                     };
                     self.provide(engine, workload, context, &image).await?
                 }
             };
+            self.images.used.notify_one();
             let slot = &workload.id.slot;
             self.permit_image(engine, &image, &workload.spec.image, slot)
                 .await?;
@@ -244,6 +247,7 @@ impl Inner {
         };
         tokio::select! {
             image = got => image,
+            never = transfer.report(&workload.id, context.events) => match never {},
             () = context.cancel.cancelled() => Err(StartError::Cancelled),
         }
     }
@@ -298,7 +302,17 @@ impl Inner {
         slot: &SlotId,
     ) -> Result<Image, Refusal> {
         let namespace = slot.service.namespace();
-        let fetched = self.fetch(engine, image, namespace, QUICK).await;
+        let begun = Instant::now();
+        let shared = self.pull_with_peers(engine, image, slot).await;
+        // A silent registry has used up a part of its time already.
+        let patience = match shared {
+            Some(_) => PATIENT,
+            None => QUICK.saturating_sub(begun.elapsed()).max(QUICK / 2),
+        };
+        let fetched = self.fetch(engine, image, namespace, patience).await;
+        if let Some(shared) = shared {
+            registry::forget(engine, &shared.reference).await;
+        }
         let refusal = match fetched {
             Ok(fetched) => return Ok(fetched),
             Err(refusal) => refusal,
@@ -323,6 +337,27 @@ impl Inner {
         }
     }
 
+    /// Pulls the layers of an image through other nodes that pull it too. The pull from the real registry that follows
+    /// finds them all here, and only gives the image its name.
+    async fn pull_with_peers(&self, engine: &Engine, image: &str, slot: &SlotId) -> Option<Shared> {
+        let images = &self.images;
+        let may = images.settings.share && !engine.remote && ImageRef::new(image).digest.is_some();
+        let peers = images.peers.get().filter(|_| may)?;
+        let access = images.access(engine, image, slot.service.namespace()).await;
+        if access.is_indirect {
+            return None;
+        }
+        let shared = peers.share(image, slot, access).await?;
+        let transfer = images.transfer(image);
+        match registry::pull(engine, &shared.reference, None, QUICK, &transfer).await {
+            Ok(()) => Some(shared),
+            Err(Refusal { reason, .. }) => {
+                tracing::info!(image, reason, "a shared pull failed; asking the registry");
+                None
+            }
+        }
+    }
+
     /// Fetches an image from its registry, with the namespace's login if there is one.
     async fn fetch(
         &self,
@@ -332,7 +367,8 @@ impl Inner {
         patience: Duration,
     ) -> Result<Image, Refusal> {
         let login = self.images.login(image, namespace);
-        let pull = |login| registry::pull(engine, image, login, patience);
+        let transfer = self.images.transfer(image);
+        let pull = |login| registry::pull(engine, image, login, patience, &transfer);
         let (pulled, opened_by) = match &login {
             None => (pull(None).await, None),
             Some((version, login)) => {

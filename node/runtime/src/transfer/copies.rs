@@ -22,6 +22,7 @@ use thiserror::Error;
 use super::apply::apply;
 use super::source::list;
 use super::steps::read_all;
+use crate::archive::Tee;
 use crate::archive::{discard, sync};
 use crate::durable::write_durably;
 use crate::snapshot::Guarded;
@@ -267,7 +268,7 @@ fn keep(path: &Path, next: &CopyState, from: impl Read) -> io::Result<()> {
 }
 
 fn write_verified(file: &File, from: impl Read) -> io::Result<()> {
-    let mut copied = Copied {
+    let mut copied = Tee {
         from,
         to: BufWriter::new(Guarded::new(file)),
     };
@@ -277,20 +278,6 @@ fn write_verified(file: &File, from: impl Read) -> io::Result<()> {
     })?;
     copied.to.flush()?;
     file.sync_all()
-}
-
-/// Writes all that is read to a second place.
-struct Copied<R, W> {
-    from: R,
-    to: W,
-}
-
-impl<R: Read, W: io::Write> Read for Copied<R, W> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.from.read(buffer)?;
-        self.to.write_all(&buffer[..count])?;
-        Ok(count)
-    }
 }
 
 /// Applies the differences that are there, also those that a crash has interrupted.

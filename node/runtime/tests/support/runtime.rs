@@ -213,7 +213,7 @@ impl Lab {
     pub async fn next(&mut self) -> RuntimeEvent {
         loop {
             match self.next_of_all().await {
-                RuntimeEvent::Listening { .. } => {}
+                RuntimeEvent::Listening { .. } | RuntimeEvent::Fetched(..) => {}
                 event => return event,
             }
         }

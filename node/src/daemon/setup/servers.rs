@@ -18,6 +18,7 @@ use super::super::peers::{self, PeerServer};
 use crate::api::{EventLog, GateAuthority, LogSource};
 use crate::backups::Backups;
 use crate::http_proxy::Certificates;
+use crate::pulls::Pulls;
 use crate::streams::{
     self, CopySender, ImagesElsewhere, IncomingStream, MoveTask, Moves, StreamServer,
     StreamServerTask, Streams,
@@ -60,6 +61,7 @@ impl Servers {
             volumes,
             certificates,
             backups,
+            pulls: Arc::new(Pulls::new(dir)),
         };
         let peers = PeerServer {
             requests: asked,
@@ -79,7 +81,7 @@ impl Servers {
         server
             .certificates
             .ask_about_members(Arc::clone(&server.authority) as _);
-        let images = ImagesElsewhere::new(&streams, &server.engine);
+        let images = ImagesElsewhere::new(&streams, &server.engine, &server.pulls);
         server.runtimes.ask_for_images_at(images);
         server
             .runtimes

@@ -28,7 +28,10 @@ struct Arriving<R, A> {
 }
 
 /// The pieces of an archive. It is whole only if its end was announced.
-pub(super) fn archive<R, A, F>(frames: Frames<R>, again: A) -> BoxStream<'static, io::Result<Bytes>>
+pub(in crate::streams) fn archive<R, A, F>(
+    frames: Frames<R>,
+    again: A,
+) -> BoxStream<'static, io::Result<Bytes>>
 where
     R: AsyncRead + Send + Unpin + 'static,
     A: FnMut(u64) -> F + Send + 'static,

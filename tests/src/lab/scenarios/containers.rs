@@ -109,7 +109,7 @@ fn per_host(lab: &Lab) -> Result<Vec<usize>, LabError> {
 }
 
 /// Removes a service and waits until no engine runs anything of it.
-async fn gone(lab: &Lab, name: &str) -> Result<(), LabError> {
+pub(super) async fn gone(lab: &Lab, name: &str) -> Result<(), LabError> {
     remove(lab, name).await?;
     eventually("no container is left", 30, async || {
         Ok(per_host(lab)?.iter().all(|count| *count == 0))

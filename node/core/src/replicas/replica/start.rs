@@ -155,9 +155,23 @@ impl LocalReplica {
     }
 
     pub(crate) fn on_preparing(&mut self, id: &WorkloadId, around: &mut Surroundings<'_>) {
-        self.on_fetching(id, around);
+        self.on_fetching(id, "", around);
         if self.id() == *id && matches!(self.stage, Stage::Starting { .. }) {
             self.claim.phase = Phase::Preparing;
+            around.report();
+        }
+    }
+
+    pub(crate) fn on_fetched(
+        &mut self,
+        id: &WorkloadId,
+        bytes: u64,
+        around: &mut Surroundings<'_>,
+    ) {
+        let progress = format!(", {} MB so far", bytes.div_ceil(1_000_000));
+        self.on_fetching(id, &progress, around);
+        if self.id() == *id && self.claim.phase == Phase::Preparing {
+            self.claim.message = Some(format!("its image is being fetched{progress}"));
             around.report();
         }
     }

@@ -236,7 +236,12 @@ impl LocalReplica {
     }
 
     /// The image of the next specification is on its way, if this is the attempt for it.
-    pub(super) fn on_fetching(&mut self, id: &WorkloadId, around: &mut Surroundings<'_>) {
+    pub(super) fn on_fetching(
+        &mut self,
+        id: &WorkloadId,
+        progress: &str,
+        around: &mut Surroundings<'_>,
+    ) {
         if self.id_of_next().as_ref() != Some(id) {
             return;
         }
@@ -244,7 +249,7 @@ impl LocalReplica {
             true => "the old version runs on while the image of the new one is fetched",
             false => "the image of its update is being fetched",
         };
-        self.say_of_update(text);
+        self.say_of_update(&format!("{text}{progress}"));
         self.end_head_start(around.now);
         around.report();
         self.set_timer(around);

@@ -3,29 +3,42 @@
 use std::net::IpAddr;
 
 use bollard::models::RegistryServiceConfig;
-use dunlin_state::model::{Cidr, ImageRef, RegistryLogin};
+use dunlin_state::model::{Cidr, DEFAULT_REGISTRY, ImageRef, RegistryLogin};
 
-use super::super::DockerRuntime;
+use super::super::{DockerRuntime, Engine};
+use super::Images;
 
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     pub login: Option<RegistryLogin>,
     /// Whether the engine would ask it without TLS.
     pub is_plain: bool,
+    /// Whether the engine reaches it through a proxy or a mirror, which the daemon must not bypass.
+    pub is_indirect: bool,
 }
 
 impl DockerRuntime {
     pub(crate) async fn registry_access(&self, image: &str, namespace: &str) -> Access {
-        let login = self.inner.images.login(image, namespace);
+        match self.inner.client() {
+            Some(engine) => self.inner.images.access(&engine, image, namespace).await,
+            None => Access::default(),
+        }
+    }
+}
+
+impl Images {
+    pub(super) async fn access(&self, engine: &Engine, image: &str, namespace: &str) -> Access {
+        let login = self.login(image, namespace);
         let registry = ImageRef::new(image).registry();
-        let info = match self.inner.client() {
-            Some(engine) => engine.client.info().await.ok(),
-            None => None,
-        };
-        let config = info.and_then(|info| info.registry_config);
+        let info = engine.client.info().await.unwrap_or_default();
+        let config = info.registry_config.unwrap_or_default();
+        let mut proxies = [info.http_proxy, info.https_proxy].into_iter().flatten();
+        let has_mirror = config.mirrors.iter().flatten().next().is_some();
         Access {
             login: login.map(|(_, login)| login),
-            is_plain: config.is_some_and(|config| is_insecure(&config, &registry)),
+            is_plain: is_insecure(&config, &registry),
+            is_indirect: proxies.any(|proxy| !proxy.is_empty())
+                || (has_mirror && registry == DEFAULT_REGISTRY),
         }
     }
 }

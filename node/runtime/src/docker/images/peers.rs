@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::super::super::Rate;
 use super::super::{DockerRuntime, Engine, Inner};
+use super::access::Access;
 use super::archive::{Omitted, Seen};
 use super::elsewhere::Description;
 use super::layers::Piles;
@@ -48,6 +49,24 @@ pub trait ImagePeers: Send + Sync {
         here: &'a Piles,
         failed: &'a BTreeSet<NodeId>,
     ) -> BoxFuture<'a, Borrowed>;
+
+    /// Opens a loopback registry that gets the layers of an image from other nodes, if some may pull it too.
+    fn share<'a>(
+        &'a self,
+        _image: &'a str,
+        _slot: &'a SlotId,
+        _access: Access,
+    ) -> BoxFuture<'a, Option<Shared>> {
+        Box::pin(std::future::ready(None))
+    }
+}
+
+/// An image in a loopback registry.
+pub struct Shared {
+    /// The reference by which the engine pulls it.
+    pub reference: String,
+    /// The registry closes when this is dropped.
+    pub open: Box<dyn Send + Sync>,
 }
 
 pub enum Borrowed {
@@ -91,9 +110,31 @@ impl Lending {
             rate: Rate::new(rate),
         }
     }
+
+    /// Applies the bandwidth limit for images to a stream.
+    pub(super) fn paced<S: Stream<Item = io::Result<Bytes>>>(
+        &self,
+        pieces: S,
+    ) -> impl Stream<Item = io::Result<Bytes>> + use<S> {
+        let rate = self.rate.clone();
+        pieces.then(move |piece| {
+            let rate = rate.clone();
+            async move {
+                rate.wait_for(piece.as_ref().map_or(0, Bytes::len)).await;
+                piece
+            }
+        })
+    }
 }
 
 impl DockerRuntime {
+    pub(crate) fn paced(
+        &self,
+        pieces: BoxStream<'static, io::Result<Bytes>>,
+    ) -> BoxStream<'static, io::Result<Bytes>> {
+        self.inner.images.lending.paced(pieces).boxed()
+    }
+
     /// The archive of an image that is here, for another node with a replica in this namespace, without the layers
     /// that are there and after the bytes that have arrived.
     pub(crate) async fn lend(
@@ -120,14 +161,7 @@ impl DockerRuntime {
             }
         });
         let end = end.filter_map(|()| std::future::ready(None));
-        let rate = images.lending.rate.clone();
-        let archive = rest(archive, after).then(move |piece| {
-            let rate = rate.clone();
-            async move {
-                rate.wait_for(piece.as_ref().map_or(0, Bytes::len)).await;
-                piece
-            }
-        });
+        let archive = images.lending.paced(rest(archive, after));
         Ok(Lent {
             private,
             pieces: archive.chain(end).boxed(),
@@ -172,7 +206,18 @@ impl Inner {
             return Err(Refusal::transient("no other node can be asked for it"));
         };
         let here = self.images.piles(engine).await.unwrap_or_default();
-        let take = |lent, may_lack_some| self.take(engine, by_content, slot, (lent, may_lack_some));
+        let transfer = self.images.transfer(image);
+        let take = |lent: Lent, may_lack_some| {
+            let transfer = Arc::clone(&transfer);
+            let pieces = lent
+                .pieces
+                .inspect_ok(move |piece| transfer.add(piece.len() as u64));
+            let lent = Lent {
+                pieces: pieces.boxed(),
+                ..lent
+            };
+            self.take(engine, by_content, slot, (lent, may_lack_some))
+        };
         borrow::borrow(&**peers, (image, slot), here, take).await
     }
 

@@ -1,18 +1,20 @@
 //! What the engine asks of registries for us.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
 use bollard::errors::Error;
 use bollard::models::OciPlatform;
-use bollard::query_parameters::CreateImageOptions;
+use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
 use dunlin_state::model::{DEFAULT_REGISTRY, ImageRef, RegistryLogin};
 use futures::StreamExt as _;
 
 use super::super::super::StartError;
 use super::super::Engine;
 use super::super::start::{cut, message, status};
+use super::transfers::Transfer;
 
 /// Where logins to Docker's own registry belong, as its files and its engine name it.
 const DEFAULT_SERVER: &str = "https://index.docker.io/v1/";
@@ -90,6 +92,7 @@ pub(super) async fn pull(
     image: &str,
     login: Option<&RegistryLogin>,
     patience: Duration,
+    transfer: &Transfer,
 ) -> Result<(), Refusal> {
     let options = CreateImageOptions {
         from_image: Some(plain(image)),
@@ -102,11 +105,25 @@ pub(super) async fn pull(
         is_silence: true,
         ..Refusal::transient("its registry does not answer")
     })?;
+    let mut layers = BTreeMap::new();
     while let Some(step) = next {
-        step.map_err(|error| Refusal::from(&error))?;
+        let step = step.map_err(|error| Refusal::from(&error))?;
+        let received = step.progress_detail.and_then(|detail| detail.current);
+        if let (Some("Downloading"), Some(received)) = (step.status.as_deref(), received) {
+            let before = layers.insert(step.id, received).unwrap_or(0);
+            transfer.add(u64::try_from(received.saturating_sub(before)).unwrap_or(0));
+        }
         next = progress.next().await;
     }
     Ok(())
+}
+
+/// Removes a reference; the image stays if it has another one.
+pub(super) async fn forget(engine: &Engine, image: &str) {
+    let options = None::<RemoveImageOptions>;
+    if let Err(error) = engine.client.remove_image(image, options, None).await {
+        tracing::debug!(image, %error, "a name of an image stays");
+    }
 }
 
 /// What a tag means.

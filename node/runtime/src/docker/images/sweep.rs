@@ -21,6 +21,9 @@ use super::{Images, with_tag};
 /// Its file in the data directory. Without it images stay for ever.
 const FILE: &str = "images-brought.json";
 
+/// Replicas that start within this time share one check of the disk.
+const BATCH: Duration = Duration::from_secs(1);
+
 /// What stands before the hash in the tag of an image that was built for a project, and how long that is.
 const BUILT: &str = "dunlin-";
 const BUILT_DIGITS: usize = 12;
@@ -135,6 +138,20 @@ pub struct StoredImage {
 }
 
 impl DockerRuntime {
+    /// Waits until a replica takes an image while the disk is fuller than the setting allows.
+    pub(crate) async fn image_disk_fills(&self) {
+        let images = &self.inner.images;
+        loop {
+            images.used.notified().await;
+            tokio::time::sleep(BATCH).await;
+            if let Some(engine) = self.inner.client()
+                && is_full(&engine, images.settings.full).await
+            {
+                return;
+            }
+        }
+    }
+
     /// The images of the engine. `needed` are the names of those that services need.
     pub(crate) async fn stored_images(
         &self,
