@@ -34,7 +34,7 @@ struct Args {
     #[arg(long)]
     seed: Option<u64>,
     /// Only this scenario: calm, crash, partition, lossy, disk, runtime, clock, drain, full, health,
-    /// rollout, liar, depend, jobs, ranks, strict, standby, churn, volumes, autoscale, rebalance, quota, forget,
+    /// rollout, liar, depend, jobs, ranks, strict, standby, projects, churn, volumes, autoscale, rebalance, quota, forget,
     /// scale, placement.
     #[arg(long)]
     scenario: Option<String>,
