@@ -19,15 +19,15 @@ Exit codes:
   1    any other error
   2    invalid arguments or invalid file
   3    the daemon, or a node that had to be asked, does not answer
-  4    what was asked for is under way and was not reached in time (--timeout)
+  4    the operation is still in progress and did not finish in time (--timeout)
   5    no such service, node, slot, secret, config or volume
   6    understood and refused: a conflict, an ambiguous name, an invalid specification
   7    not allowed: by role, namespace or certificate
-  130  Ctrl-C ended the waiting; what was asked for goes on
+  130  Ctrl-C stopped the wait; the operation continues
 `dunlin exec` ends with the exit code of its command.
 
-A service is named NAME, or PROJECT/NAME where several projects have one and none of them is that of
-this folder; a node by its name, its id, or a unique beginning of its id.";
+A service is named NAME, or PROJECT/NAME if several projects have that service and none of them is
+this folder's project. A node is named by its name, its id, or a unique prefix of its id.";
 
 /// Run containers and processes on a cluster with no control-plane server
 #[derive(Debug, Parser)]

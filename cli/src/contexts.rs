@@ -31,7 +31,7 @@ const VERSION: u32 = 1;
 /// An error of reading or changing contexts; nothing was changed.
 #[derive(Debug, Error)]
 pub enum ContextError {
-    #[error("'{0}' is no name for a context: use a-z, 0-9 and '-', at most 63 characters")]
+    #[error("'{0}' is not a valid context name: use a-z, 0-9 and '-', at most 63 characters")]
     BadName(String),
     #[error("there is no context '{0}': `dunlin context ls` lists them")]
     Unknown(String),
@@ -41,7 +41,7 @@ pub enum ContextError {
     Local,
     #[error("{path} can be read by others (mode {mode:04o}), and it holds a key: chmod 600 it")]
     Open { path: PathBuf, mode: u32 },
-    #[error("{path} is no context of this version of dunlin ({reason})")]
+    #[error("{path} is not a context that this version of dunlin can read ({reason})")]
     Damaged { path: PathBuf, reason: String },
     #[error("cannot {action} {path}: {source}")]
     Io {

@@ -5,7 +5,7 @@ use clap::Command;
 /// Each command is in one of them, in the order in which one meets it.
 const GROUPS: [(&str, &[&str]); 6] = [
     (
-        "Commands of the first day",
+        "Commands to start with",
         &["deploy", "ps", "logs", "explain", "panel", "add"],
     ),
     (

@@ -488,7 +488,7 @@ fn line(target: &Target, progress: &ServiceProgress, slow: bool) -> Line {
     let reason = match (slow, target.is_about(progress)) {
         (false, _) => None,
         (true, true) => progress.reason.clone(),
-        (true, false) => Some("someone else has changed it meanwhile".to_owned()),
+        (true, false) => Some("another change has replaced this one".to_owned()),
     };
     Line {
         ready: progress.ready,

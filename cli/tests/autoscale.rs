@@ -136,7 +136,7 @@ fn replicas_follow_the_load_and_the_first_connection_wakes_a_service() {
     one.ask(&["explain", "web"])
         .expect(0, &["autoscale: 0..3 replicas"]);
     one.ask(&["scale", "web=1"])
-        .expect(6, &["follows its load, between 0 and 3 replicas"]);
+        .expect(6, &["is autoscaled between 0 and 3 replicas"]);
 
     drop(held);
     until("no replica when nobody connects", || {

@@ -102,7 +102,7 @@ fn recovered(one: &Daemon, address: &str, phrase: &str) {
     new.ask(&[&add[..], &with_phrase[..]].concat())
         .expect(0, &["with "]);
     new.ask(&["backup", "restore", VOLUME])
-        .expect(0, &["on n9 is as it was"]);
+        .expect(0, &["on n9 is restored to its state"]);
     assert_eq!(content(&new), "one\n");
     new.ask(&[&["state", "import", &sealed], &with_phrase[..]].concat())
         .expect(0, &["db is deployed"]);

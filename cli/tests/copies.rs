@@ -141,13 +141,13 @@ fn copies_of_what_is_written_to_are_of_one_moment() {
     let path = file.display().to_string();
     let export = ["volume", "export", "p_data", "-o", &path];
     for _ in 0..5 {
-        daemon.ask(&export).expect(0, &["was paused for"]);
+        daemon.ask(&export).expect(0, &["were paused for"]);
         assert!(is_of_one_moment(&file));
     }
     let there = format!("db:{}/d", volume.display());
     let copied = folder.path().join("d");
     let said = daemon.ask(&["cp", &there, &folder.path().display().to_string()]);
-    said.expect(0, &["was paused for"]);
+    said.expect(0, &["were paused for"]);
     let number = |name: &str| fs::read_to_string(copied.join(name)).expect("a number");
     let [a, z] = ["a", "z"].map(|name| number(name).parse::<u64>().expect("a number"));
     assert!(a == z || a == z + 1, "{a} {z}");

@@ -267,7 +267,7 @@ fn refuses_what_is_not_there(daemon: &Daemon) {
     assert_eq!(ended.code, Some(5), "{}", ended.err);
     let ended = exec(daemon, &["-it", "web", "true"], b"");
     assert_eq!(ended.code, Some(2), "{}", ended.err);
-    assert!(ended.err.contains("no terminal"), "{}", ended.err);
+    assert!(ended.err.contains("not a terminal"), "{}", ended.err);
 }
 
 /// A node that may not change services has no shell on others by this way either.

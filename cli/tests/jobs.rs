@@ -53,7 +53,7 @@ services:
     command: [sh, -c, 'echo \"version 1\" >> $$DUNLIN_OUTPUT']
     x-dunlin: {runtime: process, job: {retries: 0}}
 ";
-    let why = "slot 0 has written outputs that cannot be taken: line 1 is not NAME=value";
+    let why = "slot 0 has written invalid outputs: line 1 is not NAME=value";
     one.deploy(file, &["--timeout", "60s"]).expect(1, &[why]);
     one.ask(&["job", "ls", "job"])
         .expect(0, &["failed", "line 1"]);
@@ -94,7 +94,7 @@ services:
     daemons[holder].end();
     end_supervisors(&daemons[holder].directory);
     let other = (holder + 1) % daemons.len();
-    let waits = "nobody knows its end yet";
+    let waits = "its result is not known yet";
     until("another node to wait for it", || {
         let said = daemons[other].ask(&["ps"]).text;
         println!("{said}");

@@ -59,7 +59,7 @@ fn what_matters_more_takes_the_place_of_what_matters_less() {
     std::fs::write(&file, &shop).expect("it is written");
     let path = file.to_str().expect("text");
     one.ask(&["plan", path])
-        .expect(0, &["WOULD GIVE WAY", "batch.", "1 of lower priorities"]);
+        .expect(0, &["WOULD GIVE WAY", "batch.", "1 of lower priority"]);
     one.deploy(&shop, &["--timeout", "60s"]).expect(0, &[]);
     until("the one that had to go", || served(&two, "batch") == 1);
     until("why it waits", || {

@@ -180,7 +180,7 @@ fn a_renamed_service_hands_on_its_port_and_its_data() {
             &[
                 "'old'",
                 "port 18082 goes to 'new'",
-                "'new' goes on with 'shop_data'",
+                "'new' continues with 'shop_data'",
             ],
         );
     until("the rows of the old one", || {

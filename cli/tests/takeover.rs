@@ -154,7 +154,7 @@ fn what_fails_half_way_is_given_back() {
     engine.write("broken", "");
     engine
         .deploy(&daemon, &["--take-over"])
-        .expect(1, &["disk on fire", "runs again"]);
+        .expect(1, &["disk on fire", "run again"]);
     let asked = engine.asked();
     let changes = changes(&asked);
     let end = &changes[changes.len() - 3..];

@@ -174,7 +174,7 @@ fn keep_calling(address: &str, takes: Duration, stop: &AtomicBool) -> (u64, Vec<
 fn name_server(daemon: &Daemon) -> SocketAddr {
     let log = daemon.log();
     let (_, said) = log
-        .split_once("names are answered addresses=[")
+        .split_once("the DNS server is running addresses=[")
         .expect("a DNS server");
     let (address, _) = said.split_once(']').expect("addresses");
     address.parse().expect("an address")

@@ -149,7 +149,7 @@ fn a_person_begins_a_volume() {
         said.contains("on n2, which does not answer since 2") && said.contains("is gone, since 2")
     });
     create(&["--node", "n1"]).expect(6, &["may come back", "--force"]);
-    create(&["--node", "n1", "--force"]).expect(0, &["created on n1", "does not count any more"]);
+    create(&["--node", "n1", "--force"]).expect(0, &["created on n1", "is no longer used"]);
     until("the replica with an empty one", || runs_on(&one, "n1"));
     two.restart(|_| {}, &[]);
     until("both copies", || {
@@ -216,7 +216,7 @@ fn goes_when_unused(one: &Daemon, others: &[Daemon]) {
     until("the end of the service", || {
         one.ask(&["volume", "inspect", VOLUME])
             .text
-            .contains("nobody")
+            .contains("no service")
     });
     until("the end of its data", || {
         let said = one.ask(&["volume", "rm", VOLUME]);

@@ -21,9 +21,9 @@ const MAX_ZONE: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BadSchedule {
-    #[error("'{pattern}' is no cron pattern: {reason}; write for example '30 3 * * mon-fri'")]
+    #[error("'{pattern}' is not a cron pattern: {reason}; write for example '30 3 * * mon-fri'")]
     Pattern { pattern: String, reason: String },
-    #[error("'{0}' is no time zone of the IANA database, such as Europe/Berlin or UTC")]
+    #[error("'{0}' is not a time zone of the IANA database, such as Europe/Berlin or UTC")]
     Zone(String),
     #[error("the cron pattern '{0}' never fires: there is no such day")]
     Never(String),

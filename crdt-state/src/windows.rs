@@ -18,7 +18,7 @@ use crate::timetable::{BadSchedule, Timetable};
 pub enum BadWindow {
     #[error(transparent)]
     Schedule(#[from] BadSchedule),
-    #[error("'{0}' is no date and time; write for example '2026-12-01 02:00'")]
+    #[error("'{0}' is not a date and time; write for example '2026-12-01 02:00'")]
     Time(String),
     #[error("a window lasts from a minute to a week, and this one {0} s")]
     Length(u64),

@@ -322,7 +322,7 @@ impl Replication {
         }
         self.metrics.messages_received += 1;
         if message.asks() && !self.rate_limiter.may_ask(from, mono) {
-            self.note_misbehaviour(from, "it asks for all that is known, again and again", mono);
+            self.note_misbehaviour(from, "it keeps asking for the whole state", mono);
             return;
         }
         let before = self.effects.len();

@@ -81,7 +81,7 @@ async fn answer(context: Context, message: Message) {
         }
     };
     if let Err(error) = context.engine.notified(id, delivered) {
-        tracing::debug!(%error, "the engine does not hear that an alert was sent");
+        tracing::debug!(%error, "the engine could not be notified that an alert was sent");
     }
 }
 
@@ -107,8 +107,9 @@ async fn deliver(
 /// Opens the secret with the address.
 fn address(context: &Context, receiver: &ItemKey) -> Result<AlertAddress, Undelivered> {
     let value = context.vault.value(receiver);
-    let value =
-        value.ok_or_else(|| Undelivered::permanent("this node has no key of its address yet"))?;
+    let value = value.ok_or_else(|| {
+        Undelivered::permanent("this node does not have the key to the receiver's address yet")
+    })?;
     let text = String::from_utf8_lossy(&value);
     let address = text.parse::<AlertAddress>();
     address.map_err(|error| Undelivered::permanent(error.to_string()))

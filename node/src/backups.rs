@@ -146,7 +146,7 @@ impl Backups {
         })?;
         let read = serde_json::from_slice::<Target>(&value);
         let read = read.map_err(|_unlike| {
-            let text = format!("secret '{key}' is no backup target of this release");
+            let text = format!("secret '{key}' is not a backup target that this release can read");
             ErrorBody::new(ErrorCode::Refused, text)
         })?;
         let name = name.to_owned();

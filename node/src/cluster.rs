@@ -394,7 +394,7 @@ pub fn cluster_of(dir: &Path) -> Result<Option<ClusterId>, ClusterError> {
 fn random(path: &Path) -> Result<[u8; 32], IdentityError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)
-        .map_err(|e| io_error("draw a key for", path)(io::Error::other(e.to_string())))?;
+        .map_err(|e| io_error("generate a key for", path)(io::Error::other(e.to_string())))?;
     Ok(bytes)
 }
 

@@ -87,7 +87,7 @@ pub enum UpError {
     NoIdentity,
     /// The word after `--join` is neither a ticket nor a file.
     #[error(
-        "--join: there is no file {0}, and it is no ticket either: a ticket starts with 'dunlin2-'; `dunlin ticket` on a member prints one"
+        "--join: there is no file {0}, and it is not a ticket either: a ticket starts with 'dunlin2-'; `dunlin ticket` on a member prints one"
     )]
     NoTicketFile(PathBuf),
     #[error("--join: {0}")]
@@ -181,7 +181,7 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
     let mut node = Node::start(parts, &data_dir);
     let left = node.context.left.clone();
     let result = tokio::select! {
-        _ = terminate.recv() => Ok("asked to; workloads go on running"),
+        _ = terminate.recv() => Ok("stop requested; workloads go on running"),
         _ = interrupt.recv() => Ok("interrupted; workloads go on running"),
         () = left.cancelled() => Ok("left the cluster"),
         reason = refused(refusal) => Err(UpError::NotLetIn(reason)),
@@ -302,7 +302,7 @@ fn spawn_proxies(
     let stop = stop.clone();
     tasks.spawn(async move {
         node_link.run(stop, publishing::DRAIN).await;
-        Ok("the way to other nodes' replicas")
+        Ok("the link to other nodes' replicas")
     });
 }
 
@@ -400,14 +400,14 @@ impl Node {
         let stop = stop_rest.clone();
         tasks.spawn(async move {
             tokio::join!(peers.run(stop.clone()), streams.run(stop));
-            Ok("the answers to peers")
+            Ok("the server for peers' requests")
         });
         let stop = stop_rest.clone();
         tasks.spawn(async move {
             let writers = (writer, key_writer);
             let kept = watch_and_keep((joining, measuring), writers, notifying, ports, stop);
             tokio::join!(kept, ooms);
-            Ok("the watch for members or load, or a keeper of certificates, keys or memory")
+            Ok("the watcher of members or load, or a manager of certificates, keys or memory")
         });
         let (stop, served) = (stop_api.clone(), context.clone());
         tasks.spawn(async move {

@@ -150,13 +150,13 @@ pub(crate) fn take(data_dir: &Path) -> Sockets {
                 let count = sockets.len();
                 tracing::info!(
                     sockets = count,
-                    "listeners are taken over from the daemon before"
+                    "listeners are taken over from the previous daemon"
                 );
             }
             sockets
         }
         Err(error) => {
-            tracing::warn!(%error, "listeners of the daemon before cannot be taken over");
+            tracing::warn!(%error, "listeners of the previous daemon cannot be taken over");
             BTreeMap::new()
         }
     }

@@ -118,8 +118,9 @@ fn load_or_make_key(path: &Path) -> Result<SigningKey, IdentityError> {
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let mut seed = [0; 32];
-            getrandom::fill(&mut seed)
-                .map_err(|e| io_error("draw a key for", path)(io::Error::other(e.to_string())))?;
+            getrandom::fill(&mut seed).map_err(|e| {
+                io_error("generate a key for", path)(io::Error::other(e.to_string()))
+            })?;
             let text = data_encoding::HEXLOWER.encode(&seed);
             write_durably(path, text.as_bytes())?;
             Ok(SigningKey::from_bytes(&seed))

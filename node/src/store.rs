@@ -159,7 +159,7 @@ fn open_and_read(path: &Path) -> Result<(Database, Recovered), StoreError> {
     attempt.unwrap_or_else(|| {
         Err(StoreError::Damaged {
             path: path.to_owned(),
-            what: "its structure makes no sense".to_owned(),
+            what: "its structure is invalid".to_owned(),
         })
     })
 }

@@ -236,7 +236,7 @@ impl Streams {
             Ok(Ok(TAKEN)) => Ok(stream),
             Ok(Ok(_other)) => Err(unreachable(to, &"it speaks another protocol").into()),
             Ok(Err(error)) => Err(NotOpened::Lost(unreachable(to, &error))),
-            Err(_elapsed) => Err(unreachable(to, &"it takes nothing").into()),
+            Err(_elapsed) => Err(unreachable(to, &"it accepts no data").into()),
         }
     }
 

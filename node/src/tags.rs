@@ -143,7 +143,7 @@ async fn ask(
         Ok(_) => Duration::ZERO,
         Err(reason) => {
             let image = &question.image;
-            tracing::debug!(image, reason, "a registry does not say what a tag means");
+            tracing::debug!(image, reason, "a registry did not resolve a tag");
             let reason = reason.to_ascii_lowercase();
             let is_limit = TOO_OFTEN.iter().any(|word| reason.contains(word));
             let longer = before.pause.max(every) * 2;

@@ -44,16 +44,16 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Words of `dunlin add`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each host gets this program and a systemd unit, and joins the cluster that is asked here. The user there is root,
-or may use sudo. A host that cannot join is left as it was. Run it again for an upgrade: replicas go on running.
+Each host gets this program and a systemd unit, and joins the cluster you are connected to. The remote user must be root
+or be able to use sudo. A host that cannot join is left as it was. Run it again for an upgrade: replicas go on running.
 
-Until three hosts may administer, each that is added may, so that any of them can be lost. Others run workloads.
+Added hosts become admins until there are three, so that any one can be lost. Later hosts only run workloads.
 
 Examples:
   dunlin add root@web1 root@web2
   dunlin add --role node ann@camera7
 
-From a machine with no daemon, such as a laptop, the first host founds the cluster, or lets the others into its own.")]
+From a machine with no daemon, such as a laptop, the first host founds the cluster, or admits the others to its cluster.")]
 pub struct AddArgs {
     /// The hosts, as ssh knows them
     #[arg(value_name = "[USER@]HOST", required = true, value_parser = destination)]
@@ -234,7 +234,7 @@ async fn give(reached: &Reached, gift: Gift, ssh: &Ssh) -> Result<Installed, Str
         };
         let missing = match nodes.iter().find(|n| n.id.to_string() == installed.id) {
             Some(node) => missing(node),
-            None => Some("it is not seen from here"),
+            None => Some("this node does not see it"),
         };
         match missing {
             None => return Ok(installed),
@@ -255,7 +255,7 @@ fn missing(node: &Node) -> Option<&'static str> {
     if node.state != NodeState::Alive {
         Some("it does not answer here")
     } else if node.name.is_empty() {
-        Some("it has not reported what it has")
+        Some("it has not reported its resources")
     } else if node.runtimes.is_empty() {
         Some("it offers neither containers nor processes")
     } else if !node.disk_ok {

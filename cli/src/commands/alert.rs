@@ -85,7 +85,9 @@ pub async fn run(args: &AlertArgs, context: &mut Context) -> Result<Exit, Failur
             let answer = context.client.test_alert(&receiver.secret).await?;
             match context.json {
                 true => context.out.json(&answer)?,
-                false => context.out.line(format!("{name} has taken the message"))?,
+                false => context
+                    .out
+                    .line(format!("{name} has accepted the message"))?,
             }
         }
         AlertCommand::Silence { name, time } => silence(name, *time, context).await?,
@@ -152,7 +154,7 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
         return Ok(context.out.json(&list)?);
     }
     if list.receivers.is_empty() {
-        let hint = "no address gets alerts: `dunlin alert add NAME URL`";
+        let hint = "no alert receiver is configured: add one with `dunlin alert add NAME URL`";
         context.out.note(hint)?;
     }
     let mut table = Table::new(["NAME", "ADDRESS", "ABOUT", "LAST MESSAGE"]).prose(&["ADDRESS"]);

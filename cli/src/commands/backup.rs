@@ -285,7 +285,7 @@ async fn check(args: &CheckArgs, context: &mut Context) -> Result<Exit, Failure>
         let checked: BackupChecked = answer(output, context).await?;
         if !context.json {
             match checked.faults.is_empty() {
-                true => context.out.line(format!("{name} is in order"))?,
+                true => context.out.line(format!("{name} has no errors"))?,
                 false => context.out.line(format!("{name} is damaged:"))?,
             }
             for fault in &checked.faults {
@@ -367,18 +367,20 @@ fn report(restored: &RestoredVolume, context: &mut Context) -> Result<(), Failur
         kept,
     } = restored;
     let (time, bytes) = (timestamp(backup.at), size(*bytes));
-    let text = format!("{volume} on {node_name} is as it was at {time}: {files} files, {bytes}");
+    let text = format!(
+        "{volume} on {node_name} is restored to its state at {time}: {files} files, {bytes}"
+    );
     context.out.line(text)?;
     if let Some(before) = before {
         let text = format!(
-            "what was there before is backup {} in {}",
+            "the previous data is saved as backup {} in {}",
             before.id, before.target
         );
         context.out.note(text)?;
     }
     if *kept {
         let text = format!(
-            "what was there before is kept for a day: `dunlin rollback {volume}` brings it back"
+            "the previous data is kept for a day: `dunlin rollback {volume}` brings it back"
         );
         context.out.note(text)?;
     }
@@ -414,7 +416,7 @@ async fn recover(args: &RecoverArgs, context: &mut Context) -> Result<Exit, Fail
         let (volume, at) = (&restored.volume, timestamp(restored.backup.at));
         context
             .out
-            .line(format!("volume {volume} is as it was at {at}"))?;
+            .line(format!("volume {volume} is restored to its state at {at}"))?;
     }
     for service in &recovered.services {
         let service = context.display(service);

@@ -218,7 +218,7 @@ pub(super) fn io_ticket() -> Result<String, Failure> {
 fn fresh_key() -> Result<SecretKey, Failure> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(|error| Failure::System {
-        message: "cannot draw a key".to_owned(),
+        message: "cannot generate a key".to_owned(),
         source: std::io::Error::other(error.to_string()),
     })?;
     Ok(SecretKey::from_seed(seed))

@@ -47,7 +47,7 @@ enum End {
 pub async fn run(args: &CpArgs, context: &mut Context) -> Result<Exit, Failure> {
     if split(&args.source).is_none() && split(&args.target).is_none() {
         return Err(Failure::Usage {
-            message: "neither of the two is in a replica".to_owned(),
+            message: "neither the source nor the target is in a replica".to_owned(),
             hint: Some("write SERVICE:/PATH for a place in a replica".to_owned()),
         });
     }
@@ -55,10 +55,10 @@ pub async fn run(args: &CpArgs, context: &mut Context) -> Result<Exit, Failure> 
     let to = end(&args.target, context).await?;
     match (&source, &to) {
         (End::Stream, _) if stdin().is_terminal() => {
-            return Err(Failure::usage("an archive does not come from a terminal"));
+            return Err(Failure::usage("cannot read an archive from a terminal"));
         }
         (_, End::Stream) if stdout().is_terminal() => {
-            return Err(Failure::usage("an archive is nothing for a terminal"));
+            return Err(Failure::usage("cannot write an archive to a terminal"));
         }
         _ => {}
     }

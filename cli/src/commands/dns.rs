@@ -39,9 +39,10 @@ pub async fn run(args: &DnsArgs, context: &mut Context) -> Result<Exit, Failure>
 
 async fn server(context: &Context) -> Result<DnsStatus, Failure> {
     context.client.node().await?.dns.ok_or(Failure::Refused {
-        message: "this node answers no names".to_owned(),
+        message: "this node runs no DNS server".to_owned(),
         hint: Some(
-            "say where with `dunlin up --dns ADDR:PORT`; `dunlin doctor` may say why".to_owned(),
+            "set its address with `dunlin up --dns ADDR:PORT`; `dunlin doctor` may say why"
+                .to_owned(),
         ),
     })
 }

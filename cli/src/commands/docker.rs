@@ -78,7 +78,7 @@ pub(super) async fn enter_existing(
     match services.is_empty() {
         false => Ok(services),
         true => Err(Failure::Refused {
-            message: format!("there is nothing of a project '{project}'"),
+            message: format!("project '{project}' does not exist"),
             hint: Some("`dunlin stack ls` lists the projects".to_owned()),
         }),
     }

@@ -95,7 +95,7 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
     }
     for volume in parts.kept.iter().filter(|_| args.volumes) {
         let text = format!(
-            "volume {volume} is kept, since its name is none of the project's; `dunlin volume rm {volume}` \
+            "volume {volume} is kept, since it is not named after the project; `dunlin volume rm {volume}` \
              deletes it"
         );
         context.out.note(text)?;
@@ -199,7 +199,7 @@ fn sort(name: &str, own: &str, volume: &Volume, parts: &mut ProjectItems) {
 
 /// Reports that the project is empty; fails if it was named explicitly.
 fn nothing(name: &str, args: &DownArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let text = format!("there is nothing of a project '{name}'");
+    let text = format!("project '{name}' does not exist");
     if args.project.is_some() {
         let body = ErrorBody::new(ErrorCode::NoSuchService, text)
             .with_hint("`dunlin ls` shows which projects there are");
@@ -216,7 +216,7 @@ fn ask(name: &str, volumes: &[VolumeId], now: bool, context: &mut Context) -> Re
     let when = if now { "for good" } else { "in a day" };
     let refused = |message: String| Failure::Refused {
         message,
-        hint: Some("--yes deletes it without a question".to_owned()),
+        hint: Some("--yes deletes it without asking".to_owned()),
     };
     if !stdin().is_terminal() {
         let message = format!("the data of {names} would be deleted {when}; nothing was changed");

@@ -84,7 +84,7 @@ async fn empty(
             }
             context
                 .out
-                .note("the draining goes on; `dunlin explain SERVICE` says what it waits for")?;
+                .note("the drain continues; `dunlin explain SERVICE` says what it waits for")?;
             return Ok(Exit::TimedOut);
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -60,7 +60,7 @@ pub async fn run(args: &ExecArgs, context: &mut Context) -> Result<Exit, Failure
     let key = context.service(name).await?;
     if args.interactive && args.tty && !stdin().is_terminal() {
         return Err(Failure::Usage {
-            message: "standard input is no terminal".to_owned(),
+            message: "standard input is not a terminal".to_owned(),
             hint: Some("leave out -t to pass a pipe or a file on".to_owned()),
         });
     }

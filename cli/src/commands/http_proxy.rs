@@ -111,19 +111,18 @@ impl HttpProxyArgs {
         let wrong = |mail: &&String| !mail.contains('@') || mail.contains(char::is_whitespace);
         if let Some(mail) = self.acme_email.as_ref().filter(wrong) {
             return Err(Failure::usage(format!(
-                "--acme-email: '{mail}' is no address"
+                "--acme-email: '{mail}' is not an e-mail address"
             )));
         }
         if let Some(program) = &self.acme_dns {
             if directory.is_none() {
-                let text =
-                    "--acme-dns: say from whom to order, with --acme-email or --acme-directory";
+                let text = "--acme-dns: choose a certificate authority with --acme-email or --acme-directory";
                 return Err(Failure::usage(text.to_owned()));
             }
             if !program.is_absolute() || !program.is_file() {
                 let shown = program.display();
                 return Err(Failure::usage(format!(
-                    "--acme-dns: '{shown}' is no program; write its whole path"
+                    "--acme-dns: '{shown}' is not a program; give its full path"
                 )));
             }
         }

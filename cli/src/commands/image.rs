@@ -110,12 +110,12 @@ async fn prune(args: &PruneArgs, context: &mut Context) -> Result<Exit, Failure>
         if nodes.iter().all(|node| node.images.is_empty()) {
             context
                 .out
-                .note("no image is unneeded that Dunlin brought")?;
+                .note("Dunlin has fetched no image that is unused")?;
             return Ok(Exit::Ok);
         }
         show(&nodes, context)?;
         let question = "Remove these images? [y/N] ";
-        let answer = prompt::line(question, "say --force in scripts")?;
+        let answer = prompt::line(question, "use --force in scripts")?;
         if !matches!(answer.trim(), "y" | "Y" | "yes") {
             context.out.note("nothing was removed")?;
             return Ok(Exit::Ok);

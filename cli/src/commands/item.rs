@@ -101,7 +101,7 @@ async fn write(
     } else if answer.changed {
         context.out.line(&args.name)?;
     } else {
-        context.out.line(format!("{}: as it was", args.name))?;
+        context.out.line(format!("{}: unchanged", args.name))?;
     }
     Ok(())
 }
@@ -186,7 +186,7 @@ async fn list(kind: ItemKind, quiet: bool, context: &mut Context) -> Result<(), 
             Cell::from(item.version.to_string()),
             Cell::from(context.out.age(item.updated)),
             match users.is_empty() {
-                true => Cell::toned("nobody", Tone::Dim),
+                true => Cell::toned("no service", Tone::Dim),
                 false => Cell::from(users.join(", ")),
             },
             Cell::from(labels.join(", ")),

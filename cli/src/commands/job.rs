@@ -103,7 +103,7 @@ async fn begin(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
             true => context.out.json(&asked)?,
             false => context
                 .out
-                .line(format!("{name}: run {} is asked for", asked.run))?,
+                .line(format!("{name}: run {} was requested", asked.run))?,
         }
         return Ok(Exit::Ok);
     }
@@ -141,7 +141,7 @@ async fn one(key: &ServiceKey, context: &mut Context) -> Result<JobSummary, Fail
     };
     let mut jobs = context.client.jobs(&query).await?;
     jobs.pop()
-        .ok_or_else(|| Failure::usage(format!("{key} is no job")))
+        .ok_or_else(|| Failure::usage(format!("{key} is not a job")))
 }
 
 async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
@@ -242,7 +242,7 @@ async fn show_logs(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failu
         }
     };
     let run: RunId = run.parse().map_err(|e| Failure::usage(format!("{e}")))?;
-    let long = || Failure::usage(format!("{run} is no run of {}", args.service));
+    let long = || Failure::usage(format!("{run} is not a run of {}", args.service));
     let service = run.service(&key).ok_or_else(long)?;
     let words = logs::LogsArgs {
         follow: args.follow,

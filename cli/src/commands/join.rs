@@ -24,7 +24,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// Words of `dunlin join`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A daemon that runs nothing yet goes over to the cluster of the ticket, with no restart. `dunlin ticket` on a
+A daemon that runs nothing yet switches to the cluster of the ticket, with no restart. `dunlin ticket` on a
 member prints one; `dunlin add HOST` does all of it over ssh.")]
 pub struct JoinArgs {
     /// The ticket, a file that holds it, or '-' for standard input
@@ -61,8 +61,8 @@ pub async fn run(args: &JoinArgs, context: &mut Context) -> Result<Exit, Failure
     let ticket = ticket::read(&args.ticket)?;
     if matches!(context.client.host(), Host::Tcp(_)) {
         return Err(Failure::Usage {
-            message: "a daemon joins by a command on its own host".to_owned(),
-            hint: Some("`dunlin add [USER@]HOST` gives it there over ssh".to_owned()),
+            message: "`dunlin join` must run on the daemon's own host".to_owned(),
+            hint: Some("`dunlin add [USER@]HOST` runs it there over ssh".to_owned()),
         });
     }
     let joined = go_over(&context.client, &ticket).await?;

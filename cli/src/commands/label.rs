@@ -25,7 +25,7 @@ pub async fn run(args: &LabelArgs, context: &mut Context) -> Result<Exit, Failur
         let word = if answer.changed {
             "changed"
         } else {
-            "as they were"
+            "unchanged"
         };
         context
             .out

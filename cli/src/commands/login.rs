@@ -99,9 +99,9 @@ pub(super) fn named(text: Option<&str>) -> Result<String, Failure> {
     {
         true => Ok(host),
         false => Err(Failure::Usage {
-            message: format!("'{text}' names no registry"),
+            message: format!("'{text}' is not a registry"),
             hint: Some(
-                "give what stands before the first slash of its images, such as ghcr.io".to_owned(),
+                "give the part of an image name before the first slash, such as ghcr.io".to_owned(),
             ),
         }),
     }
@@ -125,8 +125,7 @@ pub(super) fn explain(error: ClientError, context: &Context) -> Failure {
         ClientError::Answered(body)
             if body.code == ErrorCode::Forbidden && context.namespace.is_none() =>
         {
-            let hint =
-                "`-n NAMESPACE` stands for a namespace that is yours; without it, all are meant";
+            let hint = "use `-n NAMESPACE` for a namespace that you may change; without it, the login is for all namespaces";
             ClientError::Answered(body.with_hint(hint)).into()
         }
         other => other.into(),
@@ -146,7 +145,7 @@ async fn login(
         };
         match known {
             Ok(Some(login)) => {
-                let text = format!("taking the login to {registry} that Docker has of this user");
+                let text = format!("using this user's Docker login to {registry}");
                 context.out.note(text)?;
                 return Ok(login);
             }
@@ -210,7 +209,7 @@ async fn check(
         }
         Err(error) => return Err(explain(error, context)),
     };
-    let text = format!("warning: nobody knows yet whether the login opens {registry}: {reason}");
+    let text = format!("warning: the login to {registry} could not be verified: {reason}");
     context.out.note(text)?;
     Ok(false)
 }
@@ -247,7 +246,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
             },
             Cell::from(context.out.age(login.updated)),
             match users.is_empty() {
-                true => Cell::toned("nobody", Tone::Dim),
+                true => Cell::toned("no service", Tone::Dim),
                 false => Cell::from(users.join(", ")),
             },
         ]);

@@ -117,7 +117,7 @@ async fn send(
     }
     let word = match answer.changed {
         true => "changed",
-        false => "as they were",
+        false => "unchanged",
     };
     context.out.line(format!("windows of {node}: {word}"))?;
     Ok(Exit::Ok)

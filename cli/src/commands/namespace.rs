@@ -108,7 +108,7 @@ async fn set_quota(args: &SetQuotaArgs, context: &mut Context) -> Result<Exit, F
     };
     if quota.is_none() && !args.none {
         return Err(Failure::Usage {
-            message: "a quota bounds something".to_owned(),
+            message: "a quota needs at least one limit".to_owned(),
             hint: Some("give --cpus, --memory or --replicas, or --none to remove it".to_owned()),
         });
     }
@@ -120,7 +120,7 @@ async fn set_quota(args: &SetQuotaArgs, context: &mut Context) -> Result<Exit, F
     let word = if answer.changed {
         "changed"
     } else {
-        "as it was"
+        "unchanged"
     };
     context
         .out

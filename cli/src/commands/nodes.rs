@@ -215,7 +215,7 @@ async fn list(quiet: bool, context: &mut Context) -> Result<Exit, Failure> {
         let table = table(&nodes);
         context.out.table(&table)?;
         if context.client.node().await.is_ok_and(|node| node.removed) {
-            let note = "This node was removed from its cluster by an admin: what is shown is what it last knew.";
+            let note = "This node was removed from its cluster by an admin: this is the last state that it knew.";
             context.out.note(note)?;
         }
     }

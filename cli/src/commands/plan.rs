@@ -137,7 +137,7 @@ fn parts(plan: &PlannedService, name: &str) -> Option<String> {
         (None, false) => {
             let (most, all) = (job.at_once(), job.completions);
             return Some(format!(
-                "{most} of its {all} parts run at a time; the others get nodes when it is their turn"
+                "{most} of its {all} parts run at a time; the others get nodes when their turn comes"
             ));
         }
     };
@@ -158,11 +158,11 @@ fn print_data(plan: &PlannedService, name: &str, context: &mut Context) -> Resul
         .collect();
     for (slot, data) in &bound {
         let why = match (data.begins, data.unused.is_empty()) {
-            (true, _) => "nobody has it yet, and it would be begun there".to_owned(),
+            (true, _) => "no node has it yet; it would be created there".to_owned(),
             (false, true) => "it has the only copy".to_owned(),
             (false, false) => {
                 let others = data.unused.join(", ");
-                format!("its copy counts, those on {others} do not")
+                format!("its copy is the current one; those on {others} are not used")
             }
         };
         table.row([
@@ -226,7 +226,7 @@ fn summary(plan: &DeployPlan) -> String {
     );
     let ousted: usize = slots.clone().map(|s| s.ousts.len()).sum();
     if ousted > 0 {
-        text.push_str(&format!("; {ousted} of lower priorities would give way"));
+        text.push_str(&format!("; {ousted} of lower priority would be preempted"));
     }
     let nowhere = steps(PlannedStep::Nowhere);
     if nowhere > 0 {

@@ -195,7 +195,7 @@ fn asleep(service: &ServiceKey, projects: &Projects) -> [Cell; 9] {
         empty(),
         empty(),
         empty(),
-        Cell::from("nobody connects; the first connection starts a replica"),
+        Cell::from("no connections; the first one starts a replica"),
     ]
 }
 

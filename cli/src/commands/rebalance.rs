@@ -127,8 +127,8 @@ fn summary(plan: &RebalancePlan) -> String {
         text.push_str(&format!("; {} on their way already", plan.moving));
     }
     text.push_str(match (plan.asked_until, plan.automatic) {
-        (Some(_), _) => "; they move now, as somebody has asked",
-        (None, true) => "; they move by themselves, slowly, where much is gained",
+        (Some(_), _) => "; they move now, as requested",
+        (None, true) => "; they move automatically and slowly, where the gain is large",
         (None, false) => "; they move when `dunlin rebalance` asks for it",
     });
     text

@@ -44,7 +44,7 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
     } else {
         context
             .out
-            .line(format!("{} was removed already", args.node))?;
+            .line(format!("{} was already removed", args.node))?;
     }
     Ok(Exit::Ok)
 }

@@ -100,7 +100,7 @@ async fn renew(
             dunlin_deploy::pin(spec, &digest, &archs);
             context
                 .out
-                .note(format!("{name}: {tag} means another image now"))?;
+                .note(format!("{name}: {tag} now points to another image"))?;
         }
         ImageContent {
             digest: Some(_), ..

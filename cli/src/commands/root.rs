@@ -65,7 +65,7 @@ fn export(args: &RootArgs, dir: &Path, file: &Path, keep: bool) -> Result<Exit, 
         return Err(Failure::Refused {
             message: format!("there is no root key in {}", dir.display()),
             hint: Some(
-                "it is on the host where the cluster was founded, or was exported already"
+                "it is on the host where the cluster was founded, or was already exported"
                     .to_owned(),
             ),
         });
@@ -94,7 +94,7 @@ fn import(args: &RootArgs, dir: &Path, file: &Path) -> Result<Exit, Failure> {
     let opened = sealed::read(file, &passphrase)?;
     let seed: [u8; 32] = opened
         .try_into()
-        .map_err(|_other| Failure::usage("the file holds something else than a root key"))?;
+        .map_err(|_other| Failure::usage("the file does not contain a root key"))?;
     let root = SecretKey::from_seed(seed);
     let (theirs, ours) = (
         ClusterId::of(&root.public()),
@@ -115,7 +115,7 @@ fn import(args: &RootArgs, dir: &Path, file: &Path) -> Result<Exit, Failure> {
         });
     }
     write_root(dir, &root).map_err(ended)?;
-    say("the root key is on this host: restart its daemon, which is an admin's from then on");
+    say("the root key is on this host: restart its daemon to make this host an admin");
     Ok(Exit::Ok)
 }
 

@@ -60,7 +60,7 @@ fn ask(body: ErrorBody, context: &mut Context) -> Result<(), Failure> {
     }
     let hint = body.hint.clone().unwrap_or_default();
     context.out.note(format!("{body}; {hint}"))?;
-    context.out.note("Do it all the same? [y/N]")?;
+    context.out.note("Continue anyway? [y/N]")?;
     let mut answer = String::new();
     stdin().lock().read_line(&mut answer)?;
     match answer.trim().to_ascii_lowercase().as_str() {

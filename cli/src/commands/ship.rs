@@ -65,7 +65,7 @@ pub async fn run(args: &ShipArgs, context: &mut Context) -> Result<Exit, Failure
             let answer = context.client.test_log_target(&key).await?;
             match context.json {
                 true => context.out.json(&answer)?,
-                false => context.out.line(format!("{name} has got the line"))?,
+                false => context.out.line(format!("{name} has received the line"))?,
             }
         }
     }

@@ -12,7 +12,10 @@ use crate::output::{Cell, Tone};
 /// The bounds of a service that follows its load, and why it has as many replicas as it has.
 pub(super) fn autoscale(status: &AutoscaleStatus) -> String {
     let bounds = format!("{}..{} replicas", status.min, status.max);
-    let reason = status.reason.as_deref().unwrap_or("nobody has decided yet");
+    let reason = status
+        .reason
+        .as_deref()
+        .unwrap_or("no node has decided yet");
     // A register may say anything.
     let reason = reason.replace(char::is_control, " ");
     let by = status.decided_by.as_deref();

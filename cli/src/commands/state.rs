@@ -56,7 +56,10 @@ pub async fn run(args: &StateArgs, context: &mut Context) -> Result<Exit, Failur
         StateAction::Import { file } => {
             let content = sealed::read(file, &sealed::passphrase(phrase, false)?)?;
             let state: SavedState = serde_json::from_slice(&content).map_err(|error| {
-                Failure::usage(format!("{} holds no state: {error}", file.display()))
+                Failure::usage(format!(
+                    "{} does not contain a saved state: {error}",
+                    file.display()
+                ))
             })?;
             let imported = import(state, context).await?;
             if context.json {

@@ -67,8 +67,10 @@ pub async fn run(args: &TicketArgs, context: &mut Context) -> Result<Exit, Failu
     context.out.line(&ticket.ticket)?;
     if context.out.look().live {
         let may = match ticket.role.as_str() {
-            "node" => "runs workloads and may look; for one to deploy from, add --role operator",
-            "viewer" => "runs workloads and may look",
+            "node" => {
+                "runs workloads and has read access; for one to deploy from, add --role operator"
+            }
+            "viewer" => "runs workloads and has read access",
             "admin" => "runs workloads and may do everything",
             _ => "runs workloads and may deploy",
         };

@@ -206,13 +206,17 @@ async fn inspect(args: &VolumeName, context: &mut Context) -> Result<Exit, Failu
     }
     context.out.line(format!("Volume:   {}", found.volume))?;
     let users = users(&found);
-    let users = if users.is_empty() { "nobody" } else { &users };
+    let users = if users.is_empty() {
+        "no service"
+    } else {
+        &users
+    };
     context.out.line(format!("Used by:  {users}"))?;
     for copy in &found.copies {
         let age = context.out.age(copy.since);
         let what = match (copy.counts, copy.reachable) {
-            (true, true) => "the copy that counts",
-            (true, false) => "the copy that counts; the node does not answer",
+            (true, true) => "the current copy",
+            (true, false) => "the current copy; the node does not answer",
             (false, _) => "an older copy, not used",
         };
         let text = format!("Data on:  {} since {age}, {what}", copy.node_name);
@@ -248,7 +252,7 @@ async fn create(args: &CreateArgs, context: &mut Context) -> Result<Exit, Failur
     context.out.line(text)?;
     if !made.superseded.is_empty() {
         let nodes = made.superseded.join(", ");
-        let text = format!("the data of {volume} on {nodes} does not count any more");
+        let text = format!("the data of {volume} on {nodes} is no longer used");
         context.out.note(text)?;
     }
     Ok(Exit::Ok)
@@ -295,7 +299,7 @@ async fn export(args: &ExportArgs, context: &mut Context) -> Result<Exit, Failur
     let id = context.volume(&args.name.volume).await?;
     if args.output.is_none() && stdout().is_terminal() {
         return Err(Failure::Usage {
-            message: "an archive is nothing for a terminal".to_owned(),
+            message: "cannot write an archive to a terminal".to_owned(),
             hint: Some("name a file with -o, or redirect the output".to_owned()),
         });
     }
@@ -333,7 +337,7 @@ async fn receive(
 ) -> Result<Exit, Failure> {
     // Also when its reader has gone: part of an archive is no success.
     let cut = |source| Failure::System {
-        message: "the archive is not whole".to_owned(),
+        message: "the archive is incomplete".to_owned(),
         source,
     };
     loop {
@@ -356,7 +360,7 @@ async fn import(args: &ImportArgs, context: &mut Context) -> Result<Exit, Failur
     let id = context.volume(&args.name.volume).await?;
     if args.input.is_none() && stdin().is_terminal() {
         return Err(Failure::Usage {
-            message: "an archive does not come from a terminal".to_owned(),
+            message: "cannot read an archive from a terminal".to_owned(),
             hint: Some("name a file with -i, or pass one through standard input".to_owned()),
         });
     }

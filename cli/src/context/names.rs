@@ -148,7 +148,7 @@ impl Context {
     pub async fn services_here(&self) -> Result<Vec<String>, Failure> {
         let namespace = self.namespace.clone().or_else(deploy::namespace_here);
         let Some(namespace) = namespace else {
-            let message = "say which service: there is no Compose file in this folder whose services could be meant";
+            let message = "say which service: there is no Compose file in this folder to take service names from";
             return Err(Failure::usage(message));
         };
         let query = ServiceQuery::within(Some(namespace.clone()));

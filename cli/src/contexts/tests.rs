@@ -94,6 +94,6 @@ fn damaged_and_later_files_are_named() {
     ] {
         fs::write(&file, damaged).unwrap();
         let error = contexts.get("prod").unwrap_err().to_string();
-        assert!(error.contains("prod.json is no context"), "{error}");
+        assert!(error.contains("prod.json is not a context"), "{error}");
     }
 }

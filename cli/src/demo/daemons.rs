@@ -163,7 +163,7 @@ impl Daemons {
     pub(super) fn check(&mut self) -> Result<(), DemoError> {
         for (member, child) in &mut self.children {
             let ended = child.try_wait().map_err(|source| DemoError::Host {
-                what: "cannot look after a daemon".to_owned(),
+                what: "cannot check on a daemon".to_owned(),
                 source,
             })?;
             if let Some(status) = ended {
@@ -319,7 +319,7 @@ fn in_words(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
         (None, Some(signal)) => format!("signal {signal}"),
-        (None, None) => "no one knows how".to_owned(),
+        (None, None) => "unknown cause".to_owned(),
     }
 }
 

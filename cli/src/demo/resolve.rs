@@ -46,7 +46,7 @@ pub(crate) enum ResolveError {
     },
     #[error("DNS server {0} does not answer")]
     Silent(SocketAddr),
-    #[error("DNS server {server} answers what is no answer: {reason}")]
+    #[error("DNS server {server} sent an invalid answer: {reason}")]
     Garbage { server: SocketAddr, reason: String },
     #[error("DNS server {server} refuses to resolve {name}: {code}")]
     Refused {
@@ -268,7 +268,7 @@ mod tests {
             echo.send_to(&packet[..length], from).await.unwrap();
         });
         let text = resolve(address, "a.b").await.unwrap_err().to_string();
-        assert!(text.contains("no answer"), "{text}");
+        assert!(text.contains("invalid answer"), "{text}");
         echoing.await.unwrap();
     }
 }

@@ -119,7 +119,7 @@ impl<'a, 'o> Story<'a, 'o> {
                     }
                     // A member is known by its key at once, and by name when its own word arrives.
                     if seen.iter().any(|n| n.name.is_empty()) {
-                        return Err(format!("{} has not heard of all", client.host()));
+                        return Err(format!("{} does not know all daemons yet", client.host()));
                     }
                 }
                 Ok(seen)
@@ -210,7 +210,7 @@ impl<'a, 'o> Story<'a, 'o> {
                     }
                 }
                 if replaced.is_none() {
-                    let asked = survivors.first().ok_or("nobody is left")?;
+                    let asked = survivors.first().ok_or("no daemon is left")?;
                     let answering = answering(asked, service, wanted, Some(&name)).await?;
                     replaced = Some((killed.elapsed(), answering));
                 }
@@ -218,7 +218,7 @@ impl<'a, 'o> Story<'a, 'o> {
                     (Some(noticed), Some(replaced)) => Ok((noticed, replaced)),
                     (None, done) => {
                         replaced = done;
-                        Err(format!("not all have noticed that {name} is down"))
+                        Err(format!("not all daemons have noticed that {name} is down"))
                     }
                     (Some(_), None) => Err("the replacement is not there".to_owned()),
                 }
@@ -228,7 +228,7 @@ impl<'a, 'o> Story<'a, 'o> {
         self.reporter.summary.detect_ms = Some(noticed);
         self.reporter.summary.replace_ms = Some(replaced);
         self.reporter
-            .took("  all others hold it for down", noticed)?;
+            .took("  all other nodes have marked it down", noticed)?;
         let what = format!("  {wanted} replicas answer again");
         self.reporter.took(&what, replaced)?;
         self.show(&answering)?;
@@ -357,10 +357,7 @@ async fn notice(survivors: &[Client], name: &str) -> Result<(), NotYet> {
         let nodes = client.nodes().await.map_err(|e| e.to_string())?;
         let node = nodes.iter().find(|n| n.name == name);
         if node.is_some_and(|n| n.state != NodeState::Down) {
-            return Err(format!(
-                "{} does not hold {name} for down yet",
-                client.host()
-            ));
+            return Err(format!("{} has not marked {name} down yet", client.host()));
         }
     }
     Ok(())

@@ -46,12 +46,10 @@ impl Next {
     pub(super) fn hint(self, name: &str) -> String {
         match self {
             Self::Restart => {
-                format!(
-                    "it is started again and again; `dunlin logs {name}` shows all that it wrote"
-                )
+                format!("it keeps being restarted; `dunlin logs {name}` shows all that it wrote")
             }
             Self::Leave => format!(
-                "its restart policy says to leave it; `dunlin logs {name}` shows all that it wrote"
+                "its restart policy does not restart it; `dunlin logs {name}` shows all that it wrote"
             ),
             Self::Update => {
                 format!("nothing was stopped; `dunlin rollback {name}` ends the attempts")

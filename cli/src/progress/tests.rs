@@ -146,7 +146,7 @@ fn reports_the_change_of_another_user() {
     let line = line(&target, &other, true);
     assert_eq!(
         line.reason.as_deref(),
-        Some("someone else has changed it meanwhile")
+        Some("another change has replaced this one")
     );
 }
 

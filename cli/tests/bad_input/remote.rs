@@ -243,7 +243,7 @@ fn a_context_and_a_socket_contradict_each_other() {
         .expect(5, &["no context 'prod'"]);
     person
         .says(&["context", "use", "../prod"])
-        .expect(2, &["no name"]);
+        .expect(2, &["not a valid context name"]);
     person.says(&["context", "show"]).expect(0, &["default"]);
     person
         .says(&["context", "add", "x", "--ticket", "t"])
@@ -254,7 +254,7 @@ fn a_context_and_a_socket_contradict_each_other() {
 fn a_daemon_says_when_it_cannot_serve_other_hosts() {
     let node = Daemon::start("n1", &[]);
     node.ask(&["ticket", "--role", "king"])
-        .expect(6, &["'king' is no role"]);
+        .expect(6, &["'king' is not a role"]);
     let home = tempfile::tempdir().expect("a directory");
     let words = crate::daemon::up(&home.path().join("d"), "n2", &address());
     let wrong = crate::daemon::refused(&words, &["--api-group", "no-such-group-here"]);

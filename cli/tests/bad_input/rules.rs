@@ -124,7 +124,7 @@ fn reports_a_failed_update_while_the_old_one_runs() {
 
     let hooks = ", hooks: {pre_deploy: [sh, -c, \"exit 7\"]}";
     update("held", next, "", hooks);
-    let held = "its update is held, as its pre-deploy hook has failed";
+    let held = "its update is blocked, as its pre-deploy hook has failed";
     expect_shown(&node, "held", &["ready", held, "code 7"], &[held, "code 7"]);
 
     update("paused", "exit 3", "", "");

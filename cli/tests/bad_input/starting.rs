@@ -24,7 +24,8 @@ fn reports_what_is_in_use() {
     let file = home.path().join("file");
     fs::write(&file, "precious").expect("it is written");
     let api = format!("unix://{}", file.display());
-    refused(&up(&free, "n2", &address()), &["--api", &api]).expect(1, &["is no socket", "--api"]);
+    refused(&up(&free, "n2", &address()), &["--api", &api])
+        .expect(1, &["is not a socket", "--api"]);
     assert_eq!(fs::read_to_string(&file).expect("it is there"), "precious");
     node.ask(&["version"]).expect(0, &[]);
 }
@@ -97,7 +98,7 @@ fn an_unanswered_ticket_is_reported_and_tried_on() {
     let ticket = first.ticket();
     first.end();
     let second = Daemon::start("n2", &["--join", &ticket]);
-    let missing = format!("nobody answers at {}", first.address);
+    let missing = format!("no member answers at {}", first.address);
     second.ask(&["doctor"]).expect(0, &[&missing, "UDP"]);
     until("the warning", || second.log().contains(&missing));
     second.ask(&["events"]).expect(0, &[&missing]);
@@ -107,7 +108,7 @@ fn an_unanswered_ticket_is_reported_and_tried_on() {
         second
             .ask(&["doctor"])
             .text
-            .contains("other members are heard")
+            .contains("other members answer")
     });
 }
 

@@ -170,14 +170,14 @@ pub enum HttpCondition {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BadHttpRoute {
     #[error(
-        "'{0}' is no host name; write it as in 'app.example.org', or '*.example.org' for all names one label below"
+        "'{0}' is not a host name; write it as in 'app.example.org', or '*.example.org' for all names one label below"
     )]
     Host(String),
     #[error("the path '{0}' does not begin with '/'")]
     Path(String),
     #[error("{what}: at most {max} are allowed")]
     TooMuch { what: &'static str, max: usize },
-    #[error("port 0 cannot be asked; use 1 to 65535")]
+    #[error("port 0 is not valid; use 1 to 65535")]
     Port,
     /// A header that cannot be sent, or that the door itself needs.
     #[error("the header '{0}' cannot be set")]
@@ -190,19 +190,19 @@ pub enum BadHttpRoute {
         "the password of '{0}' would take too long to check; write it with `htpasswd -nB -C 10 {0}`, a cost of at most 14"
     )]
     Costly(String),
-    #[error("'{0}' is no regular expression that can be used; it may be too long or misspelt")]
+    #[error("'{0}' is not a usable regular expression; it may be too long or misspelt")]
     Regex(String),
     #[error(
-        "'{0}' is no source of certificates; use 'acme', 'internal', 'off' or the name of a secret"
+        "'{0}' is not a source of certificates; use 'acme', 'internal', 'off' or the name of a secret"
     )]
     Certificate(String),
-    #[error("'{0}' is no address of a service; write it as in 'http://auth:9091/verify'")]
+    #[error("'{0}' is not a service address; write it as in 'http://auth:9091/verify'")]
     Address(String),
-    #[error("'{0}' is no status of an error; use '404' or '500-599'")]
+    #[error("'{0}' is not an error status; use '404' or '500-599'")]
     Status(String),
     #[error("a limit needs at least one request, and a period of at most a day")]
     Rate,
-    #[error("'{0}' is no cookie; write its name, and attributes after semicolons: 'lb; Secure'")]
+    #[error("'{0}' is not a cookie; write its name, and attributes after semicolons: 'lb; Secure'")]
     Cookie(String),
 }
 

@@ -138,7 +138,7 @@ pub struct Cidr {
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "'{0}' is no network; write an address, or one with the bits of its network as in 10.0.0.0/8"
+    "'{0}' is not a network; write an address, or one with the bits of its network as in 10.0.0.0/8"
 )]
 pub struct BadCidr(pub String);
 

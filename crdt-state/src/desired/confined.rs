@@ -30,11 +30,11 @@ pub enum Escape {
     #[error("it mounts '{0}' of the host; take a named volume")]
     HostPath(String),
     #[error(
-        "it names '{0}', which is of another namespace; create it in the namespace of the service, or have an admin deploy that"
+        "it names '{0}', which belongs to another namespace; create it in the namespace of the service, or have an admin deploy that"
     )]
     Foreign(String),
     #[error(
-        "'{0}' leads out of its container or weakens its walls; remove it, or have an admin deploy the service"
+        "'{0}' gives access outside its container or weakens its isolation; remove it, or have an admin deploy the service"
     )]
     Option(&'static str),
     /// A container that an admin has given more than this one may have.

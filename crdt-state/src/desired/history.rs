@@ -47,7 +47,7 @@ impl fmt::Display for Conflict {
         } = self;
         write!(
             f,
-            "two sides have changed its {} unseen by each other: '{}' by {} is in force",
+            "two nodes changed its {} concurrently: '{}' by {} is in force",
             self.aspect, winner.summary, winner.author
         )?;
         if let Some(lost) = self.lost.first() {

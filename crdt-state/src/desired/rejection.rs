@@ -42,7 +42,7 @@ pub enum Rejection {
     },
     /// Who votes about what runs cannot be changed.
     #[error(
-        "the voters of '{0}' cannot be changed while it runs, since the old ones and the new ones could each let a replica run: 'dunlin stop {0}', wait until 'dunlin ps' shows no replica of it, deploy it with the new voters, then 'dunlin start {0}'"
+        "the voters of '{0}' cannot be changed while it runs, since the old ones and the new ones could each allow a replica to run: 'dunlin stop {0}', wait until 'dunlin ps' shows no replica of it, deploy it with the new voters, then 'dunlin start {0}'"
     )]
     VotersInUse(ServiceKey),
     /// A time to work on a node that cannot be kept.
@@ -87,7 +87,7 @@ pub enum Rejection {
     JobHasNoScale(ServiceKey),
     /// The load decides about the number of replicas.
     #[error(
-        "service '{service}' follows its load, between {min} and {max} replicas; deploy it with other bounds, or without 'x-dunlin.autoscale' to scale it by hand"
+        "service '{service}' is autoscaled between {min} and {max} replicas; deploy it with other bounds, or without 'x-dunlin.autoscale' to scale it by hand"
     )]
     FollowsLoad {
         /// Which service.
@@ -98,7 +98,7 @@ pub enum Rejection {
         max: u32,
     },
     /// Only jobs run.
-    #[error("service '{0}' is no job; give it 'x-dunlin: {{job: {{}}}}' to make it one")]
+    #[error("service '{0}' is not a job; give it 'x-dunlin: {{job: {{}}}}' to make it one")]
     NoJob(ServiceKey),
     /// Nothing of it runs.
     #[error("job '{0}' is stopped, and would not run: start it with 'dunlin start {0}' first")]
@@ -112,7 +112,7 @@ pub enum Rejection {
         run: RunId,
     },
     /// Too many runs.
-    #[error("job '{service}' has {max} runs that were asked for; wait for some to end")]
+    #[error("job '{service}' has {max} requested runs; wait for some to end")]
     TooManyRuns {
         /// Which job.
         service: ServiceKey,
@@ -264,7 +264,7 @@ pub enum Rejection {
     NotJoined,
     /// Nothing that this node holds allows it.
     #[error(
-        "this node's certificate ({}) does not allow to write '{what}'", roles_or_none(.roles)
+        "this node's certificate ({}) may not write '{what}'", roles_or_none(.roles)
     )]
     NotAllowed {
         /// The key of desired state.
@@ -282,7 +282,7 @@ pub enum Rejection {
     GrantorRemoved,
     /// An operator who is limited to namespaces wants something that leads out of them.
     #[error(
-        "service '{service}': {escape}; operators of single namespaces may neither have that nor go back to it, but admins and operators of all namespaces may"
+        "service '{service}': {escape}; operators of single namespaces may neither deploy that nor roll back to it, but admins and operators of all namespaces may"
     )]
     Escapes {
         /// Which service.
@@ -291,7 +291,7 @@ pub enum Rejection {
         escape: Escape,
     },
     /// A text of a trust command is not what it should be.
-    #[error("'{0}' is no key or role")]
+    #[error("'{0}' is not a key or a role")]
     BadTrust(String),
     /// The document failed; it is as it was before.
     #[error("the state document could not be written ({0}); nothing has changed, try again")]

@@ -55,7 +55,7 @@ pub(super) const MAX_TRAFFIC_MS: u64 = 24 * 3_600_000;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SpecFault {
     /// Neither image nor command.
-    #[error("it says neither an image nor a command, so there is nothing to run; give one of them")]
+    #[error("it has neither an image nor a command, so there is nothing to run; give one of them")]
     NothingToRun,
     #[error("runtime 'docker' needs an image; name one or choose runtime 'process'")]
     DockerNeedsImage,
@@ -102,12 +102,12 @@ pub enum SpecFault {
         reservation: u64,
     },
     #[error(
-        "'{0}' is nothing to put a constraint on; use {keys}, node.labels.<key> or node.devices.<name>",
+        "'{0}' is not a constraint key; use {keys}, node.labels.<key> or node.devices.<name>",
         keys = Constraint::FACT_KEYS.join(", ")
     )]
     BadConstraintKey(String),
     /// A constraint that can be met nowhere because it makes no sense.
-    #[error("a constraint makes no sense: {fault}; {fix}")]
+    #[error("invalid constraint: {fault}; {fix}")]
     BadConstraint { fault: String, fix: String },
     #[error("a preference cannot have the weight {0}; use -100 to 100, and not 0")]
     BadPreference(i32),
@@ -115,7 +115,7 @@ pub enum SpecFault {
     BadWeight(&'static str, u32),
     #[error("the priority {0} is out of range; use -{max} to {max}", max = Policy::MAX_PRIORITY)]
     BadPriority(i32),
-    #[error("tags of images are looked at every 30 s to 7 days")]
+    #[error("the interval for checking image tags must be 30 s to 7 days")]
     BadFollow,
     #[error("{0}")]
     BadTagRange(String),
@@ -166,7 +166,7 @@ pub enum SpecFault {
     #[error("autoscale {0}")]
     BadAutoscale(String),
     #[error(
-        "options of containers mean nothing to a process of the host; say 'runtime: docker', or remove them"
+        "container options do not apply to a host process; say 'runtime: docker', or remove them"
     )]
     OptionsNeedEngine,
     #[error(
@@ -176,13 +176,13 @@ pub enum SpecFault {
     #[error("{0}")]
     BadNetworkAddress(String),
     #[error(
-        "'{0}' cannot be a further name of a service: use up to 253 of a-z, A-Z, 0-9, '_', '-' and '.', with 1 to 63 between dots"
+        "'{0}' cannot be an alias of a service: use up to 253 of a-z, A-Z, 0-9, '_', '-' and '.', with 1 to 63 between dots"
     )]
     BadFurtherName(String),
     #[error("a route for host '{host}': {fault}")]
     BadHttpRoute { host: String, fault: BadHttpRoute },
     #[error(
-        "the host '{host}' belongs to '{holder}', which is of another namespace; choose another name, or remove it there first"
+        "the host '{host}' belongs to '{holder}', which is in another namespace; choose another name, or remove it there first"
     )]
     HostTaken { host: String, holder: ServiceKey },
     #[error(

@@ -40,7 +40,9 @@ pub enum Refused {
     #[error("what it builds on is not known here")]
     NeedsBase,
     /// It was not written like this by the node that it names.
-    #[error("its signature does not fit: it was forged, damaged or put together from two versions")]
+    #[error(
+        "its signature does not match: it was forged, damaged or put together from two versions"
+    )]
     Forged,
     #[error("the part '{key}' cannot be read: {reason}")]
     Part { key: String, reason: String },

@@ -41,7 +41,7 @@ pub enum ChainError {
     #[error("a key with the power '{issuer}' granted '{granted}', which it may not")]
     Overreach { issuer: String, granted: String },
     #[error(
-        "the certificate for {subject} is valid in {seconds} s only: compare the clocks of both hosts"
+        "the certificate for {subject} only becomes valid in {seconds} s: compare the clocks of both hosts"
     )]
     NotYet { subject: String, seconds: Seconds },
     #[error("the certificate for {subject} expired {seconds} s ago")]

@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn end(self) -> Result<(), Malformed> {
         match self.0.is_empty() {
             true => Ok(()),
-            false => Err(Malformed("there is something behind it")),
+            false => Err(Malformed("it has trailing bytes")),
         }
     }
 }

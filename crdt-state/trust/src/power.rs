@@ -43,7 +43,9 @@ pub enum Power {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("'{0}' is no role: use node, viewer, operator, operator:NAMESPACE[,NAMESPACE…] or admin")]
+#[error(
+    "'{0}' is not a role: use node, viewer, operator, operator:NAMESPACE[,NAMESPACE…] or admin"
+)]
 pub struct BadRole(pub String);
 
 const NODE: u8 = 1;

@@ -17,7 +17,7 @@ use crate::keys::PublicKey;
 use crate::power::{Namespaces, Power, Role};
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("a certificate for '{power}' does not allow to write '{key}'")]
+#[error("a certificate for '{power}' may not write '{key}'")]
 pub struct Forbidden {
     pub power: String,
     pub key: String,

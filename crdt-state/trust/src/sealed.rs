@@ -33,7 +33,7 @@ const MAX_FILE: usize = 256 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum BoxError {
     /// The receiver's key is not a point on the curve.
-    #[error("the receiver's key is none")]
+    #[error("the receiver's key is invalid")]
     NoKey,
     #[error("the box is for another key, or damaged")]
     Closed,
@@ -41,7 +41,7 @@ pub enum BoxError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PassphraseError {
-    #[error("this is no sealed file of dunlin: its first line should be '{HEADER}'")]
+    #[error("this is not a sealed file of dunlin: its first line should be '{HEADER}'")]
     NotSealed,
     #[error("the passphrase is wrong, or the file is damaged")]
     Wrong,

@@ -73,7 +73,7 @@ fn proof(cluster: ClusterId, newcomer: &PublicKey, member: &PublicKey) -> Vec<u8
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BadTicket {
     #[error(
-        "this is no ticket: a ticket starts with '{PREFIX}'; `dunlin ticket` on a member prints one"
+        "this is not a ticket: a ticket starts with '{PREFIX}'; `dunlin ticket` on a member prints one"
     )]
     NotATicket,
     #[error(

@@ -159,7 +159,7 @@ impl Asking {
         let changed = found != self.probed;
         self.readings = self.readings.wrapping_add(1);
         if changed {
-            tracing::info!(upstreams = ?found, "other names are asked of these resolvers");
+            tracing::info!(upstreams = ?found, "forwarding other DNS queries to");
         }
         if changed || self.readings.is_multiple_of(PROBE_EVERY) {
             self.probed = found;
@@ -201,7 +201,7 @@ impl Asking {
             self.looped.push(upstream);
             tracing::warn!(
                 %upstream,
-                "this resolver sends other names back here, so it is not asked; choose another one with --upstream-dns"
+                "this resolver forwards queries back to this server, so it is not used; choose another one with --upstream-dns"
             );
             self.use_upstreams();
         }

@@ -78,7 +78,7 @@ impl Misbehaviour {
         }
         let count = std::mem::take(&mut offender.count);
         Some(format!(
-            "node {} sent what cannot be used ({count} times since the last warning): {reason}",
+            "node {} sent unusable data ({count} times since the last warning): {reason}",
             peer.short()
         ))
     }

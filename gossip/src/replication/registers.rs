@@ -183,7 +183,7 @@ impl Replication {
     fn warn_no_room(&mut self, node: NodeId, reason: &str, mono: u64) {
         let node = node.short();
         let text = format!(
-            "the register of node {node} is not kept: {reason}. Does a member invent nodes?"
+            "the register of node {node} is not kept: {reason}. A member may be reporting nodes that do not exist."
         );
         self.warn(Topic::NoRoom, &text, mono);
     }

@@ -28,7 +28,7 @@ impl HttpProxy {
         let Some((parsed, (pool, secure))) = found else {
             let service = incoming.service;
             debug!(address, %service, "no service of the cluster has an address that a route names");
-            let text = "this needs another service, which is not there";
+            let text = "this needs another service, which is not available";
             return Err(say(StatusCode::BAD_GATEWAY, text));
         };
         let path = parsed.path.parse::<Uri>();

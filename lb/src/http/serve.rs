@@ -86,7 +86,7 @@ impl HttpProxy {
     ) -> Result<(Known, Response<Answer>), Refusal> {
         let (name, written) = headers::host(&request).map_err(|NoHost| malformed())?;
         if *request.method() == Method::CONNECT {
-            let text = "this is no proxy to elsewhere";
+            let text = "this server is not a forward proxy";
             return Err(say(StatusCode::METHOD_NOT_ALLOWED, text).into());
         }
         // Also by HTTPS: a proxy in front may have sent the authority there.
@@ -108,12 +108,16 @@ impl HttpProxy {
             client: arrival.from.ip(),
         };
         let found = table.router.find(&asked).map_err(|AmbiguousPath| {
-            let text = "this path can be read in several ways; write it without encoded slashes";
+            let text = "this path is ambiguous; write it without encoded slashes";
             say(StatusCode::BAD_REQUEST, text)
         })?;
         let known = found.and_then(|found| Some((table.states.get(found.entry.number)?, found)));
         let Some((state, Found { entry, path })) = known else {
-            return Err(say(StatusCode::NOT_FOUND, "nobody answers here by this name").into());
+            return Err(say(
+                StatusCode::NOT_FOUND,
+                "no service is configured for this host and path",
+            )
+            .into());
         };
         let known = (Arc::clone(entry), Arc::clone(state));
         if let Some(path) = path {
@@ -251,7 +255,10 @@ impl HttpProxy {
         };
         match pool.admit(incoming.arrival.from.ip()) {
             Ok(()) => Ok(pool),
-            Err(TurnedAway::Denied) => Err(say(StatusCode::FORBIDDEN, "not for your address")),
+            Err(TurnedAway::Denied) => Err(say(
+                StatusCode::FORBIDDEN,
+                "access from your address is not allowed",
+            )),
             Err(TurnedAway::Limited) => Err(say(
                 StatusCode::TOO_MANY_REQUESTS,
                 "too many requests; wait a moment",
@@ -268,25 +275,24 @@ pub(super) fn unanswered(error: &NoAnswer, pool: &Pool) -> Box<Response<Answer>>
     debug!(?error, port = %pool.key, "a request has no answer");
     match error {
         NoAnswer::Overflow => {
-            let text = "too many wait for this service; try again later";
+            let text = "too many requests are waiting for this service; try again later";
             say(StatusCode::SERVICE_UNAVAILABLE, text)
         }
         NoAnswer::Late => say(
             StatusCode::GATEWAY_TIMEOUT,
-            "no replica of the service took this",
+            "no replica of the service accepted the request",
         ),
         NoAnswer::Broken => {
             add(&pool.counters.broken, 1);
             say(
                 StatusCode::BAD_GATEWAY,
-                "the service broke off before it answered",
+                "the service closed the connection without answering",
             )
         }
         NoAnswer::Cut(Some(Fault::TooLarge)) => steps::too_large(),
-        NoAnswer::Cut(Some(Fault::Silent)) => say(
-            StatusCode::REQUEST_TIMEOUT,
-            "the request did not come to its end",
-        ),
+        NoAnswer::Cut(Some(Fault::Silent)) => {
+            say(StatusCode::REQUEST_TIMEOUT, "the request was incomplete")
+        }
         NoAnswer::Cut(None) => say(StatusCode::BAD_REQUEST, "the request broke off"),
     }
 }

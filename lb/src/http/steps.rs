@@ -150,7 +150,10 @@ impl Steps {
                 }
                 Step::AllowClients(networks) if networks.iter().any(|n| n.contains(client)) => {}
                 Step::AllowClients(_) => {
-                    return Err(say(StatusCode::FORBIDDEN, "not for your address"));
+                    return Err(say(
+                        StatusCode::FORBIDDEN,
+                        "access from your address is not allowed",
+                    ));
                 }
                 Step::ForwardAuth(auth) => auth.ask(proxy, request, incoming).await?,
                 Step::Rate(rate) => rate.admit(client)?,
@@ -337,7 +340,10 @@ fn fits(headers: &HeaderMap, most: u64) -> Result<(), Box<Response<Answer>>> {
 }
 
 pub(super) fn too_large() -> Box<Response<Answer>> {
-    say(StatusCode::PAYLOAD_TOO_LARGE, "more than may be sent here")
+    say(
+        StatusCode::PAYLOAD_TOO_LARGE,
+        "the request body is too large",
+    )
 }
 
 pub(super) fn set_path<B>(
@@ -353,11 +359,11 @@ pub(super) fn set_path<B>(
 }
 
 fn bad_path() -> Box<Response<Answer>> {
-    say(StatusCode::BAD_REQUEST, "this path cannot be asked for")
+    say(StatusCode::BAD_REQUEST, "this path is not valid")
 }
 
 fn ask_for_password(realm: Option<&str>) -> Box<Response<Answer>> {
-    let mut answer = say(StatusCode::UNAUTHORIZED, "name and password, please");
+    let mut answer = say(StatusCode::UNAUTHORIZED, "user name and password required");
     let text = format!("Basic realm=\"{}\"", realm.unwrap_or("dunlin"));
     if let Ok(value) = HeaderValue::try_from(text) {
         answer.headers_mut().insert(WWW_AUTHENTICATE, value);

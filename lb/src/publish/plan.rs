@@ -38,7 +38,7 @@ pub struct WantedPort {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub enum Unpublishable {
-    #[error("'{0}' is no IP address; write one, or leave it out to publish on all addresses")]
+    #[error("'{0}' is not an IP address; write one, or leave it out to publish on all addresses")]
     BadAddress(String),
     /// Its host address is of the other family than the one this node publishes on.
     #[error(

@@ -369,7 +369,7 @@ impl Ports {
                 .inspect_err(|error| {
                     info!(
                         %error,
-                        "programs of this host that listen on all addresses bar their ports of \
+                        "programs of this host that listen on all addresses block their ports on \
                          virtual addresses"
                     );
                 })
@@ -382,7 +382,9 @@ impl Ports {
             None => steering.listen(place.address),
         };
         let listener = listener
-            .inspect_err(|error| debug!(%error, %place, "no connections can be led here"))
+            .inspect_err(
+                |error| debug!(%error, %place, "connections cannot be redirected to this listener"),
+            )
             .ok()?;
         Some((name, Listening::Tcp(Arc::new(listener))))
     }

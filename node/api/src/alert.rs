@@ -194,7 +194,7 @@ impl AlertAddress {
                 lacks("the address of Gotify lacks the token: https://HOST/message?token=TOKEN")
             }
             AlertService::Mail if self.recipients().is_empty() => lacks(
-                "the address of a mail server lacks who gets the mail: smtp://USER:PASSWORD@HOST:587/?to=MAIL&from=MAIL",
+                "the address of a mail server lacks the recipient: smtp://USER:PASSWORD@HOST:587/?to=MAIL&from=MAIL",
             ),
             AlertService::Mail if !self.sender().contains('@') => {
                 lacks("the address of a mail server lacks the sender: add &from=MAIL")

@@ -55,7 +55,7 @@ pub enum Unit {
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BadAlertRule {
-    #[error("'{0}' compares nothing: write for example 'cpu > 90%' or 'memory > 2GB'")]
+    #[error("'{0}' is not a comparison: write for example 'cpu > 90%' or 'memory > 2GB'")]
     Comparison(String),
     #[error(
         "there is no figure '{0}': use cpu, memory, disk or requests, or a metric as in `dunlin metrics`"
@@ -94,7 +94,7 @@ impl Comparison {
                 "memory and disk are compared in percent or bytes: memory > 90%, memory > 2GB",
             )),
             ("requests", _) => Err(BadAlertRule::Unit(
-                "requests are compared by the second: requests > 100",
+                "requests are compared per second: requests > 100",
             )),
             (_, Unit::None | Unit::Bytes) if is_metric => Ok(()),
             (_, Unit::Percent) if is_metric => Err(BadAlertRule::Unit(

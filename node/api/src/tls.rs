@@ -52,7 +52,7 @@ pub struct Presented {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is no dunlin daemon or client: {0}")]
+#[error("this is not a dunlin daemon or client: {0}")]
 pub struct NotOurs(pub &'static str);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,7 +66,7 @@ pub enum Distrust {
     /// It holds a certificate, but for something else than to be a node.
     #[error("its certificate is for the role '{0}', and only nodes serve the API")]
     NoNode(String),
-    #[error("its certificate is about another key")]
+    #[error("its certificate is for another key")]
     NotItsOwn,
 }
 

@@ -163,7 +163,7 @@ impl RouteUsage {
             Self::Used => "used",
             Self::Trial => "on trial after failures",
             Self::Ejected => "ejected after failures",
-            Self::Full => "has its most connections",
+            Self::Full => "is at its connection limit",
             Self::NotReady => "not ready",
             Self::Leaving => "draining",
             Self::NotWanted => "not wanted any more",

@@ -51,7 +51,7 @@ impl Address {
     /// When it names no place.
     pub fn read(text: &str) -> Result<(Self, Option<(String, String)>), BadAddress> {
         if text.chars().any(char::is_control) || text.len() > 1_000 {
-            return Err(BadAddress(format!("that is no address: {FORMS}")));
+            return Err(BadAddress(format!("that is not an address: {FORMS}")));
         }
         if text.starts_with('/') {
             return Ok((Self::Folder(PathBuf::from(text)), None));
@@ -191,7 +191,7 @@ impl Url {
             Some((more, port)) => {
                 let port = port
                     .parse()
-                    .map_err(|_no_number| bad("has a port that is no number"))?;
+                    .map_err(|_no_number| bad("has a port that is not a number"))?;
                 (&place[..after + more.len()], port)
             }
             None => (place, if tls { 443 } else { 80 }),

@@ -131,7 +131,7 @@ impl Faults {
             (_, Some(noted)) => Err(noted),
             // What was read makes no sense.
             (Ok(Err(error)), None) => Err(Fault::Damaged(brief(&error))),
-            (Err(_panic), None) => Err(Fault::Failed("it was given up half way".to_owned())),
+            (Err(_panic), None) => Err(Fault::Failed("it was aborted".to_owned())),
         }
     }
 }

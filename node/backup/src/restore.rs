@@ -48,7 +48,7 @@ impl Repository {
         };
         let target = target
             .to_str()
-            .ok_or_else(|| Fault::Failed("a name there is no text".to_owned()))?;
+            .ok_or_else(|| Fault::Failed("a name in it is not valid text".to_owned()))?;
         let mut options = RestoreOptions::default();
         options.numeric_id = true;
         // The type of this option has no name outside of the library.
@@ -113,7 +113,7 @@ fn below(snapshot: &SnapshotFile, path: &Path) -> Result<String, Fault> {
             Component::Normal(name) => {
                 let name = name
                     .to_str()
-                    .ok_or_else(|| Fault::Unknown("that path is no text".to_owned()))?;
+                    .ok_or_else(|| Fault::Unknown("that path is not valid text".to_owned()))?;
                 place.push('/');
                 place.push_str(name);
             }

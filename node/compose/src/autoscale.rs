@@ -49,7 +49,7 @@ pub(super) fn autoscale(report: &mut Report, view: &View<'_>) -> Option<Autoscal
     };
     autoscale.max = max?;
     if !targets {
-        let hint = "write 'targets:' with what one replica shall have to do, such as \
+        let hint = "write 'targets:' with the load per replica, such as \
                     'connections: 100' or 'cpu: 70%'";
         report.fault_hint(view, "autoscale has no target", hint);
         return None;

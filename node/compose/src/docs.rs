@@ -7,15 +7,15 @@ use super::support::{SECTIONS, Section, Support};
 const INTRODUCTION: &str = "\
 # Compose files
 
-Generated from `node/compose/src/support/`; `UPDATE=1 cargo test -p dunlin-compose` writes it anew.
+Generated from `node/compose/src/support/`; `UPDATE=1 cargo test -p dunlin-compose` regenerates it.
 
-`dunlin deploy` reads [Compose](https://compose-spec.io) files. This page has every key of the specification. Honoured keys mean what it says, but for the
+`dunlin deploy` reads [Compose](https://compose-spec.io) files. This page has every key of the specification. Honoured keys mean what the specification says, except for the
 remarks here. The others are
 
 | | |
 |---|---|
 | ignored | no effect; a warning names the key |
-| not needed | no effect and no warning: what it asks for is so in any case, or matters elsewhere |
+| not needed | no effect and no warning: Dunlin behaves that way anyway, or the key does not apply to it |
 | refused | the deploy fails, since leaving the key out would deploy something else |
 
 Unknown keys fail with the nearest known key as a hint, except those that start with `x-`. All faults of a file are reported at once, with line and column.

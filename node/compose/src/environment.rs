@@ -117,7 +117,7 @@ fn env_file(
 ) {
     let path = Path::new(wanted.path);
     if !path.is_absolute() && scope.directory.is_none() {
-        let text = "a relative env_file needs a Compose file that stands in a directory";
+        let text = "a relative env_file needs a Compose file that is in a directory";
         let hint = "name the file instead of passing it through standard input";
         report.fault_hint(view, text, hint);
         return;

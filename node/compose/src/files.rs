@@ -51,9 +51,10 @@ fn decoded(bytes: Vec<u8>) -> Result<String, String> {
         let text: Result<String, _> = char::decode_utf16(units).collect();
         match text {
             Ok(text) if rest.is_empty() => Ok(text),
-            Ok(_) | Err(_) => {
-                Err("its mark says UTF-16, but it is none; save it as UTF-8".to_owned())
-            }
+            Ok(_) | Err(_) => Err(
+                "it has a UTF-16 byte order mark, but is not valid UTF-16; save it as UTF-8"
+                    .to_owned(),
+            ),
         }
     };
     match bytes[..] {

@@ -148,7 +148,7 @@ fn set<T>(slot: &mut T, value: Option<T>) {
 
 fn positive(report: &mut Report, view: &View<'_>) -> Option<u64> {
     report.parsed(view, |text| match duration_ms(text)? {
-        0 => Err(format!("'{text}' must be longer than nothing")),
+        0 => Err(format!("'{text}' must be longer than zero")),
         ms => Ok(ms),
     })
 }

@@ -92,7 +92,7 @@ fn host_name(text: &str) -> Result<String, String> {
     match is_host(&name) {
         true => Ok(name),
         false => Err(format!(
-            "'{text}' is no host name; write it as in 'app.example.org', or '*.example.org' for all names one label below"
+            "'{text}' is not a host name; write it as in 'app.example.org', or '*.example.org' for all names one label below"
         )),
     }
 }

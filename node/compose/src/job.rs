@@ -194,7 +194,7 @@ pub(super) fn completed(report: &mut Report, job: &mut Job, said: Said, replicas
     if !said.completions {
         set(&mut job.completions, number);
     } else if number.is_some_and(|number| number != job.completions) {
-        let text = "the number was ignored: x-dunlin.job.completions goes before it";
+        let text = "the number was ignored: x-dunlin.job.completions overrides it";
         report.warn(at, path, text);
     }
 }

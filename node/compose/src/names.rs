@@ -82,8 +82,7 @@ pub(super) fn add(
     let fits = name.len() <= 253
         && labels.all(|label| (1..=63).contains(&label.len()) && label.bytes().all(inner));
     if !fits {
-        let text =
-            format!("{key} is not honoured for '{name}': no program can ask for such a name");
+        let text = format!("{key} is not honoured for '{name}': it is not a valid DNS name");
         report.warn(field.at(), &field.path, text);
         return;
     }

@@ -82,8 +82,8 @@ fn settings(
             "driver" => {
                 let driver = report.given(&value);
                 if driver.is_some_and(|driver| !PLAIN_DRIVERS.contains(&driver)) {
-                    let text = "driver is not honoured yet and was ignored: a network here says \
-                                which services reach each other, and no more";
+                    let text = "driver is not honoured yet and was ignored: a network here only \
+                                decides which services reach each other";
                     report.warn_key(&value, text);
                 }
             }
@@ -197,7 +197,7 @@ fn cidr(text: &str) -> Result<Cidr, String> {
 
 fn address<A: FromStr>(text: &str) -> Result<A, String> {
     text.parse().map_err(|_bad| {
-        format!("'{text}' is no address of this kind, such as 172.20.0.2 or fd00::2")
+        format!("'{text}' is not an address of this kind, such as 172.20.0.2 or fd00::2")
     })
 }
 

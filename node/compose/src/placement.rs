@@ -90,7 +90,7 @@ pub(super) fn constraint(report: &mut Report, view: &View<'_>) -> Option<Constra
         }
     };
     if let Some(hint) = key_hint(constraint.key()) {
-        let text = format!("'{}' is nothing that nodes have", constraint.key());
+        let text = format!("'{}' is not a node attribute", constraint.key());
         report.fault_hint(view, text, hint);
         return None;
     }

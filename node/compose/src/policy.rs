@@ -75,7 +75,7 @@ fn follow(report: &mut Report, view: &View<'_>, policy: &mut Policy) {
         let hint = "write 'every: 5m' beside the tag";
         report.fault_hint(
             view,
-            "it does not say how often the registry is asked",
+            "it does not say how often to check the registry",
             hint,
         );
     }
@@ -89,7 +89,7 @@ fn interval(text: &str) -> Result<u64, String> {
     let ms = duration_ms(text)?;
     match Policy::FOLLOW_MS.contains(&ms) {
         true => Ok(ms),
-        false => Err(format!("'{text}' is no time from 30s to 7 days")),
+        false => Err(format!("'{text}' is not a time from 30s to 7 days")),
     }
 }
 

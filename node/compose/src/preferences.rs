@@ -133,7 +133,11 @@ fn preference(report: &mut Report, key: &ServiceKey, view: &View<'_>) -> Option<
         }
         (None, _) => {
             let hint = "write 'service: db' or 'constraint: node.labels.disk == ssd', and a weight";
-            report.fault_hint(view, "a preference prefers nothing", hint);
+            report.fault_hint(
+                view,
+                "a preference has neither a service nor a constraint",
+                hint,
+            );
             None
         }
     }
@@ -178,7 +182,7 @@ fn spread(report: &mut Report, view: &View<'_>) -> Option<SpreadRule> {
 fn node_key(report: &mut Report, view: &View<'_>) -> Option<String> {
     let text = report.line(view)?;
     if let Some(hint) = key_hint(text) {
-        report.fault_hint(view, format!("'{text}' is nothing that nodes have"), hint);
+        report.fault_hint(view, format!("'{text}' is not a node attribute"), hint);
         return None;
     }
     debug_assert!(Constraint::is_known_key(text), "what has no hint is known");

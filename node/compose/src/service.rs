@@ -447,7 +447,7 @@ impl<'n> Reader<'n> {
         if let Some((policy, said)) = &self.deployment.restart {
             let differs = |(other, _): &(RestartPolicy, _)| other.condition != policy.condition;
             if let Some(field) = field.filter(|_| of_service.as_ref().is_some_and(differs)) {
-                let text = "restart was ignored: deploy.restart_policy goes before it";
+                let text = "restart was ignored: deploy.restart_policy overrides it";
                 report.warn_key(field, text);
             }
             self.spec.restart = policy.clone();
@@ -534,7 +534,7 @@ impl<'n> Reader<'n> {
             let hint = "name the version that runs first, such as 1.4 or 1.4-alpine";
             report.fault_hint(
                 image,
-                "a range of versions is followed from a tag that is none",
+                "a version range needs an image whose tag is a version",
                 hint,
             );
         }

@@ -235,8 +235,8 @@ impl Loader<'_, '_> {
             let hint = "YAML is indented with spaces, never with tabs";
             self.report.error_hint(at, &path, text, hint);
         } else if odd {
-            let hint = "there is a blank that YAML takes for a letter, as web pages and word \
-                        processors write them: type it anew";
+            let hint = "this line has a non-standard space, as web pages and word processors \
+                        write them: replace it with a plain space";
             self.report.error_hint(at, &path, text, hint);
         } else if self
             .source
@@ -261,7 +261,7 @@ impl Loader<'_, '_> {
             _ => {
                 let path = self.path();
                 let text = format!("the tag {tag} is not supported");
-                let hint = "Compose knows '!reset' and '!override'";
+                let hint = "Compose supports '!reset' and '!override'";
                 self.report.error_hint(at, &path, text, hint);
                 MergeTag::None
             }
@@ -336,7 +336,7 @@ impl Loader<'_, '_> {
     fn alias(&mut self, at: Position, anchor: usize) -> Result<(), Fatal> {
         let Some(node) = self.anchors.get(&anchor).map(Rc::clone) else {
             let path = self.path();
-            let text = "this alias stands inside the value that it names";
+            let text = "this alias is inside the value that it refers to";
             self.report.error(at, &path, text);
             return Err(Fatal);
         };

@@ -301,7 +301,7 @@ fn copies(text: &str) -> Result<u32, String> {
     let copies = copies.filter(|copies| *copies <= Standby::MAX_COPIES);
     copies.ok_or_else(|| {
         format!(
-            "'{text}' is no number of copies from 0 to {}",
+            "'{text}' is not a number of copies from 0 to {}",
             Standby::MAX_COPIES
         )
     })
@@ -498,7 +498,7 @@ fn bind(report: &mut Report, scope: &Scope<'_>, view: &View<'_>, path: &str) -> 
     let full = match path.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => {
             let Some(home) = scope.variables.get("HOME") else {
-                report.fault(view, "HOME is not set, so '~' means nothing");
+                report.fault(view, "HOME is not set, so '~' cannot be expanded");
                 return None;
             };
             PathBuf::from(format!("{home}{rest}"))

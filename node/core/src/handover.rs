@@ -237,7 +237,7 @@ impl Handover {
                 Event::Cancelled,
             ) => (step, Action::Return("it was cancelled".to_owned())),
             (Step::Stopping { .. }, Event::Due) if is_due => {
-                let why = "what writes to the data did not stop in time";
+                let why = "the replicas that write to the data did not stop in time";
                 (step, Action::Return(why.to_owned()))
             }
             (Step::Finishing { .. }, Event::Due) if is_due => {

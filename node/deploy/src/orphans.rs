@@ -87,7 +87,7 @@ fn leave<'s>(
         {
             has_data = true;
             reasons.push(format!(
-                "'{}' goes on with '{}'",
+                "'{}' continues with '{}'",
                 other.name(),
                 mount.source
             ));
@@ -99,7 +99,7 @@ fn leave<'s>(
         for mount in spec.volumes.iter().filter(|_| is_new).filter(both_own) {
             has_data |= runs;
             reasons.push(format!(
-                "each replica of '{}' goes on with a copy of its '{}'",
+                "each replica of '{}' continues with a copy of its '{}'",
                 other.name(),
                 mount.source
             ));

@@ -30,7 +30,7 @@ pub(crate) fn settle(
         project.origin.has_namespace = false;
         if !has_made(&project.name, default, snapshot) {
             notes.push(format!(
-                "project '{}' stays in the namespace '{default}', where it is since an earlier release",
+                "project '{}' stays in the namespace '{default}', where an earlier release put it",
                 project.name
             ));
         }

@@ -113,7 +113,7 @@ pub(crate) fn last_words(replica: &Replica) -> String {
             .map_or_else(String::new, sentence);
     };
     let how = match exit.oom {
-        true => "It needed more memory than it may have".to_owned(),
+        true => "It exceeded its memory limit".to_owned(),
         false => format!("Its program ended with code {}", exit.code),
     };
     let last = exit
@@ -163,14 +163,15 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
         NodeState::Suspect => Some(Item {
             state: State::Wait,
             title: title("does not answer"),
-            reason: "If it stays so, the others take over its replicas within seconds.".to_owned(),
+            reason: "If this continues, the others take over its replicas within seconds."
+                .to_owned(),
             button: button("See what it runs"),
             command,
         }),
         NodeState::Alive if !node.disk_ok => Some(Item {
             state: State::Fail,
             title: title("cannot write to its disk"),
-            reason: format!("{name} keeps what it runs, and stores no changes."),
+            reason: format!("{name} keeps running its replicas, but cannot store changes."),
             button: button("See the node"),
             command: "dunlin doctor".to_owned(),
         }),

@@ -102,7 +102,7 @@ impl Events {
             section aria-labelledby="told" {
                 div.bar { h2 #told { "Who is notified" } }
                 @if self.alerts.receivers.is_empty() {
-                    (empty("Nobody is notified when something is wrong.", "dunlin alert add NAME URL"))
+                    (empty("No receiver is notified when something is wrong.", "dunlin alert add NAME URL"))
                 } @else {
                     ul.acts { @for receiver in &self.alerts.receivers { li { (self::receiver(receiver, frame)) } } }
                     p.gap { (command("dunlin alert add NAME URL")) }

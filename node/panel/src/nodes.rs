@@ -278,7 +278,7 @@ impl Nodes {
             section aria-labelledby="windows" {
                 div.bar { h2 #windows { "Maintenance" } }
                 @if planned.is_empty() {
-                    (empty("No node is worked on. Dunlin drains a node for its window and gives it work again afterwards.", "dunlin maintenance add --for 2h NODE"))
+                    (empty("No maintenance is scheduled. Dunlin drains a node for its window and gives it work again afterwards.", "dunlin maintenance add --for 2h NODE"))
                 } @else {
                     dl.facts {
                         @for node in planned { dt { (words::plain(&node.name)) } dd { "until " @if let Some(until) = node.maintenance.until { (words::date(until)) } } }
@@ -322,7 +322,7 @@ fn gone(node: &Node, frame: &Frame) -> Markup {
     html! {
         section aria-labelledby="gone" {
             div.bar { h2 #gone { "If " (name) " does not come back" } }
-            p { "Restore volumes whose data only it has. Then remove the node: the cluster refuses its key from then on." }
+            p { "Restore volumes that have their only copy on it. Then remove the node: the cluster refuses its key from then on." }
             @if !frame.person.may_manage() { p.gap { (status(State::Deny, "Only an admin may remove a node.")) } }
             p.gap { (command(format!("dunlin remove {}", words::shell_word(&node.name)))) }
         }

@@ -117,13 +117,15 @@ pub(crate) fn of_node(node: &Node, now: u64) -> (State, String) {
         (NodeState::Left, _) => (State::Off, "has left".to_owned()),
         (NodeState::Suspect, _) => (State::Wait, "does not answer".to_owned()),
         (NodeState::Alive, _) if !node.disk_ok => {
-            (State::Fail, "its disk takes no writes".to_owned())
+            (State::Fail, "its disk refuses writes".to_owned())
         }
         (NodeState::Alive, _) if node.maintenance.until.is_some() => {
             (State::Off, "maintenance".to_owned())
         }
         (NodeState::Alive, Availability::Drained) => (State::Off, "drained".to_owned()),
-        (NodeState::Alive, Availability::Cordoned) => (State::Off, "takes nothing new".to_owned()),
+        (NodeState::Alive, Availability::Cordoned) => {
+            (State::Off, "takes no new replicas".to_owned())
+        }
         (NodeState::Alive, Availability::Active) => (State::Ok, up()),
     }
 }

@@ -56,8 +56,8 @@ impl Volumes {
                 let lack = if unsaved == 1 { "lacks" } else { "lack" };
                 format!("{unsaved} of {all} volumes {lack} a new backup")
             }
-            (1, 0, _) => "The volume is well".to_owned(),
-            (all, 0, _) => format!("All {all} volumes are well"),
+            (1, 0, _) => "The volume is healthy".to_owned(),
+            (all, 0, _) => format!("All {all} volumes are healthy"),
         };
         let content = html! {
             h1 { (title) }
@@ -185,7 +185,7 @@ impl Volumes {
                         p { label for="as" { "Into the new volume" } " " input #as name="as" required placeholder="namespace/name"; }
                         button name="do" value="restore" { "Restore" }
                     }
-                    p.note.soft { "What there is stays as it is: the data goes into a new volume." }
+                    p.note.soft { "Existing data is not changed: the data goes into a new volume." }
                 }
             }
         }

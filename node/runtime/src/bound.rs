@@ -35,7 +35,7 @@ fn check_one(files: &NeededFiles) -> Result<(), StartError> {
         }
         None if is_missing => Err(StartError::transient(format!(
             "its files are not where they were, in {}: mount that again, restore them, or make the \
-             folder to begin anew",
+             folder to start empty",
             path.display()
         ))),
         Some(_) | None => Ok(()),

@@ -161,7 +161,7 @@ impl Dispatch {
         match (self.entries.get(&id), order) {
             (Some(Entry::Active(orders)), order) => {
                 if orders.try_send(order).is_err() {
-                    warn!(slot = %id.slot, "dropped an order: too many wait for this attempt");
+                    warn!(slot = %id.slot, "dropped a command: too many are queued for this attempt");
                 }
             }
             (Some(Entry::Ended(ending)), Order::Start(..) | Order::Stop { .. }) => {

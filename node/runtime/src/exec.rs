@@ -65,4 +65,4 @@ pub struct ExecStdio {
 }
 
 /// Reason given when the client disconnected from a command.
-pub(super) const CUT: &str = "nobody waits for it any more";
+pub(super) const CUT: &str = "the client has disconnected";

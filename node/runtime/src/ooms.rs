@@ -77,7 +77,7 @@ pub async fn watch(
         (seen, event) = match looked.await {
             Ok(looked) => looked,
             Err(error) => {
-                tracing::error!(%error, "the look for what was killed for its memory failed");
+                tracing::error!(%error, "cannot check for processes that were killed for lack of memory");
                 return stop.cancelled().await;
             }
         };

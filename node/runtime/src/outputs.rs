@@ -109,7 +109,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
         .custom_flags(i32::try_from(flags.bits()).unwrap_or(0))
         .open(path)?;
     if !file.metadata()?.is_file() {
-        return Err(io::Error::other("it is no file any more"));
+        return Err(io::Error::other("it is no longer a file"));
     }
     let mut bytes = Vec::new();
     let most = u64::try_from(MAX_OUTPUT_BYTES).unwrap_or(u64::MAX);

@@ -106,7 +106,7 @@ impl ProcessRuntime {
         let name = config.node.short();
         let cgroups = blocking(move || Hierarchy::detect(&name))
             .await
-            .unwrap_or_else(|| Err("finding out failed".to_owned()));
+            .unwrap_or_else(|| Err("cannot find out whether limits can be enforced".to_owned()));
         Ok(Self {
             inner: Arc::new(Inner {
                 workloads,

@@ -109,7 +109,7 @@ fn start(paths: &Paths) -> Result<(launch::Launched, File), Refusal> {
     // Only now: a daemon that found the lock free has drawn its conclusion, or made the directory
     // anew for another supervisor.
     if paths.exit().exists() {
-        return Err(Refusal::transient("it was given up before it had started"));
+        return Err(Refusal::transient("it was cancelled before it had started"));
     }
     let spec: LaunchSpec = read_json(&paths.spec())
         .map_err(|e| Refusal::transient(format!("cannot read {}: {e}", paths.spec().display())))?;

@@ -36,7 +36,7 @@ impl VolumeRoot {
         let swept = tokio::task::spawn_blocking(move || sweep(&self.0)).await;
         if !matches!(swept, Ok(Ok(()))) {
             tracing::warn!(
-                "not everything could be deleted that an earlier daemon has left of volumes"
+                "some volume data that an earlier daemon left behind could not be deleted"
             );
         }
     }

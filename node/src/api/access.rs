@@ -169,7 +169,7 @@ impl Caller {
             }
             (false, Need::Write | Need::WriteIn) => Err(self.refuse("change services")),
             (false, Need::Everywhere) => Err(self.refuse("change nodes")),
-            (false, Need::Admin) => Err(self.refuse("do what only admins do")),
+            (false, Need::Admin) => Err(self.refuse("perform admin operations")),
         }
     }
 

@@ -107,7 +107,7 @@ pub(super) async fn silence(
     Body(request): Body<SilenceRequest>,
 ) -> Answer<ChangeResponse> {
     if request.for_ms > MAX_SILENCE_MS {
-        let text = "a receiver is silent for a year at most; `dunlin alert rm` removes it";
+        let text = "a receiver can be silenced for a year at most; `dunlin alert rm` removes it";
         return Err(Failure::new(ErrorCode::Invalid, text));
     }
     let (_, item, known) = Purpose::Alerts.find(&context, path).await?;

@@ -56,7 +56,7 @@ fn role(authority: &dyn Authority, client: &Presented, now: Seconds) -> Result<C
     let verified = proof.chain.verify_at(&ours.root, now);
     let verified = verified.map_err(|bad| format!("your certificate is not valid: {bad}"))?;
     if verified.subject != client.key {
-        return Err("your certificate is about another key than yours".to_owned());
+        return Err("your certificate is for another key than yours".to_owned());
     }
     if authority.is_revoked(&client.key) {
         return Err("your key was removed from the cluster by an admin".to_owned());
@@ -69,6 +69,6 @@ fn role(authority: &dyn Authority, client: &Presented, now: Seconds) -> Result<C
     }
     match verified.role() {
         Some(role) => Ok(Caller::certified(client.key, role.clone())),
-        None => Err("your certificate is for no person".to_owned()),
+        None => Err("your certificate is not a user certificate".to_owned()),
     }
 }

@@ -110,7 +110,7 @@ async fn may_add(
     let (known, may, node, recipients) = found.await?;
     if known {
         let text = format!("there is a backup target '{name}' already");
-        let hint = format!("`dunlin backup target rm {name}` forgets it; its backups stay");
+        let hint = format!("`dunlin backup target rm {name}` removes it; its backups stay");
         return Err(Failure(
             ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
         ));
@@ -347,7 +347,7 @@ async fn choose(
         for fault in &list.faults {
             text.push_str(&format!("; {fault}"));
         }
-        let hint = "`dunlin backup ls` lists those that there are";
+        let hint = "`dunlin backup ls` lists the backups";
         Failure(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint))
     })
 }
@@ -382,8 +382,9 @@ fn destination(engine: &Engine, volume: &VolumeId, order: &RestoreOrder) -> Resu
     }
     let home = home.filter(|home| home.health == NodeHealth::Alive);
     if home.is_none() && order.path.is_some() && order.to.is_none() {
-        let text =
-            format!("no node that answers has volume {volume}, so a part of it would be all of it");
+        let text = format!(
+            "no node that answers has volume {volume}, so the restored part would become the whole volume"
+        );
         let hint = "restore the whole volume, or the part as a new one with --as";
         return Err(Failure(
             ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),

@@ -43,7 +43,7 @@ pub(super) async fn exec(
     let mut input = Input::new(request.into_body());
     let start = match timeout(FIRST, input.next()).await {
         Ok(Ok(Some(ExecFrame::Start(start)))) => *start,
-        Ok(Ok(_)) => return Err(bad("the request does not begin with what to run")),
+        Ok(Ok(_)) => return Err(bad("the request does not begin with the command to run")),
         Ok(Err(error)) => return Err(bad(&error)),
         Err(_elapsed) => return Err(bad("the request does not say what to run")),
     };
@@ -107,7 +107,7 @@ fn answer(
             }
             Ok(Ok(None)) => Some((Some(lost(&to, "it has closed the stream")), None)),
             Ok(Err(error)) => Some((Some(lost(&to, &error)), None)),
-            Err(_elapsed) => Some((Some(lost(&to, "nothing is heard from it")), None)),
+            Err(_elapsed) => Some((Some(lost(&to, "it has stopped answering")), None)),
         }
     });
     let outputs = stream::once(std::future::ready(Some(first))).chain(outputs);
@@ -205,7 +205,7 @@ fn find(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Result<Fou
         });
     let Some((register, claim)) = best else {
         let text = format!("{service}{wanted} does not run now");
-        let hint = format!("`dunlin ps {service}` says what it does instead");
+        let hint = format!("`dunlin ps {service}` shows its state");
         let body = ErrorBody::new(ErrorCode::Refused, text).with_hint(hint);
         return Err(Failure(body));
     };

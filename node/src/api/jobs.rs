@@ -200,7 +200,7 @@ pub(super) fn progress(service: &Service) -> Option<(u32, u32, Option<String>)> 
         .filter(|r| r.outcome != Outcome::Succeeded);
     let why = failed.map(|result| {
         let reason = result.reason.as_deref().unwrap_or("no reason was recorded");
-        format!("its run has not ended well: {reason}")
+        format!("its run did not succeed: {reason}")
     });
     Some((job.completions, count(state.done.len()), why))
 }

@@ -36,7 +36,7 @@ impl LocalAuthenticator {
             Ok(peer) => self.judge(peer.uid(), peer.gid()),
             Err(error) => Caller::anonymous(
                 None,
-                format!("the kernel does not say who you are: {error}"),
+                format!("the kernel does not report the caller's identity: {error}"),
             ),
         }
     }

@@ -103,7 +103,7 @@ pub(super) async fn read_here(
 fn filter(grep: Option<&str>, since: u64) -> Result<LogFilter, String> {
     let pattern = grep.map(|grep| {
         let pattern = LogPattern::new(grep);
-        pattern.ok_or("this is no regular expression, or too large a one")
+        pattern.ok_or("the regular expression is invalid or too large")
     });
     let pattern = pattern.transpose()?;
     Ok(LogFilter { since, pattern })

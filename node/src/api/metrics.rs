@@ -168,7 +168,7 @@ fn of_daemon(text: &mut Text, node: &Node) {
     text.one(
         "dunlin_local_health",
         Kind::Gauge,
-        "How ill this node believes itself to be, from 0 (healthy) to 4.",
+        "This node's estimate of its own health, from 0 (healthy) to 4.",
         node.health,
     );
     text.one(
@@ -198,12 +198,12 @@ fn of_replication(text: &mut Text, node: &Node) {
     for (name, help, count) in [
         (
             "dunlin_replication_changes_taken_total",
-            "Changes of other nodes taken over.",
+            "Changes of other nodes that were applied.",
             counts.changes_taken,
         ),
         (
             "dunlin_replication_registers_taken_total",
-            "Newer reports of other nodes taken over.",
+            "Newer reports of other nodes that were applied.",
             counts.registers_taken,
         ),
         (
@@ -213,7 +213,7 @@ fn of_replication(text: &mut Text, node: &Node) {
         ),
         (
             "dunlin_replication_pushes_sent_total",
-            "News sent to peers.",
+            "Updates pushed to peers.",
             counts.pushes_sent,
         ),
         (
@@ -245,7 +245,7 @@ const COUNTERS: [(&str, &str, Read); 7] = [
     ),
     (
         "dunlin_proxy_requests_total",
-        "What clients have said first, or after an answer: requests, of protocols that take turns.",
+        "Requests, counted as the first data that a client sends on a connection or after an answer.",
         |t| t.requests,
     ),
     (
@@ -268,7 +268,7 @@ const COUNTERS: [(&str, &str, Read); 7] = [
     ),
     (
         "dunlin_proxy_dropped_datagrams_total",
-        "UDP datagrams of clients that found no room.",
+        "UDP datagrams of clients that were dropped for lack of room.",
         |t| t.dropped,
     ),
 ];
@@ -306,7 +306,7 @@ fn of_proxies(text: &mut Text, ports: &[PortView]) {
         ),
         (
             "dunlin_proxy_cut_total",
-            "Connections that did not come to their own end, by reason.",
+            "Connections that were aborted, by reason.",
             &ENDED[..],
         ),
     ];
@@ -381,14 +381,14 @@ fn of_names(text: &mut Text, names: &DnsTally) {
     };
     family(
         "dunlin_dns_queries_total",
-        "DNS queries of those who are let in, by transport.",
+        "DNS queries of allowed clients, by transport.",
         "transport",
         &[("udp", names.udp), ("tcp", names.tcp)],
     );
     family(
         "dunlin_dns_outcomes_total",
-        "What became of them: found, denied (no such name), refused, failed, others were asked, or \
-         silence.",
+        "DNS queries by outcome: found, denied (no such name), refused, failed, forwarded, or not \
+         answered.",
         "outcome",
         &[
             ("found", names.found),
@@ -422,12 +422,12 @@ fn of_node_link(text: &mut Text, node_link: &NodeLinkView) {
         ),
         (
             "dunlin_hop_refused_total",
-            "Those that no replica here took.",
+            "Connections from other nodes that no replica here accepted.",
             node_link.served.unserved + node_link.served.overflowed,
         ),
         (
             "dunlin_hop_broken_total",
-            "Those that broke.",
+            "Connections from other nodes that broke.",
             node_link.served.broken,
         ),
         (

@@ -168,9 +168,9 @@ fn joined(info: &NodeInfo, alone: bool) -> Check {
         if alone {
             "this node is the only one"
         } else {
-            "other members are heard"
+            "other members answer"
         },
-        &format!("nobody answers at {}", asked.join(", ")),
+        &format!("no member answers at {}", asked.join(", ")),
         "start a member there, let UDP pass both ways, or join with a newer ticket",
     )
 }
@@ -250,8 +250,8 @@ fn clock<'a>(all: impl Iterator<Item = &'a Verified>, now: Seconds) -> Check {
         behind <= SKEW_SECONDS,
         "not behind the cluster's certificates",
         &format!("{} behind the certificates of this node", in_words(behind)),
-        "set the clock of this host, as with `timedatectl set-ntp true`; if it is right, that of the host \
-         which let this one in was ahead",
+        "set the clock of this host, as with `timedatectl set-ntp true`; if it is right, the \
+         clock of the host that admitted this one was ahead",
     )
 }
 

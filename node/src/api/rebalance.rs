@@ -80,9 +80,12 @@ fn show(engine: &Engine, planned: &Move) -> PlannedMove {
         from: name(engine, planned.from),
         to: name(engine, planned.to),
         why: match planned.gain {
-            Gain::Evenness(_) => "it would be spread more evenly over labels".to_owned(),
+            Gain::Evenness(_) => {
+                "spreads the service's replicas more evenly over labels".to_owned()
+            }
             Gain::Company(_) => {
-                "it shares its node with more of its kind, or the other is preferred".to_owned()
+                "spreads the service's replicas more evenly, or the other node is preferred"
+                    .to_owned()
             }
             Gain::Room(ppm) => format!("its node is fuller by {} points", ppm / 10_000),
         },

@@ -160,7 +160,7 @@ impl TlsServer {
         tokio::select! {
             () = converse => {}
             () = self.until_unwelcome(client.as_ref()) => {
-                tracing::info!(%from, "an API connection is closed: its certificate is no longer good");
+                tracing::info!(%from, "an API connection is closed: its certificate is no longer valid");
             }
         }
     }

@@ -91,9 +91,7 @@ impl Member {
         };
         if self.record.as_ref().is_some_and(|record| record.has_root) {
             return refuse(
-                format!(
-                    "the root key lies on {name}, and makes an admin's host of it at every start"
-                ),
+                format!("the root key is on {name}, which makes that host an admin at every start"),
                 format!("move it to a safe place first: `dunlin root export FILE` on {name}"),
             );
         }
@@ -109,7 +107,7 @@ impl Member {
         if self.node.this && *role != Role::Node {
             return refuse(
                 format!(
-                    "{name} would end the certificate by which it gives itself the role '{role}'"
+                    "{name} would revoke the certificate that it needs to give itself the role '{role}'"
                 ),
                 format!("do it on {}, or use --role node", self.others.join(" or ")),
             );
@@ -143,7 +141,7 @@ impl Member {
             (Role::Node, _) => None,
             (Role::Admin, Some(root)) => Some(issue_admin(root, key, begin)),
             (Role::Admin, None) if !admin.may_make_admins() => {
-                let text = "this node is an admin's by the word of too many others to make one more: do it on another admin's host";
+                let text = "this node's certificate chain is too long to make another admin: do it on another admin host";
                 return Err(Failure::new(ErrorCode::Refused, text));
             }
             _ => Some(issue_role(cluster, admin, key, role.clone(), begin)),
@@ -243,7 +241,7 @@ async fn wait(context: &Context, node: &Node, role: &Role) -> Option<String> {
                 ));
             }
             Ok(_) | Err(_) if began.elapsed() > PATIENCE => {
-                return Some(format!("{name} has not heard of it yet"));
+                return Some(format!("{name} has not received the change yet"));
             }
             Ok(_) | Err(_) => tokio::time::sleep(ASK_EVERY).await,
         }
@@ -264,7 +262,7 @@ async fn refuse_older(context: &Context) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "{} runs an older version, which would go on taking changes by the old role",
+        "{} runs an older version, which would keep accepting changes made with the old role",
         older.join(", ")
     );
     let body = ErrorBody::new(ErrorCode::Refused, message);
@@ -322,8 +320,8 @@ pub(super) fn root_key(nodes: &[Node]) -> Check {
         "root key",
         CheckStatus::Warn,
         holders.is_empty() || nodes.len() < 2,
-        "is on no host that could be lost alone",
-        &format!("lies in plain text on {names}: whoever gets that disk gets the cluster"),
+        "is not on a host of a multi-node cluster",
+        &format!("is stored in plain text on {names}: anyone with that disk controls the cluster"),
         &format!("on {names}: `dunlin root export FILE`, and keep FILE apart from the cluster"),
     )
 }

@@ -35,7 +35,7 @@ pub(super) const DRAIN: Duration = Duration::from_secs(2);
 pub enum BindError {
     #[error("another daemon answers on {0}: choose another --api, or stop that one")]
     InUse(PathBuf),
-    #[error("{0} exists and is no socket: choose another --api")]
+    #[error("{0} exists and is not a socket: choose another --api")]
     NotASocket(PathBuf),
     #[error("cannot listen on TCP {address} for the API: {source}; choose another --api-listen")]
     Remote {

@@ -103,7 +103,7 @@ pub(super) async fn remove(
     if !query.force && node == me {
         return Err(Failure::new(
             ErrorCode::Refused,
-            "this is the node you are speaking to: `dunlin leave` takes it out with a goodbye; to remove it for good, ask another node, or add --force".to_owned(),
+            "this is the node you are connected to: `dunlin leave` takes it out gracefully; to remove it for good, ask another node, or add --force".to_owned(),
         ));
     }
     let command = Command::Trust(TrustCommand::Revoke {

@@ -187,8 +187,8 @@ fn again(removed: RemovedService) -> [Command; 2] {
 
 impl Found {
     fn nothing(&self) -> ErrorBody {
-        let text = format!("nothing was removed that is named '{}'", self.name);
-        let hint = "services come back for seven days, data for one: name a service, a project, or a volume \
+        let text = format!("nothing named '{}' was removed", self.name);
+        let hint = "removed services can be restored for seven days, data for one day: name a service, a project, or a volume \
                     with its namespace";
         ErrorBody::new(ErrorCode::NoSuchService, text).with_hint(hint)
     }
@@ -315,7 +315,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
             Ok(Ok(Some(_))) => {}
             Ok(Ok(None)) => return Err(unreachable(to, &"it has closed the stream")),
             Ok(Err(error)) => return Err(unreachable(to, &error)),
-            Err(_elapsed) => return Err(unreachable(to, &"nothing is heard from it")),
+            Err(_elapsed) => return Err(unreachable(to, &"it has stopped answering")),
         }
     }
     serde_json::from_slice(&answer).map_err(|error| unreachable(to, &error))

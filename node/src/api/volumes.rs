@@ -246,7 +246,7 @@ async fn heard(
         Ok(Ok(Some(frame))) => Ok(frame),
         Ok(Ok(None)) => Err(unreachable(from, &"it has closed the stream")),
         Ok(Err(error)) => Err(unreachable(from, &error)),
-        Err(_elapsed) => Err(unreachable(from, &"nothing is heard from it")),
+        Err(_elapsed) => Err(unreachable(from, &"it has stopped answering")),
     }
 }
 
@@ -428,7 +428,8 @@ fn destination(
     let home = known.as_ref().and_then(|known| known.copies.first());
     if let Some(copy) = home.filter(|_| !target.force) {
         let text = format!("{} has the data of volume {volume}", copy.node_name);
-        let hint = "use --force if the archive shall count instead; data on other nodes stays there, unused";
+        let hint =
+            "use --force to use the archive instead; data on other nodes stays there, unused";
         return Err(Failure(
             ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
         ));

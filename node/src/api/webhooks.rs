@@ -54,7 +54,7 @@ async fn call(
     });
     // Whether there is such a service is nobody's business who has no secret of it.
     let Some((caller, service)) = known else {
-        let text = "no webhook is here for this secret\n";
+        let text = "no webhook matches this secret\n";
         return (StatusCode::UNAUTHORIZED, text).into_response();
     };
     if headers

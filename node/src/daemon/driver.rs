@@ -502,7 +502,7 @@ impl Driver {
 
     fn try_disk(&self) {
         if let Err(reason) = self.outbox.store.persist(DISK_CHECK, Vec::new()) {
-            tracing::warn!(reason, "the disk still takes no writes");
+            tracing::warn!(reason, "the disk still refuses writes");
         }
     }
 

@@ -161,7 +161,7 @@ impl Joining {
 fn no_member_answers(asked: &[SocketAddr]) -> String {
     let list: Vec<String> = asked.iter().map(ToString::to_string).collect();
     format!(
-        "nobody answers at {}; still trying: is a member running there, and do UDP and TCP pass both ways?",
+        "no member answers at {}; still trying: is a member running there, and do UDP and TCP pass both ways?",
         list.join(", ")
     )
 }

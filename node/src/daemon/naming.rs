@@ -50,7 +50,8 @@ pub(super) async fn bind(
         DnsChoice::Auto => match bind_somewhere(range, config.advertise, &mut left).await {
             Ok(server) => server,
             Err(reason) => {
-                let note = format!("names are not answered: {reason}; say where with --dns");
+                let note =
+                    format!("the DNS server is not running: {reason}; set its address with --dns");
                 tracing::warn!("{note}");
                 notes.push(note);
                 return Ok(None);
@@ -62,7 +63,7 @@ pub(super) async fn bind(
         fixed => Upstreams::Fixed(fixed.to_vec()),
     };
     let server = server.upstreams(upstreams);
-    tracing::info!(addresses = ?server.addresses(), %suffix, "names are answered");
+    tracing::info!(addresses = ?server.addresses(), %suffix, "the DNS server is running");
     Ok(Some(Naming { server, suffix }))
 }
 
@@ -103,7 +104,7 @@ impl Left {
             match DnsServer::on(address, Bound { udp, tcp }) {
                 Ok(server) => return Ok(server),
                 Err(error) => {
-                    tracing::warn!(%error, %address, "DNS sockets of the daemon before are of no use")
+                    tracing::warn!(%error, %address, "the previous daemon's DNS sockets cannot be used")
                 }
             }
         }

@@ -106,7 +106,7 @@ fn files_of_cluster(data_dir: &Path) -> Result<Vec<(std::ffi::OsString, PathBuf)
 
 /// Returns to the cluster before, and keeps the reason for people.
 pub(super) fn go_back(data_dir: &Path, error: &UpError) -> Result<(), IdentityError> {
-    tracing::error!(%error, "back to the cluster before");
+    tracing::error!(%error, "returning to the previous cluster");
     let folder = data_dir.join(FOLDER);
     write_durably(&folder.join(FAILED), error.to_string().as_bytes())?;
     let before = folder.join(BEFORE);
@@ -163,13 +163,13 @@ pub(super) async fn in_vain(
             let asked: Vec<String> = asked.iter().map(ToString::to_string).collect();
             let (asked, seconds) = (asked.join(", "), PATIENCE.as_secs());
             return format!(
-                "nobody answers at {asked} for {seconds} s: is a member running there, and do UDP and TCP pass both ways?"
+                "no member answers at {asked} for {seconds} s: is a member running there, and do UDP and TCP pass both ways?"
             );
         }
         Ok(false) => {}
         Ok(true) => {
             if let Err(error) = finish(&data_dir.join(FOLDER)) {
-                tracing::warn!(%error, "what is left of the cluster before cannot be removed");
+                tracing::warn!(%error, "the files of the previous cluster cannot be removed");
             }
         }
     }

@@ -94,15 +94,15 @@ fn hint(me: &str, admins: &[Admin]) -> String {
     };
     let Some(first) = admins.iter().find(|admin| admin.answers) else {
         let away = match names(false) {
-            away if away.is_empty() => "a host that may".to_owned(),
+            away if away.is_empty() => "an authorised host".to_owned(),
             away => away,
         };
         return format!(
-            "no host that may answers: start {away}, or make {me} an admin's host with the root key (`dunlin root import FILE`, then restart its daemon)"
+            "no authorised host answers: start {away}, or make {me} an admin's host with the root key (`dunlin root import FILE`, then restart its daemon)"
         );
     };
     let command = first.command(me, "admin");
-    format!("do it on {}, or let {me}: {command}", names(true))
+    format!("do it on {}, or allow {me}: {command}", names(true))
 }
 
 /// What is done by writing a key, in words.
@@ -147,7 +147,7 @@ mod tests {
         let said = hint("n2", &[admin("n3", false), admin("n1", true)]);
         assert_eq!(
             said,
-            "do it on n1, or let n2: `ssh root@10.0.0.1 dunlin node update n2 --role admin`"
+            "do it on n1, or allow n2: `ssh root@10.0.0.1 dunlin node update n2 --role admin`"
         );
         let said = hint("n2", &[admin("n1", false)]);
         assert!(

@@ -87,7 +87,7 @@ impl<T: Wanted> Line<T> {
         let by = wanted.by();
         let of_same = self.waiting.iter().filter(|other| other.by() == by).count();
         if by.is_some() && of_same >= self.pool.waiting / PARTS {
-            tracing::debug!(?by, "a peer wants too much at a time");
+            tracing::debug!(?by, "a peer sends too many requests at a time");
             return;
         }
         self.waiting.push_back(wanted);

@@ -109,7 +109,7 @@ pub(super) fn receive_all(from: &OwnedFd) -> io::Result<(Head, Sockets)> {
 }
 
 fn strange() -> io::Error {
-    io::Error::other("what was sent is of another version of this program")
+    io::Error::other("the data comes from another version of this program")
 }
 
 /// Receives one packet. The end of the other side is an error.

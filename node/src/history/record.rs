@@ -52,7 +52,7 @@ async fn close(history: &History, next: Hour) {
     let history = history.clone();
     let written = tokio::task::spawn_blocking(move || history.write(&over));
     if let Ok(Err(error)) | Err(error) = written.await.map_err(std::io::Error::other) {
-        tracing::warn!(%error, "what was used in the last hour is not on disk");
+        tracing::warn!(%error, "the last hour's usage figures could not be saved");
     }
 }
 

@@ -37,7 +37,7 @@ impl HttpProxyView {
             .collect();
         let fine = faults.is_empty();
         wanted.then(|| Check {
-            name: "front door".to_owned(),
+            name: "HTTP proxy".to_owned(),
             status: if fine {
                 CheckStatus::Ok
             } else {

@@ -59,7 +59,7 @@ impl Journal {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
-                    tracing::warn!(path = %path.display(), %error, "a part of what happened cannot be read");
+                    tracing::warn!(path = %path.display(), %error, "a part of the journal cannot be read");
                 }
             }
             if all.last().is_some_and(|last| *last != b'\n') {

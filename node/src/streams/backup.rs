@@ -212,7 +212,7 @@ async fn act(
         BackupRequest::Forget(volume) => {
             serde_json::to_vec(&patiently(to, removed::delete(server, volume)).await?)
         }
-        BackupRequest::Files { .. } => return Err(failed(&"that is no question")),
+        BackupRequest::Files { .. } => return Err(failed(&"invalid request")),
     };
     answer.map_err(|error| failed(&error))
 }

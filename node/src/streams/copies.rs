@@ -83,7 +83,7 @@ pub(super) async fn take(
         Ok(copy) => {
             let seconds = copy.paused().as_secs_f32();
             let text = format!(
-                "what writes to {volume} was paused for {seconds:.1} s, for a consistent copy"
+                "the writers of {volume} were paused for {seconds:.1} s, for a consistent copy"
             );
             frames::note(to, text).await.map_err(|e| failed(&e))?;
             Ok(copy)
@@ -103,7 +103,7 @@ async fn explain(server: &StreamServer, volume: &VolumeId, error: &NoSnapshot) -
         .ask(move |engine| engine.volume_users(&volume));
     match users.await.unwrap_or_default().first() {
         Some(slot) => body.with_hint(format!(
-            "stop what writes to it first: `dunlin stop {}`",
+            "stop the service that writes to it first: `dunlin stop {}`",
             slot.service
         )),
         None => body,

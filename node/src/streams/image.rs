@@ -290,7 +290,7 @@ fn offered(
                 Ok(Ok(Some(ExecFrame::Input(piece)))) => return Some((Ok(piece), Some(frames))),
                 Ok(Ok(Some(ExecFrame::InputEnd))) => return None,
                 Ok(Ok(Some(_other))) => {}
-                Ok(Ok(None)) | Err(_) => break "whoever sends it has gone".to_owned(),
+                Ok(Ok(None)) | Err(_) => break "the sender has disconnected".to_owned(),
                 Ok(Err(error)) => break error.to_string(),
             }
         };

@@ -156,7 +156,7 @@ impl Worker {
         };
         if let Err(error) = self.server.engine.handover(change) {
             // The engine asks again, or gives up in time.
-            tracing::warn!(%error, "the engine did not hear of a move");
+            tracing::warn!(%error, "the engine could not be notified of a move");
         }
     }
 

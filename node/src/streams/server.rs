@@ -66,7 +66,7 @@ impl StreamServerTask {
             moves,
         } = self;
         if let Err(error) = standby::report(&server.engine, &server.copies).await {
-            tracing::warn!(%error, "the engine did not hear of copies");
+            tracing::warn!(%error, "the engine could not be notified of copies");
         }
         let keeping = standby::keep(server.clone(), moves.sender.clone(), stop.clone());
         let moving = moves.run(stop.clone());
@@ -110,11 +110,11 @@ impl StreamServer {
         let opening = match tokio::time::timeout(OPENING, take_opening(&mut stream)).await {
             Ok(Ok(opening)) => opening,
             Ok(Err(error)) => {
-                tracing::debug!(?from, %error, "a stream to this node has no good beginning");
+                tracing::debug!(?from, %error, "a stream to this node begins with an invalid request");
                 return;
             }
             Err(_elapsed) => {
-                tracing::debug!(?from, "a stream to this node says nothing");
+                tracing::debug!(?from, "a stream to this node sent no request");
                 return;
             }
         };

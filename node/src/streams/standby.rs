@@ -83,7 +83,7 @@ pub(super) async fn serve(
     if !matches!(order.act, CopyAct::Prepare)
         && let Err(error) = report(&server.engine, &server.copies).await
     {
-        tracing::warn!(%error, "the engine did not hear of a copy");
+        tracing::warn!(%error, "the engine could not be notified of a copy");
     }
     let last = match done {
         Ok(()) => ExecFrame::Exit(0),
@@ -116,7 +116,9 @@ async fn allows(server: &StreamServer, order: &Order) -> Result<bool, ErrorBody>
             return Ok(false);
         }
         if home != Some(from) {
-            let text = format!("as far as {name} knows, you have not the data of volume {volume}");
+            let text = format!(
+                "as far as {name} knows, the sender does not have the data of volume {volume}"
+            );
             return Err(ErrorBody::new(ErrorCode::Forbidden, text));
         }
         match own {
@@ -316,7 +318,7 @@ async fn put_all(
         };
         if !state.is_some_and(is_it) {
             let text = format!(
-                "the copy of volume {volume} on {} is not whole",
+                "the copy of volume {volume} on {} is incomplete",
                 server.name
             );
             let code = match some_are_here {
@@ -364,13 +366,10 @@ pub(super) async fn promote(server: &StreamServer, volume: &VolumeId) -> Result<
 pub(super) async fn take_over(server: &StreamServer, volume: &VolumeId, generation: u64) {
     let put = put(server, volume, generation, VolumeEvent::TakenOver).await;
     if let Err(body) = put {
-        tracing::warn!(
-            "the copy of volume {volume} does not count: {}",
-            body.message
-        );
+        tracing::warn!("the copy of volume {volume} is not used: {}", body.message);
     }
     if let Err(error) = report(&server.engine, &server.copies).await {
-        tracing::warn!(%error, "the engine did not hear of a copy");
+        tracing::warn!(%error, "the engine could not be notified of a copy");
     }
 }
 
@@ -408,7 +407,7 @@ async fn put(
             break;
         }
         if until <= Instant::now() {
-            return Err(failed(&"the disk does not take note of the volume"));
+            return Err(failed(&"the volume could not be recorded on disk"));
         }
         sleep(LOOK_AGAIN).await;
     }

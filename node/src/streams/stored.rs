@@ -81,7 +81,7 @@ async fn sweep(
     let removed = removed.await?;
     for image in &removed {
         let name = image.names.first().unwrap_or(&image.id);
-        tracing::info!(image = name, "removed an image that nothing needs");
+        tracing::info!(image = name, "removed an unused image");
     }
     Ok(removed)
 }
@@ -98,7 +98,7 @@ pub(super) async fn follow(server: &StreamServer) {
             return;
         };
         if let Err(reason) = sweep(server, &needed, None).await {
-            tracing::debug!(reason, "images were not looked at");
+            tracing::debug!(reason, "images could not be checked");
         }
     }
 }

@@ -106,7 +106,7 @@ pub(super) async fn allows(server: &StreamServer, order: &Order) -> Result<(), E
         VolumeAct::Import { .. } | VolumeAct::Create if full && !here => {
             let text =
                 format!("{name} has the data of {MAX_VOLUMES} volumes, and takes no further one");
-            let hint = "`dunlin volume rm` deletes those that nobody needs, or name another node";
+            let hint = "`dunlin volume rm` deletes unused ones, or name another node";
             Err(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
         }
         VolumeAct::Import { .. }
@@ -186,7 +186,7 @@ pub(super) async fn send(
         frames::write(to, &frame).await.map_err(|e| failed(&e))?;
     }
     let packed = packing.await.map_err(|panic| failed(&panic))?;
-    let skipped = packed.map_err(|e| failed(&format!("the archive is not whole: {e}")))?;
+    let skipped = packed.map_err(|e| failed(&format!("the archive is incomplete: {e}")))?;
     if skipped > 0 {
         let text = format!("{skipped} sockets or devices are not in the archive");
         frames::note(to, text).await.map_err(|e| failed(&e))?;
@@ -344,7 +344,7 @@ fn record_event(server: &StreamServer, order: &Order, last: &ExecFrame) {
         VolumeAct::Import { .. } => "imports",
         VolumeAct::Remove => "removes",
         VolumeAct::Create => "creates",
-        VolumeAct::Promote => "goes on with a copy of",
+        VolumeAct::Promote => "continues with a copy of",
     };
     let how = match last {
         ExecFrame::Failed(body) => format!(", which failed: {}", body.message),

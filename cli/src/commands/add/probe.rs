@@ -52,7 +52,7 @@ impl Host {
     pub(super) fn check(&self, program: &str) -> Result<(), String> {
         if self.system.is_empty() {
             return Err(
-                "its login shell answers nothing: is this user allowed to run commands?".into(),
+                "its login shell gives no output: is this user allowed to run commands?".into(),
             );
         }
         if self.system != "Linux" {
@@ -86,7 +86,7 @@ pub(super) fn machine_of(program: &Path) -> Result<&'static str, Failure> {
         62 if is_elf => Ok("x86_64"),
         183 if is_elf => Ok("aarch64"),
         _ => Err(Failure::usage(format!(
-            "{} is no program for Linux on x86_64 or aarch64",
+            "{} is not a program for Linux on x86_64 or aarch64",
             program.display()
         ))),
     }

@@ -140,10 +140,7 @@ impl Ssh {
         let output = self.as_root(to, "true", "", "", "").await?;
         match output.status.success() {
             true => Ok(()),
-            false => Err(last_line(
-                &output.stderr,
-                "sudo does not take this password",
-            )),
+            false => Err(last_line(&output.stderr, "sudo rejected this password")),
         }
     }
 
@@ -272,7 +269,7 @@ fn read_answer<T: DeserializeOwned>(output: &Output) -> Result<T, String> {
             hint: Some(hint),
         }) => format!("{message} ({hint})"),
         Some(Refusal { message, .. }) => message,
-        None => last_line(&output.stderr, "the installation ended without a word"),
+        None => last_line(&output.stderr, "the installation ended without any output"),
     })
 }
 

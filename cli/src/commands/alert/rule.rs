@@ -51,11 +51,11 @@ pub enum RuleCommand {
     #[command(after_help = "Examples:
   dunlin alert rule add hot 'cpu > 90%' --for 10m                       any node
   dunlin alert rule add leak 'memory > 2GB' --service shop/web          any replica of a service
-  dunlin alert rule add busy 'requests > 500' --service shop/web        by the second, through a node
+  dunlin alert rule add busy 'requests > 500' --service shop/web        per second, on one node
   dunlin alert rule add panic --log 'panic|out of memory'               any line of any service
   dunlin alert rule add errors 'dunlin_http_answers_total{status=\"5xx\"} > 1'
-Figures are cpu, memory, disk and requests, and all that `dunlin metrics` prints; what ends with _total is
-compared by the second.")]
+Figures are cpu, memory, disk and requests, and all that `dunlin metrics` prints; names that end with _total are
+compared as rates per second.")]
     Add {
         /// A name for the rule
         name: String,
@@ -95,7 +95,8 @@ pub(super) async fn run(args: &RuleArgs, context: &mut Context) -> Result<(), Fa
         } => {
             let trigger = match (figure, log) {
                 (_, Some(pattern)) if LogPattern::new(pattern).is_none() => {
-                    let text = format!("'{pattern}' is no regular expression, or too large a one");
+                    let text =
+                        format!("'{pattern}' is not a valid regular expression, or is too large");
                     return Err(Failure::usage(text));
                 }
                 (_, Some(pattern)) => Trigger::Log(pattern.clone()),
@@ -130,7 +131,7 @@ async fn add(name: &str, rule: &AlertRule, context: &mut Context) -> Result<(), 
         && context.namespace.is_none()
     {
         return Err(Failure::usage(
-            "requests are of a service: name it with --service",
+            "requests are counted per service: name it with --service",
         ));
     }
     let key = key(name, context)?;

@@ -180,7 +180,7 @@ async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
         context.client.remove_backup_target(name).await?;
         if !context.json {
             context.out.line(format!(
-                "{name} is forgotten; its backups stay where they are"
+                "{name} is removed; its backups stay where they are"
             ))?;
         }
     }

@@ -149,7 +149,7 @@ async fn only(service: &ServiceKey, context: &Context) -> Result<String, Failure
         }),
         (None, _) => Err(Failure::Refused {
             message: format!("{service} does not run now"),
-            hint: Some(format!("`dunlin ps {service}` says what it does instead")),
+            hint: Some(format!("`dunlin ps {service}` shows its state")),
         }),
     }
 }

@@ -190,7 +190,7 @@ fn this_node(image: &str, snapshot: &Snapshot, context: &Context) -> Result<Node
     let local = context.client.host().socket().is_some();
     let this = snapshot.nodes.iter().find(|node| node.this && local);
     this.map(|node| node.id).ok_or_else(|| Failure::Refused {
-        message: format!("the image {image} has to be built on a node, and this machine is none"),
+        message: format!("the image {image} has to be built on a node, and this machine is not a node"),
         hint: Some(
             "run this on a node; or build the image, push it where the nodes can pull it, and name it \
              with 'image:'"

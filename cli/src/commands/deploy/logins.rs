@@ -53,7 +53,7 @@ pub(super) async fn bring(
     if !brought.is_empty() {
         let brought = brought.join(", ");
         context.out.note(format!(
-            "nodes fetch images from {brought} with the login that Docker has of this user"
+            "nodes fetch images from {brought} with this user's Docker login"
         ))?;
     }
     Ok(())

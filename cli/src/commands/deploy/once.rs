@@ -48,5 +48,5 @@ pub(in crate::commands) async fn begin(
     let deployment = decider.prepare(deployment, context).await?;
     let deployed = send_all(&deployment.request, context).await?;
     let job = deployed.into_iter().next().map(|job| job.service);
-    job.ok_or_else(|| Failure::usage("the cluster has taken no job"))
+    job.ok_or_else(|| Failure::usage("the cluster did not accept the job"))
 }

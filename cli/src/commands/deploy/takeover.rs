@@ -108,7 +108,7 @@ pub(super) async fn offer(
                 both.to
             ),
             hint: Some(format!(
-                "`dunlin volume rm {}` deletes that of the cluster; --fresh goes on with it",
+                "`dunlin volume rm {}` deletes the cluster's data; --fresh keeps using it",
                 both.to
             )),
         });
@@ -181,7 +181,7 @@ impl TakenOver {
         let note = match holding.found.start().await {
             Ok(()) if holding.found.is_ours => "the folders are used as before".to_owned(),
             Ok(()) => {
-                "what Docker Compose had runs again, with its volumes as they were".to_owned()
+                "the Docker Compose containers run again, with their volumes unchanged".to_owned()
             }
             // The reason is reported next.
             Err(failure) => {
@@ -200,9 +200,12 @@ impl TakenOver {
         };
         holding.interrupts.release();
         let note = match holding.found.is_ours {
-            true => format!("no longer used, and kept as a backup: {}", holding.found.data()),
-            false => "what Docker Compose had is stopped and kept as a backup: `docker compose down --volumes` \
-                      deletes it"
+            true => format!(
+                "no longer used, and kept as a backup: {}",
+                holding.found.data()
+            ),
+            false => "the Docker Compose project is stopped and kept as a backup: `docker compose \
+                      down --volumes` deletes it"
                 .to_owned(),
         };
         Ok(context.out.note(note)?)

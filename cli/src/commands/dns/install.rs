@@ -64,7 +64,7 @@ pub(super) fn uninstall(args: &InstallArgs, context: &mut Context) -> Result<Exi
     if steps.is_empty() {
         context
             .out
-            .note("nothing of `dunlin dns install` is on this host")?;
+            .note("`dunlin dns install` has not changed anything on this host")?;
     }
     carry_out(&steps, args.dry_run, context)
 }
@@ -98,7 +98,7 @@ fn plan_install(root: &Path, server: &DnsStatus, systemd: u32) -> Result<Vec<Ste
     };
     let Some(first) = usable.first() else {
         return Err(refused(
-            "this node's DNS server has no address to be asked at",
+            "this node's DNS server has no address that clients can query",
             "start the daemon with --dns and an address of this host",
         ));
     };
@@ -117,7 +117,9 @@ fn plan_install(root: &Path, server: &DnsStatus, systemd: u32) -> Result<Vec<Ste
     }
     let Some(on_port) = usable.iter().find(|a| a.port() == PORT) else {
         return Err(refused(
-            &format!("this node answers names at {first}, and {RESOLV_CONF} cannot name a port"),
+            &format!(
+                "this node's DNS server listens at {first}, and {RESOLV_CONF} cannot name a port"
+            ),
             "start the daemon with --dns and port 53 of an address of this host, such as \
              127.0.0.1:53",
         ));

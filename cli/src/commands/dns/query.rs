@@ -55,13 +55,13 @@ pub(super) async fn run(args: &QueryArgs, context: &mut Context) -> Result<Exit,
         .kind
         .to_ascii_uppercase()
         .parse()
-        .map_err(|_unknown| Failure::usage(format!("'{}' is no type of record", args.kind)))?;
+        .map_err(|_unknown| Failure::usage(format!("'{}' is not a record type", args.kind)))?;
     let server = super::server(context).await?;
     let address: SocketAddr = server
         .addresses
         .first()
         .and_then(|text| text.parse().ok())
-        .ok_or_else(|| Failure::usage("this node names no address of its DNS server"))?;
+        .ok_or_else(|| Failure::usage("this node reports no address for its DNS server"))?;
     let namespace = namespace(&args.name, context).await?;
     for name in candidates(&args.name, &namespace, &server.suffix) {
         let answer = match ask(address, &name, kind).await {

@@ -8,7 +8,7 @@ const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["build", "compose build", "buildx", "builder"],
-        "`dunlin deploy` builds what has `build:` in the Compose file; `docker build` works as ever",
+        "`dunlin deploy` builds what has `build:` in the Compose file; `docker build` works as usual",
     ),
     (
         &["push", "compose push"],
@@ -18,7 +18,7 @@ const ANSWERS: &[(&[&str], &str)] = &[
         &[
             "tag", "save", "load", "import", "commit", "search", "manifest",
         ],
-        "images are the container engine's: `docker` does it; `dunlin images` lists those that services use",
+        "the container engine manages images: use `docker` for this; `dunlin images` lists those that services use",
     ),
     (
         &["top", "compose top"],
@@ -49,11 +49,11 @@ const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["network"],
-        "networks are made for the services that name them; `dunlin routes` shows who answers where",
+        "networks are made for the services that name them; `dunlin routes` shows which service answers at which address",
     ),
     (
         &["system", "info"],
-        "`dunlin doctor` checks this node, `dunlin nodes` lists all; `docker system prune` works as ever",
+        "`dunlin doctor` checks this node, `dunlin nodes` lists all; `docker system prune` works as usual",
     ),
     (
         &["apply"],
@@ -65,7 +65,7 @@ const ANSWERS: &[(&[&str], &str)] = &[
     ),
     (
         &["describe"],
-        "`dunlin inspect SERVICE` shows it in full, `dunlin explain SERVICE` says why it is as it is",
+        "`dunlin inspect SERVICE` shows it in full, `dunlin explain SERVICE` explains its state",
     ),
     (&["delete"], "`dunlin rm SERVICE`, or `dunlin down PROJECT`"),
     (

@@ -75,7 +75,7 @@ pub(super) fn run(
         out.line(text)?;
         if !Path::new(SYSTEMD).exists() {
             out.note(format!(
-                "There is no systemd here, so the daemon writes to {LOG}, and nothing starts it at the next boot: have `dunlin up` started by what manages this host's services."
+                "There is no systemd here, so the daemon writes to {LOG}, and nothing starts it at the next boot: configure this host's service manager to run `dunlin up`."
             ))?;
         }
     }

@@ -24,7 +24,7 @@ pub(super) async fn publish(args: &PublishArgs, context: &mut Context) -> Result
     let host = args.site.trim_end_matches('.').to_lowercase();
     if !is_host(&host) || host.starts_with('*') || !host.contains('.') {
         return Err(Failure::Usage {
-            message: format!("'{}' is no host name", args.site),
+            message: format!("'{}' is not a host name", args.site),
             hint: Some("write a whole one, such as panel.example.org".to_owned()),
         });
     }
@@ -89,9 +89,7 @@ pub(super) async fn unpublish(context: &mut Context) -> Result<Exit, Failure> {
         .await?;
     match context.json {
         true => context.out.json(&removed)?,
-        false => context
-            .out
-            .line("No node serves the panel by a name any more")?,
+        false => context.out.line("The panel is no longer published")?,
     }
     Ok(Exit::Ok)
 }

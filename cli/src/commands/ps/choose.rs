@@ -65,7 +65,7 @@ impl FromStr for Filter {
             _ => {
                 let words: Vec<&str> = KEYS.iter().map(|(word, _)| *word).collect();
                 Err(format!(
-                    "'{text}' is no filter; write KEY=VALUE with one of {}",
+                    "'{text}' is not a filter; write KEY=VALUE with one of {}",
                     words.join(", ")
                 ))
             }

@@ -143,7 +143,7 @@ async fn ps() {
         ran.out,
         "\
 NAME   PROJECT  NODE  STATUS                   AGE  RESTARTS  ENDPOINTS       REVISION      MESSAGE
-night  default  -     asleep                   -    -         -               -             nobody connects; the first connection starts a replica
+night  default  -     asleep                   -    -         -               -             no connections; the first one starts a replica
 web.0  default  n1    ready                    12s  0         -               0123456789ab  -
 web.0  default  n1    ready, superseded        12s  0         10.0.0.1:31000  0123456789ab  -
 web.1  default  n2    back-off (node suspect)  12s  4         -               0123456789ab  exit code 137, out of memory (OOM)

@@ -82,7 +82,10 @@ n1    {second}  2026-12-01 01:00 UTC     2h     in maintenance until 2026-12-01 
 #[tokio::test]
 async fn windows_that_cannot_be_kept_are_not_sent() {
     for (words, expected) in [
-        (&["--at", "tomorrow", "--for", "2h"][..], "no date and time"),
+        (
+            &["--at", "tomorrow", "--for", "2h"][..],
+            "not a date and time",
+        ),
         (&["--cron", "0 0 30 2 *", "--for", "2h"], "never fires"),
         (&["--cron", "0 * * * *", "--for", "1h"], "never close"),
         (&["--cron", "0 2 * * *", "--for", "1s"], "from a minute"),
@@ -146,7 +149,7 @@ n2    0         1     0%    12%
 
 SERVICE  STAYS BECAUSE
 db       it says 'rebalance: false'
-1 replicas would move; the fullest and the emptiest node differ by 50%, then by 25%; they move by themselves, slowly, where much is gained
+1 replicas would move; the fullest and the emptiest node differ by 50%, then by 25%; they move automatically and slowly, where the gain is large
 "
     );
 }

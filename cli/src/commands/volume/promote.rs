@@ -37,10 +37,10 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
     let (volumes, node) = (volumes.join(", "), &promoted.node_name);
     let text = match promoted.at {
         Some(at) => format!(
-            "{volumes}: the copy on {node} counts, {} old",
+            "{volumes}: the copy on {node} is now in use, {} old",
             context.out.age(at)
         ),
-        None => format!("{volumes}: the data on {node} counts again"),
+        None => format!("{volumes}: the data on {node} is in use again"),
     };
     context.out.line(text)?;
     let text = format!(

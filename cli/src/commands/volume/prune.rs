@@ -30,7 +30,7 @@ pub(super) async fn run(args: &PruneArgs, context: &mut Context) -> Result<Exit,
         let more = if args.all {
             ""
         } else {
-            "; --all looks at those with a name too"
+            "; --all includes named volumes"
         };
         let text = format!("no volume is unused{more}");
         context.out.note(text)?;
@@ -41,7 +41,7 @@ pub(super) async fn run(args: &PruneArgs, context: &mut Context) -> Result<Exit,
             context.out.note(format!("  {name}"))?;
         }
         let question = "Delete these volumes with their data, on all nodes? [y/N] ";
-        let answer = prompt::line(question, "say --force in scripts")?;
+        let answer = prompt::line(question, "use --force in scripts")?;
         if !matches!(answer.trim(), "y" | "Y" | "yes") {
             context.out.note("nothing was deleted")?;
             return Ok(Exit::Ok);

@@ -99,7 +99,7 @@ impl Constraint {
             ConstraintOp::In | ConstraintOp::NotIn => {
                 let many = self.values().count() > MAX_VALUES;
                 many.then(|| {
-                    let text = format!("more than {MAX_VALUES} values stand in a list");
+                    let text = format!("more than {MAX_VALUES} values are in a list");
                     (text, "use a label of its own for them, or '=~'".to_owned())
                 })
             }

@@ -97,7 +97,7 @@ pub(super) fn check_name(key: &ServiceKey, spec: &ServiceSpec) -> Result<(), Rej
     };
     if key.name().contains(RUN_MARK) {
         return Err(bad(format!(
-            "'{RUN_MARK}' stands between the name of a job and that of its run"
+            "'{RUN_MARK}' is reserved: it separates the name of a job from the name of its run"
         )));
     }
     let (what, max) = match (&spec.job, &spec.hooks) {

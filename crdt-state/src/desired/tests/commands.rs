@@ -305,7 +305,7 @@ fn faults_of_placement_and_lifecycle_are_named() {
         ),
         (
             |s| s.placement.constraints = vec!["node.role == manager".parse().unwrap()],
-            "'node.role' is nothing to put a constraint on",
+            "'node.role' is not a constraint key",
         ),
         (|s| s.placement.max_per_node = Some(0), "replicas per node"),
         (|s| s.update.parallelism = 0, "parallelism"),

@@ -94,19 +94,19 @@ fn nodes_write_little_and_only_under_keys_that_are_understood() {
     };
     let good = format!("trust/use/{}/{}", numbered(1), numbered(2));
     let cases = [
-        ("trust/use/a/b".to_owned(), 10, "does not allow"),
-        (format!("{good}/more"), 10, "does not allow"),
+        ("trust/use/a/b".to_owned(), 10, "may not write"),
+        (format!("{good}/more"), 10, "may not write"),
         (
             good.to_uppercase().replace("TRUST/USE", "trust/use"),
             10,
-            "does not allow",
+            "may not write",
         ),
         (
             format!("trust/invite/node/{}/x", numbered(1)),
             10,
-            "does not allow",
+            "may not write",
         ),
-        ("trust/invite/node".to_owned(), 10, "does not allow"),
+        ("trust/invite/node".to_owned(), 10, "may not write"),
         (good.clone(), 1_100, "may write 1024 bytes"),
     ];
     for (n, (key, bytes, because)) in (10..).zip(cases) {

@@ -152,7 +152,7 @@ fn forged_changes_are_refused_whole() {
     let key = "svc/default/web/scale";
     let node = sign(&with_role(5, "node"), cluster(), key, &text);
     let change = put(&mut lying(8, &honest), key, node.into());
-    assert_refused(&mut honest, change, "certificate for 'node' does not allow");
+    assert_refused(&mut honest, change, "certificate for 'node' may not write");
     // Signed by an operator of another namespace.
     let shop = sign(&with_role(5, "operator:shop"), cluster(), key, &text);
     let change = put(&mut lying(9, &honest), key, shop.into());

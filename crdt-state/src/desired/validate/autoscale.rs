@@ -18,18 +18,18 @@ pub(super) fn check_autoscale(spec: &ServiceSpec) -> Result<(), SpecFault> {
         return bad("is not for jobs, whose replicas end; use 'parallelism'");
     }
     if spec.policy.is_strict() {
-        return bad("does not go with 'singleton', whose number is decided by people");
+        return bad("does not go with 'singleton', which needs a fixed number of replicas");
     }
     let Autoscale { min, max, .. } = *autoscale;
     if max == 0 || max > MAX_REPLICAS {
         return bad("needs a maximum of 1 to 10000 replicas");
     }
     if min > max {
-        return bad("has a minimum above its maximum; turn them round");
+        return bad("has a minimum above its maximum; swap them");
     }
     if autoscale.targets.is_empty() {
         return bad(
-            "has no target; name what one replica shall have to do, of cpu, memory, connections, \
+            "has no target; set the load per replica for cpu, memory, connections, \
              new_connections or requests",
         );
     }

@@ -55,7 +55,7 @@ pub(super) fn check_job(spec: &ServiceSpec) -> Result<(), SpecFault> {
     let mut standbys = spec.policy.standby.values();
     if standbys.any(|standby| standby.failover == Failover::Auto) {
         return Err(SpecFault::BadJob(
-            "does not go on with a copy of its data by itself; say 'failover: ask'",
+            "cannot fail over to a copy of its data automatically; say 'failover: ask'",
         ));
     }
     if let Some(schedule) = &job.schedule {

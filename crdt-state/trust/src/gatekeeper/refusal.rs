@@ -24,10 +24,12 @@ pub enum Refusal {
         "the ticket has been used {0} times, which is all it was made for: make a new one with `dunlin ticket`"
     )]
     UsedUp(u32),
-    #[error("a ticket for the role '{0}' is redeemed at a node of an admin, and this one is none")]
+    #[error(
+        "a ticket for the role '{0}' must be redeemed at an admin node, and this node is not one"
+    )]
     NotHere(String),
     #[error(
-        "this node is an admin's by the word of too many others to make one more: use a ticket of another admin's node"
+        "this node's certificate chain is too long to make another admin: use a ticket from another admin node"
     )]
     TooFar,
     #[error("the ticket is for a host: `dunlin up --join` takes it")]

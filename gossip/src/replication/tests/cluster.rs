@@ -232,7 +232,7 @@ fn check(world: &TestCluster, accepted: &[(ProposalId, String)]) {
     let split = world
         .warnings
         .iter()
-        .find(|(_, text)| text.contains("cannot be used"));
+        .find(|(_, text)| text.contains("unusable data"));
     assert_eq!(split, None, "honest nodes never split a document");
     let desired = world.machine(0).desired();
     let mut kept = 0;

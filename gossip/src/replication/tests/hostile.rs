@@ -355,7 +355,9 @@ fn invented_nodes_take_a_bounded_part_of_the_memory_and_leave_room_for_the_known
         let effects = machine.handle(said(Message::Registers(vec![giant(number)])), at(20));
         warnings += effects
             .iter()
-            .filter(|e| matches!(e, Effect::Warning(text) if text.contains("invent")))
+            .filter(
+                |e| matches!(e, Effect::Warning(text) if text.contains("nodes that do not exist")),
+            )
             .count();
     }
     let table = machine.registers.table();

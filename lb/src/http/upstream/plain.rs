@@ -125,7 +125,9 @@ impl Connection {
         for _interim in 0..MAX_INTERIM {
             let answered = self.answer(request.method() == Method::HEAD).await?;
             if answered.head.status() == StatusCode::SWITCHING_PROTOCOLS {
-                return Err(broken("it changes the protocol, and nobody asked for that"));
+                return Err(broken(
+                    "it switches protocols although the request did not ask for that",
+                ));
             }
             if !answered.head.status().is_informational() {
                 return Ok(answered);
@@ -343,7 +345,7 @@ fn read_head(buffer: &mut BytesMut, of_head: bool) -> io::Result<Option<Answered
     let mut parsed = httparse::Response::new(&mut []);
     let config = ParserConfig::default();
     let read = config.parse_response_with_uninit_headers(&mut parsed, buffer, &mut room);
-    let Status::Complete(length) = read.map_err(|_bad| broken("its answer is no HTTP"))? else {
+    let Status::Complete(length) = read.map_err(|_bad| broken("its answer is not HTTP"))? else {
         return Ok(None);
     };
     let start = buffer.as_ptr() as usize;
@@ -354,7 +356,7 @@ fn read_head(buffer: &mut BytesMut, of_head: bool) -> io::Result<Option<Answered
     let mut places = Vec::with_capacity(parsed.headers.len());
     for header in parsed.headers.iter() {
         let name = HeaderName::from_bytes(header.name.as_bytes());
-        let name = name.map_err(|_bad| broken("it names a header in a way that is none"))?;
+        let name = name.map_err(|_bad| broken("it has an invalid header name"))?;
         places.push((name, place(header.value)));
     }
     let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok());
@@ -406,7 +408,7 @@ fn body_of(status: StatusCode, headers: &HeaderMap, of_head: bool) -> io::Result
         let said = std::str::from_utf8(said).ok().filter(|_| digits);
         let said = said.and_then(|text| text.parse::<u64>().ok());
         match (said, length) {
-            (None, _) => return Err(broken("the length of its answer is no number")),
+            (None, _) => return Err(broken("the length of its answer is not a number")),
             (Some(said), Some(before)) if said != before => {
                 return Err(broken("its answer has two lengths"));
             }

@@ -20,7 +20,7 @@ pub enum ClientError {
     #[error("no permission to use {host}: {advice}")]
     Denied { host: Host, advice: String },
     /// A node of another host is only spoken to with a certificate of its cluster.
-    #[error("{host} is on another host, and there is no key to speak to it with")]
+    #[error("{host} is on another host, and there is no key to authenticate with")]
     NoCredentials { host: Host },
     #[error("the key of this context cannot be used: {0}")]
     BadCredentials(String),
@@ -122,7 +122,7 @@ impl ClientError {
                 why.0.to_string()
             }
             Some(rustls::Error::InvalidCertificate(_)) => {
-                "its certificate is not one of dunlin".to_owned()
+                "its certificate is not a dunlin certificate".to_owned()
             }
             Some(other) => format!("it does not speak TLS as dunlin does ({other})"),
             None => return Self::from_connect(host, error),

@@ -54,7 +54,7 @@ pub(super) async fn redeem(client: &Client, ticket: &Ticket) -> Result<Redeemed,
             chain,
             expires_at: verified.not_after.saturating_mul(1_000),
         }),
-        Some(_) | None => Err(garbled("the certificate is about another key".to_owned())),
+        Some(_) | None => Err(garbled("the certificate is for another key".to_owned())),
     }
 }
 

@@ -12,7 +12,7 @@ operation! {
 operation! {
     /// Returns a volume and the nodes that have its data.
     volume: get VOLUME in "volumes",
-    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"))
+    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, with @service.slot for a per-replica volume"))
     => Volume
 }
 
@@ -21,14 +21,14 @@ operation! {
     /// there already is answered with. `force` begins anew although a node that does not answer has
     /// data, which does not count from then on.
     create_volume: post VOLUME in "volumes",
-    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
+    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, with @service.slot for a per-replica volume"), VolumeTarget)
     => VolumeCreated
 }
 
 operation! {
     /// Deletes the data of a volume that no service names.
     remove_volume: delete VOLUME in "volumes",
-    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
+    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, with @service.slot for a per-replica volume"), VolumeTarget)
     => VolumeRemoval
 }
 
@@ -37,7 +37,7 @@ operation! {
     /// archive; 5 a ping; 8 a note; 9 the end (0); or 10 why it is not whole (ErrorBody). The request
     /// stays open until then.
     export_volume: post VOLUME_EXPORT in "volumes",
-    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
+    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, with @service.slot for a per-replica volume"), VolumeTarget)
     => String "application/vnd.dunlin.exec"
 }
 
@@ -46,7 +46,7 @@ operation! {
     /// archive; 5 a ping, every 3 s; 3 the end. The answer's frames: 5 a ping; 9 the end (0), when the
     /// data counts; or 10 why nothing was changed (ErrorBody). The request stays open until then.
     import_volume: post VOLUME_IMPORT in "volumes",
-    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
+    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, with @service.slot for a per-replica volume"), VolumeTarget)
     => String "application/vnd.dunlin.exec"
 }
 
@@ -56,7 +56,7 @@ operation! {
     /// the end (0); or 10 why all is as it was (ErrorBody). The request stays open until then; ending it earlier gives
     /// the move up.
     move_volume: post VOLUME_MOVE in "volumes",
-    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeMove)
+    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, with @service.slot for a per-replica volume"), VolumeMove)
     => String "application/vnd.dunlin.exec"
 }
 
@@ -64,7 +64,7 @@ operation! {
     /// Goes on with a copy of a volume whose node is lost: the newest, or that of the node named. The same happens to
     /// all volumes of that node that its services need. With `force` also when the node answers.
     promote_volume: post VOLUME_PROMOTE in "volumes",
-    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
+    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, with @service.slot for a per-replica volume"), VolumeTarget)
     => VolumePromoted
 }
 
@@ -72,7 +72,7 @@ operation! {
     /// Saves the data of a volume as it is at one moment, in frames as those of a command: 5 a ping; 8 a note; 7 the
     /// Backup in JSON; 9 the end (0); or 10 why there is none (ErrorBody).
     back_up_volume: post VOLUME_BACKUP in "backups",
-    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), BackupOrder)
+    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, with @service.slot for a per-replica volume"), BackupOrder)
     => String "application/vnd.dunlin.exec"
 }
 
@@ -80,7 +80,7 @@ operation! {
     /// Restores a volume or a part of it, in frames as above; 7 is the RestoredVolume. What was there is backed up
     /// before. Refused while a replica runs with the volume.
     restore_volume: post VOLUME_RESTORE in "backups",
-    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), RestoreOrder)
+    params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, with @service.slot for a per-replica volume"), RestoreOrder)
     => String "application/vnd.dunlin.exec"
 }
 

@@ -38,7 +38,7 @@ operation! {
 operation! {
     /// Cordons, drains or re-activates a node.
     availability: post NODE_AVAILABILITY in "nodes",
-    params(("node" = String, Path, description = "The node's id, a unique beginning of it, or its name")),
+    params(("node" = String, Path, description = "The node's id, a unique prefix of it, or its name")),
     takes AvailabilityRequest
     => ChangeResponse
 }
@@ -46,7 +46,7 @@ operation! {
 operation! {
     /// Changes a node's cluster labels, which override those of its command line.
     labels: post NODE_LABELS in "nodes",
-    params(("node" = String, Path, description = "The node's id, a unique beginning of it, or its name")),
+    params(("node" = String, Path, description = "The node's id, a unique prefix of it, or its name")),
     takes LabelsRequest
     => ChangeResponse
 }
@@ -54,7 +54,7 @@ operation! {
 operation! {
     /// Changes when a node is worked on: it is drained then, and comes back by itself.
     maintenance: post NODE_MAINTENANCE in "nodes",
-    params(("node" = String, Path, description = "The node's id, a unique beginning of it, or its name")),
+    params(("node" = String, Path, description = "The node's id, a unique prefix of it, or its name")),
     takes MaintenanceRequest
     => ChangeResponse
 }
@@ -62,7 +62,7 @@ operation! {
 operation! {
     /// Changes what a member may do. It need not join again.
     role: post NODE_ROLE in "nodes",
-    params(("node" = String, Path, description = "The node's id, a unique beginning of it, or its name")),
+    params(("node" = String, Path, description = "The node's id, a unique prefix of it, or its name")),
     takes RoleRequest
     => RoleResponse
 }
@@ -70,7 +70,7 @@ operation! {
 operation! {
     /// Removes a node permanently by revoking its key.
     remove_node: delete NODE_MEMBER in "nodes",
-    params(("node" = String, Path, description = "The node's id, a unique beginning of it, or its name"), RemoveQuery)
+    params(("node" = String, Path, description = "The node's id, a unique prefix of it, or its name"), RemoveQuery)
     => RemovalResponse
 }
 

@@ -84,7 +84,7 @@ pub(super) fn read(certificate: &[u8]) -> Result<(PublicKey, Vec<u8>), NotOurs> 
     let mut extensions = parsed.tbs_certificate.extensions().iter();
     let extension = extensions
         .find(|e| e.oid.as_bytes() == EXTENSION_ARCS)
-        .ok_or(NotOurs("its certificate says nothing of a cluster"))?;
+        .ok_or(NotOurs("its certificate names no cluster"))?;
     let (header, inner) = extension
         .value
         .split_first()

@@ -148,7 +148,7 @@ impl Reader<'_> {
         self.rest = rest.trim_start();
         if function.is_empty() || !self.takes("(") {
             let found = format!("{function}{}", start_of(self.rest));
-            return Err(format!("'{found}' is no condition"));
+            return Err(format!("'{found}' is not a condition"));
         }
         let mut arguments = Vec::new();
         while !self.takes(")") {

@@ -323,9 +323,9 @@ fn backend(
             "server.scheme" => match value.as_str() {
                 "https" => backend.secure = true,
                 "http" | "h2c" => {}
-                other => return Err(format!("its service is asked by '{other}'")),
+                other => return Err(format!("its service uses the scheme '{other}'")),
             },
-            "server.url" => return Err("its service is asked by a URL".to_owned()),
+            "server.url" => return Err("its service is given as a URL".to_owned()),
             "passhostheader" if flag(value) != Some(false) => {}
             // No answer is held back, and the certificate of a replica is not looked at.
             "responseforwarding.flushinterval" | "serverstransport" => {}

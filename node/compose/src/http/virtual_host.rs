@@ -60,7 +60,7 @@ pub(super) fn routes(environment: &BTreeMap<String, String>) -> Said {
         "" | "http" => None,
         "https" => Some(HttpStep::Secure),
         other => {
-            let text = format!("VIRTUAL_HOST was ignored: services are not asked by '{other}'");
+            let text = format!("VIRTUAL_HOST was ignored: the protocol '{other}' is not supported");
             said.notes.push(text);
             return said;
         }
@@ -72,7 +72,7 @@ pub(super) fn routes(environment: &BTreeMap<String, String>) -> Said {
     for host in hosts.filter(|host| !host.is_empty()) {
         let name = as_sent(host);
         if !is_host(&name) {
-            let text = format!("VIRTUAL_HOST: '{host}' is no host name and was ignored");
+            let text = format!("VIRTUAL_HOST: '{host}' is not a host name and was ignored");
             said.notes.push(text);
             continue;
         }
@@ -99,7 +99,7 @@ fn access(word: &str) -> Result<Option<HttpStep>, String> {
             Ok(Some(HttpStep::AllowClients { networks }))
         }
         _ => Err(format!(
-            "NETWORK_ACCESS is '{word}', which may keep people out; use 'internal' or 'external'"
+            "NETWORK_ACCESS is '{word}', which may restrict access; use 'internal' or 'external'"
         )),
     }
 }

@@ -32,7 +32,7 @@ pub const PORT: Section = Section {
         yes("protocol", ""),
         yes(
             "mode",
-            "`ingress`: every node answers; `host`: the nodes with a replica",
+            "`ingress`: every node answers; `host`: only the nodes with a replica",
         ),
         pass("name", ""),
         pass("app_protocol", ""),
@@ -91,10 +91,7 @@ pub const ENV_FILE: Section = Section {
 pub const SERVICE_NETWORK: Section = Section {
     path: "services.<name>.networks.<network>",
     keys: &[
-        yes(
-            "aliases",
-            "further names of the service, in all of its networks",
-        ),
+        yes("aliases", "aliases of the service, in all of its networks"),
         yes(
             "ipv4_address",
             "the replica's address on its host; services of the network stay on that node",

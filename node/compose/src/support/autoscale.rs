@@ -12,15 +12,15 @@ pub const AUTOSCALE: Section = Section {
         yes("max", "required"),
         yes(
             "targets",
-            "load of one replica; required. The one that needs most replicas decides",
+            "target load per replica; required. The target that needs the most replicas decides",
         ),
         yes(
             "up_window",
-            "how long more must have been needed before replicas are added; default 0",
+            "how long the load must stay high before replicas are added; default 0",
         ),
         yes(
             "down_window",
-            "how long fewer must have been enough before replicas go; default `5m`",
+            "how long the load must stay low before replicas are removed; default `5m`",
         ),
         yes(
             "zero_after",
@@ -28,7 +28,7 @@ pub const AUTOSCALE: Section = Section {
         ),
         yes(
             "forecast",
-            "after which time the load repeats itself, such as `1d` or `1w`: replicas are added ahead",
+            "the period in which the load repeats, such as `1d` or `1w`: replicas are added in advance",
         ),
     ],
 };

@@ -18,7 +18,7 @@ pub const BUILD: Section = Section {
         yes("no_cache_filter", ""),
         yes(
             "platforms",
-            "that of the machine that builds, if it is among them, else the first",
+            "the platform of the build machine if it is listed, else the first",
         ),
         yes("provenance", ""),
         yes("sbom", ""),

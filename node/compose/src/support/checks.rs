@@ -13,7 +13,7 @@ pub const HEALTHCHECK: Section = Section {
         yes("timeout", ""),
         yes(
             "retries",
-            "failures in a row that end traffic and, once it has passed, restart the replica",
+            "failures in a row after which the replica gets no traffic and, if the check has passed before, is restarted",
         ),
         yes("start_period", ""),
         yes(

@@ -47,9 +47,9 @@ pub const LOGGING: Section = Section {
     keys: &[
         yes(
             "driver",
-            "one of the engine; `dunlin logs` shows what the engine can read back",
+            "a logging driver of the container engine; `dunlin logs` shows what the engine can read back",
         ),
-        yes("options", "logs are bounded also without any"),
+        yes("options", "logs are bounded even without options"),
     ],
 };
 

@@ -46,11 +46,11 @@ pub const RESERVATIONS: Section = Section {
         yes("memory", ""),
         yes(
             "generic_resources",
-            "GPUs are counted; of other kinds a node needs a label with the number, as in `dunlin label n1 SSD=2`",
+            "GPUs are counted; for other kinds a node needs a label with the number, as in `dunlin label n1 SSD=2`",
         ),
         yes(
             "devices",
-            "the service runs where they are; with a `count` of GPUs, [no other one gets these](protocols/placement.md#devices)",
+            "the service runs on nodes that have the devices; a `count` of GPUs [reserves them for it](protocols/placement.md#devices)",
         ),
     ],
 };
@@ -81,7 +81,7 @@ pub const RESTART_POLICY: Section = Section {
     path: "services.<name>.deploy.restart_policy",
     keys: &[
         yes("condition", "a job with `none` is never retried"),
-        yes("delay", "the first one; it doubles with each failure"),
+        yes("delay", "the first delay; it doubles with each failure"),
         yes("max_attempts", "failures in a row; of a job, its retries"),
         yes("window", ""),
     ],

@@ -17,18 +17,18 @@ pub const HTTP: Section = Section {
         yes("strip_path", "`true`: removes what `path` says"),
         yes(
             "users",
-            "who may come in: lines of `htpasswd`, with `$` written as `$$`",
+            "users that have access: lines of `htpasswd`, with `$` written as `$$`",
         ),
         yes(
             "auth",
-            "a service that decides who may come in, such as `http://authelia:9091/api/authz/forward-auth`: a status from 200 to 299 lets a request pass, any other answer goes to the client",
+            "a service that authorises requests, such as `http://authelia:9091/api/authz/forward-auth`: a status from 200 to 299 lets a request pass, any other answer goes to the client",
         ),
         yes(
             "auth_headers",
             "headers of its answer that the service gets, such as `Remote-User`",
         ),
-        yes("allow", "networks that may come in; default: all"),
-        yes("headers", "of the answer; an empty value removes one"),
+        yes("allow", "networks that have access; default: all"),
+        yes("headers", "response headers; an empty value removes one"),
         yes("max_body", "longest body of a request, such as `50m`"),
         yes(
             "compress",
@@ -40,7 +40,7 @@ pub const HTTP: Section = Section {
         ),
         yes(
             "scheme",
-            "`https` if the service itself speaks HTTPS; its certificate may be any",
+            "`https` if the service itself speaks HTTPS; its certificate is not verified",
         ),
         yes(
             "certificate",

@@ -27,7 +27,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes("runtime", "`process`, `docker` or `auto` (the default)"),
         yes("disk", "space that placement reserves, such as `2g`"),
-        yes("job", "[work that ends](protocols/jobs.md)"),
+        yes("job", "[a job that runs to completion](protocols/jobs.md)"),
         yes(
             "autoscale",
             "[replicas follow the load](protocols/autoscaling.md)",
@@ -36,11 +36,14 @@ pub const SERVICE_DUNLIN: Section = Section {
         yes("schedule", "a job that runs at these times"),
         yes(
             "anti_affinity",
-            "services that must not, as `name` or `namespace/name`",
+            "services that must not have a replica on the node, as `name` or `namespace/name`",
         ),
         yes("affinity", "services that must have a replica on the node"),
-        yes("preferences", "what makes nodes better or worse"),
-        yes("spread", "over the values of labels and facts"),
+        yes("preferences", "preferences for or against nodes"),
+        yes(
+            "spread",
+            "spreads replicas over the values of labels and node attributes",
+        ),
         yes("strategy", "`spread` (the default), `pack` or `random`"),
         yes(
             "weights",
@@ -48,7 +51,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "priority",
-            "-1000 to 1000, default 0: [who makes way](protocols/placement.md#priorities) without room",
+            "-1000 to 1000, default 0: decides [which replicas are preempted](protocols/placement.md#priorities) when there is no room",
         ),
         yes(
             "rebalance",
@@ -64,7 +67,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "singleton",
-            "there are [never two](protocols/placement.md#strict-singletons) of a slot",
+            "a slot [never runs twice](protocols/placement.md#strict-singletons)",
         ),
         yes(
             "on_isolation",
@@ -80,7 +83,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "max_connections",
-            "of one node's proxy to one replica; further ones wait",
+            "connections from one node's proxy to one replica; further ones wait",
         ),
         yes(
             "max_pending",
@@ -91,7 +94,7 @@ pub const SERVICE_DUNLIN: Section = Section {
             "connections a second of one source, `100/s`, or with a burst `100/s:200`",
         ),
         yes("allow", "networks that may connect; default: all"),
-        yes("deny", "networks that may not; overrides `allow`"),
+        yes("deny", "networks that may not connect; overrides `allow`"),
         yes(
             "proxy_protocol",
             "`v1` or `v2`: sends replicas the client's address; TCP only",
@@ -115,7 +118,7 @@ pub const SERVICE_DUNLIN: Section = Section {
 pub const FOLLOW: Section = Section {
     path: "services.<name>.x-dunlin.follow",
     keys: &[
-        yes("every", "time between two questions to the registry"),
+        yes("every", "interval between checks of the registry"),
         yes(
             "tag",
             "a range of versions such as `~1.4`, of which the service gets [the newest](protocols/images.md#newest-version)",

@@ -13,11 +13,11 @@ pub const PREFERENCE: Section = Section {
 pub const SPREAD: Section = Section {
     path: "services.<name>.x-dunlin.spread[]",
     keys: &[
-        yes("key", "of constraints, such as `node.labels.zone`"),
+        yes("key", "a constraint key, such as `node.labels.zone`"),
         yes("weight", "1 (the default) to 100, beside other spreads"),
         yes(
             "max_skew",
-            "most replicas that a value may have more than another; a slot waits rather than exceed it",
+            "largest allowed difference in replicas between two values; a slot waits rather than exceed it",
         ),
     ],
 };

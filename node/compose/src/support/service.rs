@@ -52,7 +52,7 @@ pub const SERVICE: Section = Section {
         yes("configs", "for processes in `$DUNLIN_CONFIGS_DIR`"),
         yes(
             "container_name",
-            "a further name of the service; containers are named after service, slot and epoch",
+            "an alias of the service; containers are named after service, slot and epoch",
         ),
         skip("cpu_count", "use `cpus`"),
         skip("cpu_percent", "use `cpus`"),
@@ -66,7 +66,7 @@ pub const SERVICE: Section = Section {
         yes("depends_on", "[how it waits](protocols/dependencies.md)"),
         pass("develop", ""),
         yes("device_cgroup_rules", ""),
-        yes("devices", "the service runs where they are"),
+        yes("devices", "the service runs on nodes that have the devices"),
         yes("dns", "asked after the cluster's own server"),
         yes("dns_opt", ""),
         yes("dns_search", "after the domains of the cluster"),
@@ -81,7 +81,7 @@ pub const SERVICE: Section = Section {
         ),
         yes(
             "gpus",
-            "`all`, or a list; the service runs where there are some",
+            "`all`, or a list; the service runs on nodes with GPUs",
         ),
         yes("group_add", ""),
         yes("init", ""),
@@ -90,7 +90,7 @@ pub const SERVICE: Section = Section {
         yes("label_file", ""),
         yes(
             "links",
-            "the alias becomes a further name of the other service",
+            "the alias becomes an additional name of the other service",
         ),
         yes("logging", ""),
         yes("mac_address", ""),
@@ -103,7 +103,7 @@ pub const SERVICE: Section = Section {
         ),
         yes(
             "networks",
-            "services that share none [cannot connect](protocols/networks.md)",
+            "services that share no network [cannot connect](protocols/networks.md)",
         ),
         yes("oom_kill_disable", ""),
         yes("oom_score_adj", ""),
@@ -124,7 +124,7 @@ pub const SERVICE: Section = Section {
         yes("read_only", ""),
         yes(
             "runtime",
-            "of the container engine; see also `x-dunlin.runtime`",
+            "a runtime of the container engine; see also `x-dunlin.runtime`",
         ),
         yes(
             "secrets",

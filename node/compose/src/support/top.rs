@@ -11,7 +11,7 @@ pub const TOP: Section = Section {
         ),
         yes(
             "services",
-            "one whose name is no DNS label (`web_app`) is called `web-app`, and is found by both names",
+            "a service whose name is not a DNS label (`web_app`) is called `web-app`, and is found by both names",
         ),
         yes("volumes", ""),
         yes("x-dunlin", ""),
@@ -76,7 +76,7 @@ pub const TOP_DUNLIN: Section = Section {
     path: "x-dunlin",
     keys: &[
         yes("namespace", "of the services; default: the project's own"),
-        yes("together", "of all services that do not say it themselves"),
+        yes("together", "default for all services that do not set it"),
     ],
 };
 
@@ -93,7 +93,7 @@ pub const TOP_VOLUME: Section = Section {
         ),
         yes(
             "driver",
-            "one of the engine; each node that needs the volume makes it, except with `local`",
+            "a volume driver of the container engine; each node that needs the volume makes it, except with `local`",
         ),
         yes(
             "driver_opts",
@@ -131,7 +131,7 @@ pub const VOLUME_BACKUP: Section = Section {
     keys: &[
         yes(
             "schedule",
-            "as `schedule` of a job; what was missed is made up for once",
+            "like `schedule` of a job; missed backups are caught up with one run",
         ),
         yes(
             "to",
@@ -149,8 +149,11 @@ pub const VOLUME_BACKUP: Section = Section {
 pub const BACKUP_KEEP: Section = Section {
     path: "volumes.<name>.x-dunlin.backup.keep",
     keys: &[
-        yes("last", "so many of the newest"),
-        yes("hourly", "the newest of so many hours; likewise the others"),
+        yes("last", "keeps this many of the newest backups"),
+        yes(
+            "hourly",
+            "keeps the newest backup of each of this many hours; likewise the other periods",
+        ),
         yes("daily", ""),
         yes("weekly", ""),
         yes("monthly", ""),
@@ -161,14 +164,17 @@ pub const BACKUP_KEEP: Section = Section {
 pub const STANDBY: Section = Section {
     path: "volumes.<name>.x-dunlin.standby",
     keys: &[
-        yes("copies", "on so many other nodes, up to 4; default 1"),
+        yes(
+            "copies",
+            "copies on this many other nodes, up to 4; default 1",
+        ),
         yes(
             "every",
             "how often they are brought up to date, `5s` to `7d`; default `30s`",
         ),
         yes(
             "failover",
-            "when the node with the data is lost, `ask` (the default): the service waits for `dunlin volume promote`; `auto`: it [goes on with the newest copy](protocols/volumes.md#standby-copies) by itself; `never`: no copy is offered",
+            "when the node with the data is lost, `ask` (the default): the service waits for `dunlin volume promote`; `auto`: it [switches to the newest copy](protocols/volumes.md#standby-copies) automatically; `never`: no copy is offered",
         ),
     ],
 };
@@ -179,7 +185,7 @@ pub const TOP_NETWORK: Section = Section {
         yes("name", "never prefixed with the project's name"),
         yes(
             "external",
-            "one of the whole cluster, shared with all services that call it external",
+            "a cluster-wide network, shared by all services that declare it external",
         ),
         yes(
             "driver",
@@ -215,7 +221,7 @@ pub const IPAM_CONFIG: Section = Section {
     keys: &[
         yes(
             "subnet",
-            "of each host. Where it is taken, containers without an address of their own get another one",
+            "the subnet on each host. Where it is taken, containers without a fixed address get another subnet",
         ),
         yes("ip_range", ""),
         yes("gateway", ""),

@@ -68,10 +68,7 @@ fn reports_where_a_rule_is_invalid() {
         ("{max: 3}", "no target"),
         ("{max: 3, targets: {}}", "no target"),
         ("{max: 0, targets: {connections: 1}}", "1"),
-        (
-            "{min: 5, max: 3, targets: {connections: 1}}",
-            "turn them round",
-        ),
+        ("{min: 5, max: 3, targets: {connections: 1}}", "swap them"),
         ("{max: 3, targets: {requests: 70%}}", "number"),
         ("{max: 3, targets: {connections: 0}}", "1"),
         ("{max: 3, targets: {conections: 5}}", "connections"),

@@ -52,7 +52,7 @@ fn whole_file() {
 fn syntax() {
     check(
         "services:\n  web:\u{a0}\n    image: a\n",
-        &[("3:10", "", "type it anew")],
+        &[("3:10", "", "replace it with a plain space")],
     );
     check(
         "```yaml\nservices: {web: {image: a}}\n```\n",

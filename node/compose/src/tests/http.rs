@@ -78,7 +78,7 @@ fn a_port_that_a_route_names_needs_no_other_word() {
 fn reports_what_is_no_host() {
     for (word, expected) in [
         ("https://a.org", "without 'http://'"),
-        ("a..org", "is no host name"),
+        ("a..org", "is not a host name"),
         ("a.org:http", "is not a port"),
         ("{host: a.org, users: ['ada:secret']}", "htpasswd"),
         ("{host: a.org, path: api}", "does not begin with '/'"),
@@ -525,7 +525,7 @@ fn a_route_says_how_its_service_is_asked() {
     let faults = bad(
         "services:\n  web:\n    image: nginx\n    x-dunlin: {http: {host: a.org, auth: authelia}}\n",
     );
-    assert!(faults.contains("no address of a service"), "{faults}");
+    assert!(faults.contains("not a service address"), "{faults}");
 }
 
 #[test]

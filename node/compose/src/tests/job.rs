@@ -40,7 +40,7 @@ fn reports_where_a_schedule_never_fires() {
     let shown = bad(
         "services: {a: {image: a, x-dunlin: {schedule: {cron: '@daily', timezone: Mars/Base}}}}",
     );
-    assert!(shown.contains("no time zone"), "{shown}");
+    assert!(shown.contains("not a time zone"), "{shown}");
 }
 
 #[test]

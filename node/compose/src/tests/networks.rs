@@ -142,7 +142,7 @@ fn networks_that_cannot_be_are_faults() {
         ),
         (
             "[a]\nnetworks: {a: {ipam: {config: [{subnet: 10.1.0.0/33}]}}}",
-            "is no network",
+            "is not a network",
         ),
     ] {
         let faults = bad(&format!("{head}{rest}\n"));

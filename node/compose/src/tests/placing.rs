@@ -170,13 +170,13 @@ fn preferences_that_make_no_sense() {
         "spread: [{key: zone}]",
         "5:22",
         "spread[0].key",
-        "nothing that nodes have",
+        "not a node attribute",
     );
     own(
         "preferences: [{weight: 2}]",
         "5:21",
         "preferences[0]",
-        "prefers nothing",
+        "neither a service nor a constraint",
     );
     own(
         "priority: 1001",
@@ -190,7 +190,12 @@ fn preferences_that_make_no_sense() {
         "on_isolation",
         "neither 'keep' nor 'stop-after'",
     );
-    own("follow: 5s", "5:15", "follow", "no time from 30s to 7 days");
+    own(
+        "follow: 5s",
+        "5:15",
+        "follow",
+        "not a time from 30s to 7 days",
+    );
     let path = "preferences[0].weight";
     own(
         "preferences: [{service: a, weight: 0}]",

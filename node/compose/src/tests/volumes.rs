@@ -212,7 +212,7 @@ services:
     assert_eq!(policy.after.len(), 2);
     for (backup, fault) in [
         ("{to: offsite}", "no schedule"),
-        ("{schedule: nightly}", "no cron pattern"),
+        ("{schedule: nightly}", "not a cron pattern"),
         ("{schedule: '0 3 * * *', keep: {last: -1}}", "whole number"),
     ] {
         let text = format!(

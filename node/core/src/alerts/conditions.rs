@@ -199,7 +199,7 @@ fn lacking(service: &Service, tally: &Tally<'_>) -> Option<String> {
 fn crash(key: &ServiceKey, node: &str, claim: &Claim) -> String {
     let exit = claim.last_exit.as_ref();
     let how = exit.map_or_else(String::new, |exit| match exit.oom {
-        true => ": it needs more memory than it may have".to_owned(),
+        true => ": it exceeds its memory limit".to_owned(),
         false => format!(": exit code {}", exit.code),
     });
     let word = exit.and_then(|exit| exit.last_words.last());

@@ -487,7 +487,7 @@ fn lot<'a>(service: &ServiceKey, view: &'a ClusterView) -> Option<(&'a Service, 
 /// Said once, until something changes.
 fn unplaced(service: &ServiceKey, slots: usize) -> Event {
     let text = format!(
-        "no node takes {slots} replica(s) of {service}; `dunlin explain {service}` says why"
+        "no node can run {slots} replica(s) of {service}; `dunlin explain {service}` says why"
     );
     Event::general(true, text)
 }

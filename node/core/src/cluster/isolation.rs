@@ -75,9 +75,10 @@ impl Isolation {
             (Some(since), _) if !runs || now.saturating_sub(since) >= patience => {
                 Some("this node sees fewer than half of the others".to_owned())
             }
-            (None, Some(until)) if !runs && now < until => {
-                Some("this node was cut off, and looks who has taken over".to_owned())
-            }
+            (None, Some(until)) if !runs && now < until => Some(
+                "this node was cut off, and is checking which slots other nodes have taken over"
+                    .to_owned(),
+            ),
             (Some(_) | None, _) => None,
         }
     }

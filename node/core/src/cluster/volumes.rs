@@ -327,7 +327,7 @@ impl fmt::Display for Elsewhere {
         let Self { volume, name, .. } = self;
         match &self.path {
             _ if self.data_node == DataNode::Begins => {
-                return write!(f, "volume {volume} would be begun on {name}");
+                return write!(f, "volume {volume} would be created on {name}");
             }
             Some(path) => write!(f, "its files are on {name} ({path})")?,
             None => write!(f, "the data of volume {volume} is on {name}")?,

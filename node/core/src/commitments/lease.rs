@@ -271,7 +271,7 @@ impl Leases {
             (valid.count(), lease.voters.len())
         });
         Some(format!(
-            "there must never be two, and it has the votes of {have} of {all} voters; it needs {}",
+            "a strict singleton must never run twice, and it has the votes of {have} of {all} voters; it needs {}",
             all / 2 + 1
         ))
     }

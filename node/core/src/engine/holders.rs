@@ -163,8 +163,8 @@ impl Engine {
         for bytes in kept {
             let Some(register) = self.open_holder(&bytes) else {
                 let me = self.config.member.node;
-                let text = "what another node said of its volumes was damaged on disk; it is \
-                            known again when that node answers";
+                let text = "the saved volume report of another node is damaged; it is replaced \
+                            when that node answers";
                 out.push(note(me, true, text.to_owned()));
                 continue;
             };
@@ -210,8 +210,8 @@ impl Engine {
             Insertion::NoRoom => {
                 let node = register.node();
                 let text = format!(
-                    "what node {} says of its volumes is not kept, as there is no room. Does a \
-                     member invent nodes?",
+                    "the volume report of node {} is not kept, as there is no room. A member may \
+                     be reporting nodes that do not exist.",
                     node.short()
                 );
                 self.complain(node, text, out);

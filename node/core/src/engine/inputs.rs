@@ -339,7 +339,7 @@ impl Engine {
         match decode(bytes) {
             Ok(message) => self.on_peer(from, message, out),
             Err(error) => {
-                let text = format!("{} sends what cannot be read: {error}", from.short());
+                let text = format!("{} sent an unreadable message: {error}", from.short());
                 self.complain(from, text, out);
             }
         }

@@ -147,7 +147,7 @@ impl Engine {
                                 | Rejection::Busy { .. }
                         )
                     {
-                        let text = format!("a rollout could not be steered: {rejection}");
+                        let text = format!("a rollout could not be advanced: {rejection}");
                         out.push(warning(text));
                     }
                 }

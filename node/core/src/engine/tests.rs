@@ -159,7 +159,7 @@ fn rubbish_from_a_peer_is_reported_once_and_harmless() {
     let warnings = net
         .events
         .iter()
-        .filter(|e| e.contains("cannot be read"))
+        .filter(|e| e.contains("unreadable message"))
         .count();
     assert_eq!(warnings, 1);
     net.propose(0, deploy(2, "1"));

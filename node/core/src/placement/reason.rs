@@ -168,7 +168,9 @@ impl Reason {
                 format!("make room at the other values of {key}, or raise max_skew")
             }
             Self::DataElsewhere(elsewhere) => elsewhere.fix(),
-            Self::SharedData(_) => "`dunlin scale` asks, and says what else there is".to_owned(),
+            Self::SharedData(_) => {
+                "`dunlin scale` asks for confirmation and lists the alternatives".to_owned()
+            }
             Self::Runtime(name) if name == "docker" => {
                 "start Docker or Podman there and let the daemon reach its socket; only what needs \
                  no image can run as a process"
@@ -190,9 +192,9 @@ impl Reason {
             Self::Suspect => "wait a moment; check the node's network and load if it stays".into(),
             Self::Gone => "start its daemon or check its network".to_owned(),
             Self::Busy | Self::MakingRoom | Self::StaleSpec | Self::Lapsed | Self::HoldsSlot => {
-                "wait a moment: it is asked again by itself".to_owned()
+                "wait a moment: the node is asked again automatically".to_owned()
             }
-            Self::CutOff => "mend its network, or set on_isolation to keep".to_owned(),
+            Self::CutOff => "repair its network, or set on_isolation to keep".to_owned(),
             Self::Cooling => "wait a minute, and find out why the replica did not stay".to_owned(),
             Self::FailedHere { .. } => {
                 "fix the cause, or deploy a corrected specification, which is tried at once"
@@ -271,11 +273,13 @@ impl fmt::Display for Reason {
             Self::DiskFailing => f.write_str("its disk is full or refuses writes"),
             Self::Suspect => f.write_str("misses its probes"),
             Self::Gone => f.write_str("is gone"),
-            Self::Busy => f.write_str("what it has free is on offer in another auction"),
-            Self::MakingRoom => f.write_str("ends replicas of lower priorities to make room"),
-            Self::Cooling => f.write_str("has made room for it a moment ago, which did not last"),
+            Self::Busy => f.write_str("its free capacity is offered in another auction"),
+            Self::MakingRoom => f.write_str("is stopping lower-priority replicas to make room"),
+            Self::Cooling => {
+                f.write_str("made room for it a moment ago, but the replica did not stay")
+            }
             Self::CutOff => f.write_str("sees fewer than half of the others"),
-            Self::StaleSpec => f.write_str("has not heard of this revision yet"),
+            Self::StaleSpec => f.write_str("has not received this revision yet"),
             Self::FailedHere { reason, retry_s } => {
                 write!(f, "failed to start here, next try in {retry_s} s: {reason}")
             }

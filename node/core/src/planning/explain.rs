@@ -195,7 +195,7 @@ fn default_message(claim: &Claim) -> Option<String> {
         Phase::Stopping => Some("is being stopped".to_owned()),
         Phase::BackOff | Phase::CrashLoop => Some("ended and is started again soon".to_owned()),
         Phase::Completed => Some("has done its work".to_owned()),
-        Phase::Failed => Some("failed, and its restart policy leaves it so".to_owned()),
+        Phase::Failed => Some("failed, and its restart policy does not restart it".to_owned()),
     }
 }
 
@@ -428,7 +428,7 @@ fn impossible(service: &Service, slots: &[SlotExplanation]) -> Option<String> {
     let clash = contradiction(&service.spec.placement.constraints).filter(|_| waits)?;
     let clash: Vec<String> = clash.iter().map(|c| format!("'{c}'")).collect();
     Some(format!(
-        "no node can ever take one: its constraints {} exclude each other",
+        "no node can ever run it: its constraints {} exclude each other",
         clash.join(" and ")
     ))
 }

@@ -162,7 +162,7 @@ impl Reconciler {
         if !fits(claims) {
             claims.values_mut().for_each(LocalReplica::forget_recorded);
             if !fits(claims) {
-                let text = "this node holds so many that are not recorded that there is no room";
+                let text = "this node has no room for them: it holds too many outputs that are not recorded yet";
                 return Err(BadOutputs::Unreadable(text.to_owned()));
             }
         }
@@ -259,7 +259,7 @@ impl Reconciler {
         if !counts {
             takeovers.forget([volume.clone()].into_iter());
             let text = format!(
-                "the copy of volume {volume} does not count: its node is back, or votes are missing"
+                "the copy of volume {volume} is not used: its node is back, or votes are missing"
             );
             out.effect(Effect::Event(Event::general(true, text)));
         }

@@ -46,7 +46,7 @@ impl Reconciler {
             .ok_or(Reason::StaleSpec)?;
         let evictions = &mut self.commitments.evictions;
         for victim in &victims {
-            let text = format!("{victim} makes way for {slot}, which has a higher priority");
+            let text = format!("{victim} is preempted by {slot}, which has a higher priority");
             out.event(victim, true, text);
             evictions.note_preempted(victim, &slot, now.wall);
             self.shared.changes.held.insert(victim.service.clone());

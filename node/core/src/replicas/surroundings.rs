@@ -128,7 +128,7 @@ impl Surroundings<'_> {
         let (volume, from) = (lost.0, self.view.name(lost.1));
         if !is_known || !votes.know_data(slot, spec, self.view, self.now) {
             return format!(
-                "waits until a majority of its voters has noted that it goes on with a copy of volume {volume}, since \
+                "waits until a majority of its voters has recorded that it switches to a copy of volume {volume}, since \
                  {from} does not answer"
             );
         }

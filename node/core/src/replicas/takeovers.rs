@@ -69,11 +69,11 @@ pub(super) fn obstacle(
     view: &ClusterView,
 ) -> Option<String> {
     let name = view.name(from);
-    let by_hand = format!("`dunlin volume promote {volume}` goes on with the copy here");
+    let by_hand = format!("`dunlin volume promote {volume}` switches to the copy here");
     // After a blackout, the other one may only take longer to start.
     if view.cluster.silent_since(from).is_none() {
         return Some(format!(
-            "waits for {name}, which has the data of volume {volume} and was not heard since this node started; \
+            "waits for {name}, which has the data of volume {volume} and has not answered since this node started; \
              {by_hand}"
         ));
     }

@@ -256,7 +256,7 @@ impl Volumes {
                 return wait(why, Some(own.settled_at));
             }
             if !own.written {
-                let why = format!("the disk has not taken note of its volume {volume} yet");
+                let why = format!("its volume {volume} is not recorded on disk yet");
                 return wait(why, None);
             }
         }

@@ -319,7 +319,7 @@ fn before_deploy(service: &Service) -> Option<Wait> {
         Some(result) => {
             let why = result.reason.as_deref().unwrap_or("it failed");
             (
-                format!("is held, as its pre-deploy hook has failed: {why}"),
+                format!("is blocked, as its pre-deploy hook has failed: {why}"),
                 true,
             )
         }

@@ -35,7 +35,7 @@ fn a_renamed_service_gives_its_port_and_its_data() {
     let leaving = gives(old.clone(), true, &old, true).unwrap();
     assert_eq!(
         leaving.why,
-        "port 8082 goes to 'new', 'new' goes on with 'shop_data'"
+        "port 8082 goes to 'new', 'new' continues with 'shop_data'"
     );
     assert!(leaving.has_data);
     assert_eq!(leaving.spec.ports[0].published, None);

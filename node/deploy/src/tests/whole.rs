@@ -159,7 +159,7 @@ fn a_renamed_service_goes_before_the_one_that_takes_its_place() {
     assert_eq!(services, [("db", true), ("web", false), ("rows", false)]);
     assert_eq!(names(&renamed.stops), ["db"]);
     assert_eq!(names(&renamed.orphans), ["db"]);
-    let note = "'db' is not in the file any more and is stopped: 'rows' goes on with 'shop_data'";
+    let note = "'db' is not in the file any more and is stopped: 'rows' continues with 'shop_data'";
     assert!(
         renamed.notes.iter().any(|one| one == note),
         "{:?}",

@@ -170,7 +170,7 @@ fn why(archive: &[u8]) -> String {
 #[test]
 fn damaged_archives_are_errors() {
     let noise: Vec<u8> = (0..4_096u32).map(|n| (n * 7 % 251) as u8).collect();
-    assert!(why(&noise).contains("no tar archive"), "{}", why(&noise));
+    assert!(why(&noise).contains("not a tar archive"), "{}", why(&noise));
     assert!(why(b"").contains("no archive has come"), "{}", why(b""));
     let gzip = why(b"\x1f\x8b\x08\0\0\0\0\0");
     assert!(gzip.contains("gzip -dc"), "{gzip}");

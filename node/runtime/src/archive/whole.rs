@@ -90,12 +90,12 @@ pub fn finish(archive: Archive<impl Read>) -> io::Result<()> {
 pub fn explain(archive: Archive<impl Read>, error: &io::Error) -> io::Error {
     match archive.into_inner().read(&mut [0]) {
         Ok(0) => cut(),
-        Ok(_) => io::Error::other(format!("it is damaged or no tar archive: {error}")),
+        Ok(_) => io::Error::other(format!("it is damaged or not a tar archive: {error}")),
         Err(error) => error,
     }
 }
 
 fn cut() -> io::Error {
-    let text = "the archive is cut: the two empty blocks are missing that end one";
+    let text = "the archive is cut: its two closing empty blocks are missing";
     io::Error::new(io::ErrorKind::UnexpectedEof, text)
 }

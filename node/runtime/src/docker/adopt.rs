@@ -58,7 +58,7 @@ impl Inner {
             let filters = self.owner.filter();
             match engine.list(&filters).await {
                 Ok(list) => return Some(list),
-                Err(error) => warn!(%error, "cannot list the containers of an earlier life"),
+                Err(error) => warn!(%error, "cannot list the containers of the previous daemon"),
             }
         }
         None

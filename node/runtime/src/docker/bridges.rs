@@ -357,7 +357,7 @@ impl Inner {
         for (name, device) in unused {
             // The engine refuses while something of others is in it.
             if let Err(error) = engine.client.remove_network(&name).await {
-                debug!(name, %error, "a bridge is left standing");
+                debug!(name, %error, "a bridge could not be removed");
             } else if let Some(device) = device {
                 rules::unseal(&device).await;
             }
@@ -426,8 +426,8 @@ fn no_room(network: &str, error: &Error) -> StartError {
         StartError::Failed { reason, .. } if reason.contains("address pool") => {
             StartError::permanent(format!(
                 "this host's container engine has no free subnet for the network {network}; give \
-                 it more with 'default-address-pools' in its daemon.json, or remove networks \
-                 that nobody uses (docker network prune): {reason}"
+                 it more with 'default-address-pools' in its daemon.json, or remove unused \
+                 networks (docker network prune): {reason}"
             ))
         }
         other => other,

@@ -158,7 +158,7 @@ impl DockerRuntime {
             return Ok(false);
         }
         if sweep::is_full(&engine, ROOM).await {
-            return Err("the disk is well filled".to_owned());
+            return Err("the disk is too full".to_owned());
         }
         let before = sweep::ids(&engine).await;
         let got = match ImageRef::new(image).local_id() {
@@ -309,7 +309,7 @@ impl Inner {
                 tracing::info!(
                     image,
                     reason,
-                    "its registry does not give it, other nodes do"
+                    "the registry does not provide the image; fetching it from other nodes"
                 );
                 Ok(borrowed)
             }
@@ -317,7 +317,7 @@ impl Inner {
                 self.fetch(engine, image, namespace, PATIENT).await
             }
             Err(nowhere) => {
-                tracing::debug!(image, reason = nowhere.reason, "no other node gives it");
+                tracing::debug!(image, reason = nowhere.reason, "no other node provides it");
                 Err(refusal)
             }
         }

@@ -26,7 +26,7 @@ where
         let path = data_dir.join(name);
         let value = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                warn!(path = %path.display(), %error, "a file of the daemon is damaged and was passed over");
+                warn!(path = %path.display(), %error, "a file of the daemon is damaged and was skipped");
                 T::default()
             }),
             Err(_absent) => T::default(),

@@ -301,7 +301,7 @@ impl Inner {
     /// Stops a container that runs beside what is about to start. Its files stay.
     async fn end_stray(&self, engine: &Engine, stray: &PreviousContainer, spec: &ServiceSpec) {
         let slot = &stray.labelled.id.slot;
-        warn!(%slot, "stopping a container of another specification that nobody watches");
+        warn!(%slot, "stopping an unmanaged container of another specification");
         let grace = spec.stop_grace_ms().div_ceil(1_000).min(MAX_STRAY_GRACE_S);
         let options = StopContainerOptions {
             t: i32::try_from(grace).ok(),

@@ -171,7 +171,11 @@ fn connect_in_thread(pid: i64, own: IpAddr, server: SocketAddr) -> io::Result<()
         std::net::UdpSocket::bind((own, 0))?;
         TcpStream::connect_timeout(&server, PATIENCE).map(drop)
     })?;
-    let failed = |_panic| Err(io::Error::other("the thread that tries has failed"));
+    let failed = |_panic| {
+        Err(io::Error::other(
+            "the thread that tests the connection has failed",
+        ))
+    };
     inside.join().unwrap_or_else(failed)
 }
 

@@ -45,7 +45,7 @@ impl Inner {
         });
         if let Ok(Err(error)) = written.await {
             let container = found.id.as_deref().unwrap_or_default();
-            debug!(container, %error, "its names are answered by way of its engine");
+            debug!(container, %error, "its DNS queries go through its container engine");
         }
     }
 }

@@ -193,7 +193,7 @@ impl Inner {
             && signal::parse(name).is_none()
         {
             return Err(StartError::permanent(format!(
-                "'{name}' is no signal that a process can be stopped with"
+                "'{name}' is not a signal that a process can be stopped with"
             )));
         }
         let mut environment = environment::of_process(workload);
@@ -302,12 +302,12 @@ async fn read_answer(answer: OwnedFd, paths: &Paths) -> Result<RunRecord, StartE
         StartError::transient(format!("its supervisor {reason} {complaint}").trim_end())
     };
     let pipe = pipe::Receiver::from_owned_fd(answer)
-        .map_err(|e| failed(format!("cannot be heard: {e}")))?;
+        .map_err(|e| failed(format!("cannot be read from: {e}")))?;
     let mut line = String::new();
     let mut reader = BufReader::new(pipe.take(MAX_HANDSHAKE_BYTES));
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, reader.read_line(&mut line)).await {
         Err(_) => return Err(failed("did not answer in time".to_owned())),
-        Ok(Err(error)) => return Err(failed(format!("cannot be heard: {error}"))),
+        Ok(Err(error)) => return Err(failed(format!("cannot be read from: {error}"))),
         Ok(Ok(_)) => {}
     }
     match serde_json::from_str(&line) {
@@ -316,8 +316,6 @@ async fn read_answer(answer: OwnedFd, paths: &Paths) -> Result<RunRecord, StartE
             Err(StartError::Failed { reason, permanent })
         }
         Err(_) if line.is_empty() => Err(failed("ended without an answer".to_owned())),
-        Err(error) => Err(failed(format!(
-            "gave an answer that makes no sense: {error}"
-        ))),
+        Err(error) => Err(failed(format!("gave an invalid answer: {error}"))),
     }
 }

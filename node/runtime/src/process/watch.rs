@@ -178,7 +178,7 @@ async fn order(paths: &Paths, order: String) {
     .await;
     if let Some(Err(error)) = sent {
         // No reader: the supervisor has ended, which its watcher is about to see.
-        tracing::debug!(%error, "the supervisor takes no orders");
+        tracing::debug!(%error, "the supervisor accepts no commands");
     }
 }
 

@@ -283,7 +283,7 @@ fn freeze_processes(
             moving.into_iter().for_each(|pid| signal(pid, Signal::STOP));
         }
         if Instant::now() >= until {
-            return Err(io::Error::other("its processes do not stand still in time"));
+            return Err(io::Error::other("its processes did not freeze in time"));
         }
         std::thread::sleep(LOOK);
     }

@@ -149,7 +149,7 @@ fn cannot_execute(program: &Path, error: &io::Error) -> Refusal {
         }
         _ if error.raw_os_error() == Some(rustix::io::Errno::NOEXEC.raw_os_error()) => {
             Refusal::permanent(format!(
-                "cannot execute {program}: it is no program for this machine"
+                "cannot execute {program}: it is not a program for this machine"
             ))
         }
         _ => Refusal::transient(format!("cannot execute {program}: {error}")),

@@ -58,7 +58,7 @@ fn apply_part(
     }
     match copy.file {
         None if copy.path.is_empty() => Ok(copy.changed),
-        Some(_) | None => Err(bad("it is not whole")),
+        Some(_) | None => Err(bad("it is incomplete")),
     }
 }
 
@@ -174,7 +174,7 @@ fn no_file() -> io::Error {
 
 fn offset(block: u64) -> io::Result<u64> {
     let at = block.checked_mul(BLOCK as u64);
-    at.ok_or_else(|| bad("a block is nowhere"))
+    at.ok_or_else(|| bad("a block is missing"))
 }
 
 /// Attributes that are gone from the original go from the copy.

@@ -118,7 +118,7 @@ impl KnownFile {
             let (block, sum) = (long(from)?, array(from)?);
             let is_next = file.blocks.last().is_none_or(|(last, _)| *last < block);
             if !is_next || block > u64::MAX / BLOCK as u64 {
-                return Err(bad("its list is in disorder"));
+                return Err(bad("its list is not sorted"));
             }
             file.blocks.push((block, sum));
         }

@@ -356,7 +356,7 @@ fn c_text(from: &mut impl Read) -> io::Result<CString> {
 pub(super) fn name(from: &mut impl Read) -> io::Result<CString> {
     let name = c_text(from)?;
     match name.to_bytes() {
-        b"" | b"." | b".." => Err(bad("a name is none")),
+        b"" | b"." | b".." => Err(bad("a name is invalid")),
         other if other.contains(&b'/') => Err(bad("a name is a path")),
         _ => Ok(name),
     }

@@ -163,7 +163,7 @@ fn permanent_faults() -> Vec<(ServiceSpec, &'static str)> {
                 stop_signal: Some("SIGNONSENSE".into()),
                 ..command(&["true"])
             },
-            "'SIGNONSENSE' is no signal",
+            "'SIGNONSENSE' is not a signal",
         ),
         (
             ServiceSpec {

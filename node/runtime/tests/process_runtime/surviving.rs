@@ -103,7 +103,7 @@ async fn a_supervisor_that_comes_too_late_starts_nothing() {
         .output()
         .unwrap();
     assert!(!late.status.success());
-    assert!(String::from_utf8_lossy(&late.stdout).contains("given up"));
+    assert!(String::from_utf8_lossy(&late.stdout).contains("cancelled"));
     assert_eq!(lab.wait_for_line(&id, "once").await, "once");
 }
 

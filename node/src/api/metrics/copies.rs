@@ -19,7 +19,7 @@ pub(super) fn write(text: &mut Text, copies: &[StandbyCopy]) {
     text.family(
         "dunlin_volume_standby_timestamp_seconds",
         Kind::Gauge,
-        "When the data of a volume was like the standby copy here, in seconds since 1970.",
+        "When the standby copy here last matched the volume's data, in seconds since 1970.",
     );
     for StandbyCopy { volume, at, .. } in copies {
         let name = volume.local_name();

@@ -26,9 +26,9 @@ pub(super) fn of_host(text: &mut Text, context: &Context, caller: &Caller) {
     if let Some((size, free)) = host::disk(&context.info.data_dir) {
         let help = "Size of the disk with the daemon's data.";
         text.one("dunlin_disk_size_bytes", Kind::Gauge, help, size);
-        let help = "Room that is left on it.";
+        let help = "Free space on the disk with the daemon's data.";
         text.one("dunlin_disk_free_bytes", Kind::Gauge, help, free);
-        let help = "The rest of it.";
+        let help = "Used space on the disk with the daemon's data.";
         let used = size.saturating_sub(free);
         text.one("dunlin_disk_used_bytes", Kind::Gauge, help, used);
     }
@@ -47,7 +47,7 @@ pub(super) fn of_host(text: &mut Text, context: &Context, caller: &Caller) {
     text.family(
         "dunlin_certificate_expiry_timestamp_seconds",
         Kind::Gauge,
-        "When the certificate of a host name ends, in seconds since 1970.",
+        "When the certificate of a host name expires, in seconds since 1970.",
     );
     for (host, certificate) in &ends {
         let labels = [("host", host.as_str()), ("by", certificate.by.as_str())];

@@ -31,7 +31,7 @@ pub(super) fn of_http_proxy(text: &mut Text, tallies: &[RouteTally]) {
     text.family(
         "dunlin_http_answer_seconds",
         Kind::Histogram,
-        "Time until the head of an answer of the HTTP proxy was there.",
+        "Time until the HTTP proxy had the head of an answer.",
     );
     for tally in tallies {
         text.histogram(

@@ -182,7 +182,7 @@ pub(super) async fn deploy(
         }
         false => Err(ErrorBody::new(
             ErrorCode::Conflict,
-            "somebody has deployed these files since you opened them; nothing was changed",
+            "these files were deployed again since you opened them; nothing was changed",
         )
         .with_hint("copy your change, and open the application again")),
     };

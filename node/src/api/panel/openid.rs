@@ -315,7 +315,7 @@ async fn fetch(url: &str, form: Option<String>) -> Result<Value, String> {
 }
 
 async fn ask(url: &str, form: Option<String>) -> Result<Value, String> {
-    let uri: Uri = url.parse().map_err(|_malformed| "this is no URL")?;
+    let uri: Uri = url.parse().map_err(|_malformed| "this is not a URL")?;
     let host = uri.host().ok_or("this URL names no host")?.to_owned();
     let is_secure = uri.scheme_str() == Some("https");
     let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });

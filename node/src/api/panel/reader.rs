@@ -45,7 +45,7 @@ impl FromRequestParts<Panel> for Reader {
         let caller = parts.extensions.get::<Caller>();
         let caller = caller.filter(|caller| !caller.is_anonymous()).cloned();
         let caller = caller.ok_or_else(|| {
-            let text = "the panel answers people of the cluster only";
+            let text = "the panel is for users of the cluster only";
             let error = ErrorBody::new(ErrorCode::Forbidden, text).with_hint("run `dunlin panel`");
             page(
                 &error,
@@ -96,7 +96,7 @@ impl Reader {
         match own.is_some() && given == own {
             true => Ok(()),
             false => Err(self.trouble(
-                ErrorBody::new(ErrorCode::Forbidden, "this form is of another session")
+                ErrorBody::new(ErrorCode::Forbidden, "this form belongs to another session")
                     .with_hint("go back, load the page again, and repeat the action"),
             )),
         }

@@ -96,7 +96,7 @@ pub(super) async fn sign_in(
     let admins = context.engine.ask(admins).await.unwrap_or_default();
     let to = admins
         .first()
-        .ok_or("no admin's node answers, which could let you in")?;
+        .ok_or("no admin node answers, and only admin nodes can log you in")?;
     ask(context, to, &PeerQuestion::SignIn(Box::new(login))).await
 }
 

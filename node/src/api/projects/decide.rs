@@ -83,7 +83,7 @@ pub(super) async fn decide(
             Err(Undecided::Refused(refusal)) => return Err(refused(&refusal)),
         }
     }
-    let text = "the cluster changes faster than this can be decided";
+    let text = "the cluster kept changing while the deploy was planned";
     Err(Failure::new(ErrorCode::Busy, text))
 }
 

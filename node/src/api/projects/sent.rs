@@ -40,7 +40,7 @@ impl Sent {
     ) -> Result<Self, Failure> {
         let root = Path::new(asked.directory.as_deref().unwrap_or(NOWHERE));
         if !root.is_absolute() {
-            let text = format!("directory={} is no path from the root", root.display());
+            let text = format!("directory={} is not an absolute path", root.display());
             return Err(Failure::new(ErrorCode::BadRequest, text));
         }
         let entries = entries(bytes)?;

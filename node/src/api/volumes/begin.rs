@@ -80,14 +80,14 @@ fn may_be_passed_over(engine: &Engine, copy: &VolumeCopy) -> Result<(), Failure>
             format!("{name} has data of volume {volume}"),
             format!(
                 "`dunlin volume export {volume}` and `import --node` bring it elsewhere; with \
-                 --force an empty one counts, and what {name} has stays there unused"
+                 --force an empty volume is used, and what {name} has stays there unused"
             ),
         ),
         NodeHealth::Suspect | NodeHealth::Gone => (
             format!("{name} has data of volume {volume}, does not answer, and may come back"),
             format!(
-                "wait for it; remove it for good with `dunlin remove {name}`; or use --force: then \
-                 an empty one counts, also when {name} is back"
+                "wait for it; remove it for good with `dunlin remove {name}`; or use --force: \
+                 then an empty volume is used, even when {name} is back"
             ),
         ),
     };

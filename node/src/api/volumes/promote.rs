@@ -94,7 +94,10 @@ pub(super) fn plan(
             (None, true) => {}
             (None, false) => {
                 let text = format!("{} has no copy of volume {volume}", to.name);
-                return refuse(text, "`dunlin volume ls` shows who has one".to_owned());
+                return refuse(
+                    text,
+                    "`dunlin volume ls` shows which nodes have one".to_owned(),
+                );
             }
         }
     }

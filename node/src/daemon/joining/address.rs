@@ -60,7 +60,7 @@ fn announce(engine: &EngineHandle, control: &Control, before: SocketAddr, ip: Ip
         control.renew();
     }
     if let Err(error) = engine.moved(SocketAddr::new(ip, before.port())) {
-        tracing::warn!(%error, %ip, "others do not hear of this node's new address");
+        tracing::warn!(%error, %ip, "cannot announce this node's new address");
     }
 }
 

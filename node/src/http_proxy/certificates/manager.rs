@@ -97,7 +97,7 @@ impl CertificateManager {
                         self.take(outcome);
                     }
                     Err(error) => {
-                        tracing::error!(%error, "a certificate could not be looked after");
+                        tracing::error!(%error, "a certificate could not be maintained");
                         busy.clear();
                     }
                 },
@@ -151,10 +151,7 @@ impl CertificateManager {
             None => {}
             Some(0) if is_authority(&name) => {}
             Some(_) if is_authority(&name) => self.report(true, REPLACED.to_owned()),
-            Some(_) => self.report(
-                false,
-                format!("a certificate for {name} was ordered, and is there"),
-            ),
+            Some(_) => self.report(false, format!("a certificate for {name} was issued")),
         }
     }
 

@@ -169,7 +169,7 @@ impl Certificates {
     /// Orders one by ACME.
     async fn order(&self, name: &str) -> Result<Bundle, String> {
         let Some(config) = &self.setup.acme else {
-            return Err("nobody to order it from".to_owned());
+            return Err("no ACME authority is configured".to_owned());
         };
         let account = format!("{ACCOUNT}{}", config.directory);
         let known = self.known_account(&account).await;

@@ -84,7 +84,7 @@ fn check(engine: &Engine, key: &ServiceKey, to: NodeId, name: &str) -> Result<()
     let found = nodes.into_iter().flatten().find(|node| node.node == to);
     let Some(found) = found else {
         return refuse(
-            format!("{name} has not been heard of"),
+            format!("{name} has not reported yet"),
             "`dunlin nodes` lists the nodes",
         );
     };

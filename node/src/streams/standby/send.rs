@@ -213,7 +213,7 @@ impl Sender {
         drop(sender);
         let source = learning.await.map_err(|panic| failed(&panic))?;
         let source = source.map_err(|error| failed(&error))?;
-        let listed = listed.ok_or_else(|| failed(&"the other node says nothing of its copy"))?;
+        let listed = listed.ok_or_else(|| failed(&"the other node does not describe its copy"))?;
         let Listed { state, renames } = listed;
         Ok(Kept {
             source,
@@ -397,7 +397,7 @@ async fn next(frames: &mut Frames<impl AsyncRead + Unpin>) -> Result<ExecFrame, 
         Ok(Ok(Some(frame))) => Ok(frame),
         Ok(Ok(None)) => Err(lost("the other node has closed the stream")),
         Ok(Err(error)) => Err(lost(&error.to_string())),
-        Err(_elapsed) => Err(lost("nothing is heard from the other node")),
+        Err(_elapsed) => Err(lost("the other node has stopped answering")),
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn start_has_all_writes(world: &mut Simulation, host: usize, workload
 
 /// A host may say that it goes on without something.
 pub(crate) fn note_losses(world: &mut Simulation, host: usize, text: &str) {
-    let Some((_, rest)) = text.split_once("goes on with a copy of volume ") else {
+    let Some((_, rest)) = text.split_once("continues with a copy of volume ") else {
         return;
     };
     let name = rest.split(' ').next().unwrap_or_default();

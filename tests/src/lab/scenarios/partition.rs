@@ -55,7 +55,7 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
 }
 
 /// Words in which `ps` says that both sides have changed the same.
-const UNSEEN: &str = "contested: two sides have changed its spec unseen by each other";
+const UNSEEN: &str = "contested: two nodes changed its spec concurrently";
 
 /// Of a specification that both sides have changed, all nodes run one and say so, until somebody
 /// changes it again.

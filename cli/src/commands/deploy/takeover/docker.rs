@@ -49,7 +49,7 @@ fn answer(words: &[&str], output: Output) -> Result<String, Failure> {
         .trim()
         .lines()
         .last()
-        .unwrap_or("it says nothing")
+        .unwrap_or("it printed no error message")
         .to_owned();
     Err(failed(words, Error::other(said)))
 }

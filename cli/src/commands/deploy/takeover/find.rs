@@ -100,7 +100,7 @@ pub(super) async fn find(
         Ok(None) => return Ok(None),
         Err(failure) => {
             let note = format!(
-                "warning: whether Docker Compose has the project here is unknown: {failure}"
+                "warning: cannot tell whether Docker Compose has the project here: {failure}"
             );
             context.out.note(note)?;
             return Ok(None);

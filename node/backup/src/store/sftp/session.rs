@@ -176,7 +176,7 @@ impl Session {
         let numbers = (0..count).map(|at| first.wrapping_add(u32::try_from(at).unwrap_or(0)));
         let found = numbers.map(|number| answers.remove(&number));
         let found: Option<Vec<Answer>> = found.collect();
-        found.ok_or_else(|| io::Error::other("it answers what was not asked"))
+        found.ok_or_else(|| io::Error::other("it sent an unexpected answer"))
     }
 
     fn take(&mut self, answers: &mut BTreeMap<u32, Answer>) -> io::Result<()> {

@@ -59,7 +59,7 @@ pub(super) fn check(router: &Options) -> Result<(), String> {
     });
     if let Some(option) = unknown.next() {
         return Err(format!(
-            "its option '{option}' is not supported, and may keep people out"
+            "its option '{option}' is not supported, and may restrict access"
         ));
     }
     let tls = router.get("tls.options").map_or("", String::as_str);
@@ -80,7 +80,7 @@ pub(super) fn check_ports(router: &Options) -> Result<(), String> {
     if !entries.is_empty() && !entries.iter().any(|name| is_public(name)) {
         let shown = entries.join(", ");
         return Err(format!(
-            "its entry point '{shown}' may be private; write `x-dunlin.http`, with `allow` for the networks that may ask"
+            "its entry point '{shown}' may be private; write `x-dunlin.http`, with `allow` for the networks that may connect"
         ));
     }
     Ok(())

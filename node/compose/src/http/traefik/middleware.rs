@@ -93,7 +93,7 @@ impl Middlewares {
             .filter(|_| matches!(provider, "docker" | "swarm"));
         let Some(options) = known else {
             return Err(format!(
-                "the middleware '{name}' {UNDEFINED}, and may keep people out"
+                "the middleware '{name}' {UNDEFINED}, and may restrict access"
             ));
         };
         let mut kinds: Vec<&str> = options.keys().map(|key| kind_of(key)).collect();
@@ -154,7 +154,7 @@ impl Middlewares {
             "headers" => return Ok(headers(name, options)),
             "basicauth" if options.contains_key("usersfile") => {
                 return Err(format!(
-                    "the users of '{name}' stand in a file; write them as a label"
+                    "the users of '{name}' are in a file; write them as a label"
                 ));
             }
             "basicauth" => HttpStep::BasicAuth {
@@ -177,7 +177,7 @@ impl Middlewares {
             }
             _ => {
                 return Err(format!(
-                    "the middleware '{name}' ({kind}) may keep people out, and the HTTP proxy cannot do that"
+                    "the middleware '{name}' ({kind}) may restrict access, and the HTTP proxy does not support it"
                 ));
             }
         };
@@ -204,7 +204,7 @@ fn forward_auth(name: &str, options: &Options) -> Result<HttpStep, String> {
     let address = options.get("address").cloned().unwrap_or_default();
     if HttpAddress::parse(&address).is_none() {
         return Err(format!(
-            "the address of '{name}' is none that the HTTP proxy can ask: '{address}'"
+            "the address of '{name}' is not one that the HTTP proxy can call: '{address}'"
         ));
     }
     Ok(HttpStep::ForwardAuth {
@@ -249,7 +249,7 @@ fn limit(name: &str, kind: &str, options: &Options) -> Result<Vec<Meaning>, Stri
         let text = options.get(option).map_or("0", String::as_str);
         let number = text.parse::<i64>();
         let number =
-            number.map_err(|_none| format!("'{option}' of '{name}' is no number: '{text}'"))?;
+            number.map_err(|_none| format!("'{option}' of '{name}' is not a number: '{text}'"))?;
         Ok(u64::try_from(number).unwrap_or_default())
     };
     let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);

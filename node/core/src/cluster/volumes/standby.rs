@@ -25,7 +25,7 @@ impl Spare {
             None => format!("of {}", in_words(self.at)),
         };
         format!(
-            "{} has a copy {age}: `dunlin volume promote {volume}` goes on with it",
+            "{} has a copy {age}: `dunlin volume promote {volume}` switches to it",
             self.name
         )
     }

@@ -39,7 +39,7 @@ impl<'a> Preemptions<'a> {
             ));
         }
         let (node, p) = self.reported.iter().find(|(_, p)| mine(&p.by))?;
-        Some(format!("{node} makes room for it: {} has to go", p.slot))
+        Some(format!("{node} makes room for it: {} is preempted", p.slot))
     }
 
     /// Which service preempted this one, and on which node.

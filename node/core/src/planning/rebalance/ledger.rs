@@ -34,14 +34,14 @@ impl fmt::Display for Stays {
         f.write_str(match self {
             Self::OptedOut => "it says 'rebalance: false'",
             Self::Volumes => {
-                "it has volumes, which stay on their nodes; 'rebalance: true' moves it all the same"
+                "it has volumes, which stay on their nodes; 'rebalance: true' moves it anyway"
             }
             Self::Data => {
                 "it runs where the data of its volumes is: 'rebalance: true' moves both, with a pause of \
                  seconds, unless other replicas use that data too"
             }
             Self::Strict => "it is a strict singleton",
-            Self::Rollout => "its rollout is under way, or held",
+            Self::Rollout => "its rollout is under way, or paused",
             Self::Unready => "not all of its replicas are ready and proven",
         })
     }

@@ -207,7 +207,7 @@ impl LocalReplica {
         let how = match (condemned, &outputs) {
             (Some(why), _) => format!("was stopped: {why}"),
             (None, Err(error)) if well => {
-                format!("has written outputs that cannot be taken: {error}")
+                format!("has written invalid outputs: {error}")
             }
             (None, Ok(_) | Err(_)) => describe_exit(exit.as_ref()),
         };

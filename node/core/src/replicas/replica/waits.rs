@@ -86,7 +86,7 @@ impl LocalReplica {
             volumes::successor(&view.cluster, self.spec.as_deref()?, &self.claim.slot)?;
         let (other, own) = (view.name(node), view.name(view.me()));
         Some(format!(
-            "{other} may have gone on with a copy of volume {volume}: wait for it, or go on with the data here by \
+            "{other} may have switched to a copy of volume {volume}: wait for it, or use the data here with \
              `dunlin volume promote {volume} --node {own} --force`"
         ))
     }
@@ -197,7 +197,7 @@ impl LocalReplica {
             return false;
         }
         self.waits_for_votes = true;
-        let why = "waits until a majority of its voters has noted that the data here counts";
+        let why = "waits until a majority of its voters has recorded that the data here is current";
         self.wait(why, now.mono.saturating_add(VOTES_MS));
         true
     }
@@ -306,13 +306,13 @@ impl LocalReplica {
             _ if !parts.is_unobtainable(slot, is_over) => return None,
             Fate::Taken { by } => by,
             Fate::Open { .. } => {
-                let why = "nodes that have failed since hold the votes that it needs, and it must never be begun twice";
+                let why = "nodes that have failed since hold the votes that it needs, and it must never be started twice";
                 return Some(why.to_owned());
             }
         };
         let who = by.map_or_else(|| "a node".to_owned(), |node| view.name(node));
         Some(format!(
-            "{who} has begun it and does not know how it ended, and it must never be begun twice"
+            "{who} has started it and does not know how it ended, and it must never be started twice"
         ))
     }
 }
@@ -333,16 +333,16 @@ fn waits_for_confirmation(
     let given = match votes.parts.fate(slot) {
         Some(Fate::Mine | Fate::Begun) => return None,
         Some(Fate::Taken { by }) => {
-            let who = by.map_or_else(|| "somebody".to_owned(), |node| view.name(node));
+            let who = by.map_or_else(|| "another node".to_owned(), |node| view.name(node));
             return Some(format!(
-                "{who} has begun it, nobody knows its end yet, and it must never be begun twice"
+                "{who} has started it, its result is not known yet, and it must never be started twice"
             ));
         }
         Some(Fate::Open { given }) => given,
         None => 0,
     };
     Some(format!(
-        "it must never be begun twice, and {given} of {voters} voters have given it to this node"
+        "it must never be started twice, and {given} of {voters} voters have given it to this node"
     ))
 }
 

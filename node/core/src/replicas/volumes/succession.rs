@@ -116,7 +116,7 @@ fn left_behind(volume: &VolumeId, view: &ClusterView) -> Option<String> {
     let name = view.name(home);
     let age = volumes::age(silent.saturating_sub(copy.at));
     Some(format!(
-        "goes on with a copy of volume {volume} that was {age} old when {name} fell silent; {name} keeps what was \
+        "continues with a copy of volume {volume} that was {age} old when {name} stopped answering; {name} keeps what was \
          written since"
     ))
 }
@@ -125,7 +125,7 @@ fn outdated(volume: &VolumeId, home: NodeId, view: &ClusterView) -> Event {
     // Its register may not be here yet.
     let name = view.cluster.atlas().name(home).unwrap_or_default();
     let text = format!(
-        "the data of volume {volume} on {name} counts now. What was written here since it was copied is kept: save what \
+        "the data of volume {volume} on {name} is the current copy now. What was written here since it was copied is kept: save what \
          you need of it, then `dunlin volume rm --node {} {volume}`",
         view.name(view.me())
     );

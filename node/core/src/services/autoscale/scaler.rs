@@ -108,7 +108,7 @@ impl Scaler {
         let replicas = policy.clamp(stable);
         let enough = u64::from(replicas) * (1_000 + TOLERANCE_PERMILLE);
         let bound = match need.permille > enough && replicas == policy.max {
-            true => "; there may be no more",
+            true => "; this is the maximum",
             false => "",
         };
         let mut reason = format!("{}{bound}", need.reason);
@@ -139,7 +139,7 @@ impl Scaler {
                 (true, _) => "a connection waits for it",
                 (false, true) => "it was needed at this time before",
                 (false, false) => {
-                    let reason = "nobody connects".to_owned();
+                    let reason = "no connections".to_owned();
                     return Some(Decision {
                         replicas: 0,
                         reason,
@@ -154,7 +154,7 @@ impl Scaler {
         let over = since.is_some_and(|since| now >= since.saturating_add(after));
         (over && seen.may_shrink).then(|| Decision {
             replicas: 0,
-            reason: format!("nobody has connected for {} s", after / 1_000),
+            reason: format!("no connections for {} s", after / 1_000),
         })
     }
 

@@ -83,7 +83,7 @@ fn state_of(id: &RunId, job: &Job, service: &Service, claims: &[&Claim], wall: u
     });
     let cancelled = service.jobs.asks.get(id).is_some_and(|ask| ask.cancelled);
     if cancelled {
-        state.result = Some(ended(Outcome::Cancelled, wall, "a person cancelled it"));
+        state.result = Some(ended(Outcome::Cancelled, wall, "a user cancelled it"));
         return state;
     }
     if service.spec.mode == Mode::Global && service.is_job() {

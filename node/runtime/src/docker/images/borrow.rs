@@ -53,7 +53,7 @@ where
                 let fault = fault.lock().unwrap_or_else(PoisonError::into_inner).take();
                 let text = match (taken, fault) {
                     (Ok(taken), _) => return Ok(taken),
-                    (Err(_cut), Some(fault)) => format!("{name} did not send it whole: {fault}"),
+                    (Err(_cut), Some(fault)) => format!("{name} did not send all of it: {fault}"),
                     // Not every engine can do without the layers that it has.
                     (Err(refusal), None) if may_lack_some && !refusal.reason.contains(FULL) => {
                         let reason = refusal.reason;
@@ -183,7 +183,7 @@ mod tests {
         let whole = Ok(b"abc".to_vec());
         assert_eq!(taken(&[(1, false), (2, false), (3, true)]).await, whole);
         let error = taken(&[(1, false), (2, false)]).await.unwrap_err();
-        assert_eq!(error, "n2 did not send it whole: the other node has gone");
+        assert_eq!(error, "n2 did not send all of it: the other node has gone");
     }
 
     #[tokio::test]

@@ -190,7 +190,7 @@ impl Inner {
             let names_content = named.contains(ImageRef::CONTENT);
             Refusal::transient(match names_content {
                 true => "another node has sent another image",
-                false => "the engine here names images otherwise than the one that it is from; deploy the service again",
+                false => "the engine here identifies images differently from the engine that it came from; deploy the service again",
             })
         })?;
         if may_lack_some && !find::is_whole(engine, &image).await {

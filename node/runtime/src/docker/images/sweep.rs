@@ -260,7 +260,7 @@ async fn remove(engine: &Engine, image: &Removable) -> bool {
             .client
             .remove_image(name, None::<RemoveImageOptions>, None);
         if let Err(error) = removed.await {
-            tracing::debug!(image = name, %error, "an image that nothing needs stays");
+            tracing::debug!(image = name, %error, "an unused image could not be removed");
             return false;
         }
     }

@@ -83,9 +83,9 @@ impl Window {
             UdpSocket::bind((address, 0))?;
             diag()
         })?;
-        let kernel = inside
-            .join()
-            .unwrap_or_else(|_panic| Err(io::Error::other("the thread that looks has failed")))?;
+        let kernel = inside.join().unwrap_or_else(|_panic| {
+            Err(io::Error::other("the thread that lists sockets has failed"))
+        })?;
         Ok(Self { counters, kernel })
     }
 

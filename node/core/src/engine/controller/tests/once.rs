@@ -1,4 +1,4 @@
-//! Jobs whose parts must never be begun twice.
+//! Jobs whose parts must never be started twice.
 
 use std::sync::Arc;
 
@@ -77,7 +77,7 @@ fn a_part_that_was_lost_with_its_host_has_failed() {
     let result = result(&cluster).unwrap();
     assert_eq!(result.outcome, Outcome::Failed);
     let reason = result.reason.unwrap();
-    assert!(reason.contains("must never be begun twice"), "{reason}");
+    assert!(reason.contains("must never be started twice"), "{reason}");
     assert_eq!(cluster.started.len(), 1);
 }
 

@@ -167,7 +167,7 @@ fn constraints_that_exclude_each_other_are_named() {
         .controller(0)
         .explain(&key("web"), cluster.now)
         .unwrap();
-    let expected = "no node can ever take one: its constraints 'node.hostname == n0' and \
+    let expected = "no node can ever run it: its constraints 'node.hostname == n0' and \
                     'node.hostname != n0' exclude each other";
     assert_eq!(explanation.cause.as_deref(), Some(expected));
     assert!(explanation.summary.ends_with(expected), "{explanation:?}");

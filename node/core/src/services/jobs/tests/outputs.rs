@@ -101,7 +101,7 @@ fn a_file_of_outputs_that_cannot_be_taken_fails_its_part() {
     assert_eq!(result.outcome, Outcome::Failed);
     let reason = result.reason.unwrap();
     assert!(
-        reason.contains("slot 1 has written outputs that cannot be taken: 'version'"),
+        reason.contains("slot 1 has written invalid outputs: 'version'"),
         "{reason}"
     );
     assert_eq!(given_to_web(&cluster).len(), 0);
