@@ -5,7 +5,7 @@ services:
   hello:
     command: dunlin whoami
     ports:
-      # Port 8081 of every node answers, whoever runs the replicas. Each replica listens on a free
+      # Port 8081 of every node answers, wherever the replicas run. Each replica listens on a free
       # port of its host, which it finds in PORT; 80 stands for it.
       - "8081:80"
     deploy:

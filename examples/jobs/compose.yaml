@@ -1,6 +1,6 @@
-# Jobs that wait for each other and pass on what they found out: `dunlin deploy` ends when all are done.
-# Each part writes lines NAME=value to the file that DUNLIN_OUTPUT names; whoever waits for the job has
-# them in its environment, with the name of the job before them. They are no place for secrets.
+# Jobs that wait for each other and pass on their outputs: `dunlin deploy` ends when all are done.
+# Each part writes lines NAME=value to the file that DUNLIN_OUTPUT names; a service that waits for the job gets
+# them in its environment, prefixed with the job's name. Do not put secrets there.
 name: jobs
 services:
   # Two parts at a time, each with a number of its own.
