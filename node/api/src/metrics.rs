@@ -18,7 +18,7 @@ pub struct Sample {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("line {line} is no sample: {text}")]
+#[error("line {line} is not a sample: {text}")]
 pub struct BadSample {
     /// Line number, counted from 1.
     pub line: usize,

@@ -103,7 +103,7 @@ impl Files for PackedFiles {
             Some(Packed::TooLarge) => Err(too_large()),
             Some(Packed::Folder) => Err(Error::new(ErrorKind::IsADirectory, "it is a folder")),
             Some(Packed::Other) => {
-                let text = "it is no regular file; `tar --dereference` packs what links lead to";
+                let text = "it is not a regular file; `tar --dereference` packs what links lead to";
                 Err(Error::new(ErrorKind::InvalidInput, text))
             }
             None => Err(Error::new(

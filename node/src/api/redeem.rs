@@ -46,7 +46,7 @@ pub(super) fn answer(
         refused(&reason)
     })?;
     let ours = authority.proof(now);
-    let ours = ours.ok_or_else(|| refused("this node is no member yet"))?;
+    let ours = ours.ok_or_else(|| refused("this node is not a member yet"))?;
     let verified = chain.verify_at(&ours.root, now);
     let verified = verified.map_err(|bad| Failure::new(ErrorCode::Internal, bad.to_string()))?;
     let role = verified.power.to_string();

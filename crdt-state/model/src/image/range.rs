@@ -57,7 +57,7 @@ impl TagRange {
             false => Err(format!("it needs 1 to {MAX} characters")),
         };
         range.map(Self).map_err(|error| {
-            format!("'{text}' is no range of versions, such as '~1.4', '^2', '1.x' or '>=1.2, <3': {error}")
+            format!("'{text}' is not a range of versions, such as '~1.4', '^2', '1.x' or '>=1.2, <3': {error}")
         })
     }
 
@@ -140,7 +140,7 @@ mod tests {
             &"1".repeat(200),
         ] {
             let error = TagRange::new(bad).unwrap_err();
-            assert!(error.contains("no range of versions"), "{error}");
+            assert!(error.contains("not a range of versions"), "{error}");
         }
         for (image, fits) in [
             ("web", true),

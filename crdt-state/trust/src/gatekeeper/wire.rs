@@ -62,7 +62,7 @@ fn kind(reader: &mut Reader<'_>) -> Result<u8, Malformed> {
     match reader.array::<7>()? {
         MAGIC => reader.u8(),
         _ => Err(Malformed(
-            "it is no dunlin node, or of an incompatible version",
+            "it is not a dunlin node, or of an incompatible version",
         )),
     }
 }

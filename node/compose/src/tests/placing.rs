@@ -262,7 +262,7 @@ fn a_service_follows_its_tag_or_a_range_of_versions() {
     for (image, follow, said) in [
         ("web", "{tag: ~1.4}", "how often"),
         ("web", "{every: 1s, tag: ~1.4}", "30s to 7 days"),
-        ("web", "{every: 5m, tag: newest}", "no range of versions"),
+        ("web", "{every: 5m, tag: newest}", "not a range of versions"),
         ("web", "{every: 5m, tags: ~1.4}", "tag"),
         ("web:stable", "{every: 5m, tag: ~1.4}", "name the version"),
     ] {

@@ -192,7 +192,10 @@ impl SignIn {
             .propose(vec![command], format!("{who}, by {}", self.login.issuer))
             .await;
         made.map_err(|error| error.to_string())?;
-        let root = people.proof(now).ok_or("this node is no member yet")?.root;
+        let root = people
+            .proof(now)
+            .ok_or("this node is not a member yet")?
+            .root;
         let proof = invite.prove(
             dunlin_trust::ClusterId::of(&root),
             &key,

@@ -246,7 +246,7 @@ impl Gate {
         let root = self
             .people
             .proof(now)
-            .ok_or("this node is no member yet")?
+            .ok_or("this node is not a member yet")?
             .root;
         let verified = chain.verify_at(&root, now).map_err(|bad| bad.to_string())?;
         match verified.role() {

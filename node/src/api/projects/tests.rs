@@ -131,7 +131,7 @@ fn nothing_but_the_archive_is_read() {
         (
             vec![file("compose.yaml", linked), link],
             1,
-            "no regular file",
+            "not a regular file",
         ),
     ];
     for (entries, faults, expected) in table {
