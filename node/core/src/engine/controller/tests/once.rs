@@ -1,4 +1,4 @@
-//! Jobs whose parts must never be started twice.
+//! Jobs whose parts must never be begun twice.
 
 use std::sync::Arc;
 
