@@ -170,13 +170,13 @@ fn preferences_that_make_no_sense() {
         "spread: [{key: zone}]",
         "5:22",
         "spread[0].key",
-        "nothing that nodes have",
+        "not a node attribute",
     );
     own(
         "preferences: [{weight: 2}]",
         "5:21",
         "preferences[0]",
-        "prefers nothing",
+        "neither a service nor a constraint",
     );
     own(
         "priority: 1001",
@@ -190,7 +190,12 @@ fn preferences_that_make_no_sense() {
         "on_isolation",
         "neither 'keep' nor 'stop-after'",
     );
-    own("follow: 5s", "5:15", "follow", "no time from 30s to 7 days");
+    own(
+        "follow: 5s",
+        "5:15",
+        "follow",
+        "not a time from 30s to 7 days",
+    );
     let path = "preferences[0].weight";
     own(
         "preferences: [{service: a, weight: 0}]",
@@ -257,7 +262,7 @@ fn a_service_follows_its_tag_or_a_range_of_versions() {
     for (image, follow, said) in [
         ("web", "{tag: ~1.4}", "how often"),
         ("web", "{every: 1s, tag: ~1.4}", "30s to 7 days"),
-        ("web", "{every: 5m, tag: newest}", "no range of versions"),
+        ("web", "{every: 5m, tag: newest}", "not a range of versions"),
         ("web", "{every: 5m, tags: ~1.4}", "tag"),
         ("web:stable", "{every: 5m, tag: ~1.4}", "name the version"),
     ] {

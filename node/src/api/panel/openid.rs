@@ -192,7 +192,10 @@ impl SignIn {
             .propose(vec![command], format!("{who}, by {}", self.login.issuer))
             .await;
         made.map_err(|error| error.to_string())?;
-        let root = people.proof(now).ok_or("this node is no member yet")?.root;
+        let root = people
+            .proof(now)
+            .ok_or("this node is not a member yet")?
+            .root;
         let proof = invite.prove(
             dunlin_trust::ClusterId::of(&root),
             &key,
@@ -315,7 +318,7 @@ async fn fetch(url: &str, form: Option<String>) -> Result<Value, String> {
 }
 
 async fn ask(url: &str, form: Option<String>) -> Result<Value, String> {
-    let uri: Uri = url.parse().map_err(|_malformed| "this is no URL")?;
+    let uri: Uri = url.parse().map_err(|_malformed| "this is not a URL")?;
     let host = uri.host().ok_or("this URL names no host")?.to_owned();
     let is_secure = uri.scheme_str() == Some("https");
     let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
