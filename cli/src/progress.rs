@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use dunlin_api::client::{Client, ClientError};
-use dunlin_api::{ConvergenceQuery, Exit, ServiceProgress};
+use dunlin_api::{ConvergenceQuery, Exit, ServiceProgress, Snapshot};
 use dunlin_state::model::ServiceKey;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -67,6 +67,7 @@ pub(crate) struct Target {
     revision: Option<String>,
     wanted: Option<u32>,
     started: bool,
+    is_new: bool,
 }
 
 impl Target {
@@ -77,6 +78,7 @@ impl Target {
             revision: None,
             wanted: None,
             started: false,
+            is_new: false,
         }
     }
 
@@ -98,6 +100,14 @@ impl Target {
     #[must_use]
     pub(crate) fn started(mut self) -> Self {
         self.started = true;
+        self
+    }
+
+    /// Marks the service as new unless the cluster had it before the change.
+    #[must_use]
+    pub(crate) fn new_unless_in(mut self, before: &Snapshot) -> Self {
+        let mut known = before.services.iter();
+        self.is_new = !known.any(|known| known.service == self.service);
         self
     }
 
@@ -439,9 +449,21 @@ impl<'t> Watch<'t> {
                 .map(|t| context.display(&t.service))
                 .collect();
             self.report_notes(context)?;
-            let are = if names.len() == 1 { "is" } else { "are" };
-            let names = names.join(", ");
-            let text = format!("{names} {are} up to date ({})", duration(elapsed));
+            let (one, names) = (names.len() == 1, names.join(", "));
+            let all = || {
+                self.targets
+                    .iter()
+                    .filter_map(|t| self.newest.get(&t.service))
+            };
+            let (ready, wanted): (u32, u32) =
+                (all().map(|p| p.ready).sum(), all().map(|p| p.wanted).sum());
+            let state = match (ready > 0 && self.targets.iter().all(|t| t.is_new), one) {
+                (true, true) => format!("runs, {ready} of {wanted} ready"),
+                (true, false) => format!("run, {ready} of {wanted} ready"),
+                (false, true) => "is up to date".to_owned(),
+                (false, false) => "are up to date".to_owned(),
+            };
+            let text = format!("{names} {state} ({})", duration(elapsed));
             context.out.line(text)?;
             return Ok(());
         }

@@ -51,7 +51,7 @@ fn projects_live_side_by_side_and_go_one_by_one() {
     for project in ["blog", "my_app"] {
         folders
             .deploy(&node, project, &text(project), &[])
-            .expect(0, &["web is up to date"]);
+            .expect(0, &["web runs, 1 of 1 ready"]);
     }
     let listed = node.ask(&["ls"]).expect(0, &["blog", "my_app"]).text;
     assert_eq!(
@@ -111,7 +111,7 @@ fn dependent_services_end_before_their_dependencies() {
     for words in [&["down", "shop"][..], &["rm", "db", "front", "web"]] {
         folders
             .deploy(&node, "shop", &text.concat(), &[])
-            .expect(0, &["up to date"]);
+            .expect(0, &[" run, 3 of 3 ready"]);
         node.ask(words).expect(0, &["front"]);
         // All have ended when the command does.
         let ended = fs::read_to_string(&ends).expect("something has ended");

@@ -136,7 +136,10 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         let mut services = deployment.request.services.iter();
         services.any(|one| !one.stopped && one.service == deployed.service)
     };
-    let targets = targets(deployed.into_iter().filter(is_wanted));
+    let targets = targets(deployed.into_iter().filter(is_wanted)).into_iter();
+    let targets: Vec<Target> = targets
+        .map(|one| one.new_unless_in(&decider.snapshot))
+        .collect();
     let client = context.client.clone();
     if !args.remove_orphans {
         let (ended, kept) = tokio::join!(

@@ -135,7 +135,8 @@ fn a_published_port_of_another_program_is_named_with_its_node() {
 fn a_deploy_starts_what_was_stopped() {
     let node = Daemon::start("n1", &[]);
     let text = service("web", "[/bin/sleep, '1000']", "{replicas: 1}");
-    node.deploy(&text, &[]).expect(0, &["web is up to date"]);
+    node.deploy(&text, &[])
+        .expect(0, &["web runs, 1 of 1 ready"]);
     node.ask(&["stop", "web"]).expect(0, &[]);
     node.deploy(&text, &[]).expect(0, &["1/1 ready"]);
 }

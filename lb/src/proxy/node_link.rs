@@ -434,7 +434,7 @@ impl std::fmt::Debug for NodeLink {
 
 impl std::fmt::Debug for NodeLinkTask {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "HopTask({})", self.node_link.node.short())
+        write!(f, "NodeLinkTask({})", self.node_link.node.short())
     }
 }
 

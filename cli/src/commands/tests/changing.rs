@@ -77,7 +77,11 @@ async fn deploy_sends_the_file_and_waits() {
     let daemon = growing(2);
     let ran = dunlin(&daemon, &["deploy", "-f", &path]).await;
     assert_eq!(ran.exit, Exit::Ok, "{}", ran.err);
-    assert!(ran.out.starts_with("web is up to date ("), "{}", ran.out);
+    assert!(
+        ran.out.starts_with("web runs, 2 of 2 ready ("),
+        "{}",
+        ran.out
+    );
     assert_eq!(ran.err, "web: 0/2 ready\nweb: 1/2 ready\nweb: 2/2 ready\n");
     let asked = asked(&daemon);
     let deploy: DeployRequest = serde_json::from_str(&asked[0].body).unwrap();

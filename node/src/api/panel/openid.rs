@@ -260,7 +260,7 @@ impl SignIn {
 fn role(login: &PanelLogin, claims: &Value) -> Result<(String, String), String> {
     let mail = claims["email"]
         .as_str()
-        .filter(|_| claims["email_verified"] != false);
+        .filter(|_| claims["email_verified"] != false && claims["email_verified"] != "false");
     let name = mail
         .or(claims["preferred_username"].as_str())
         .or(claims["sub"].as_str());
@@ -422,6 +422,8 @@ mod tests {
             "viewer"
         );
         assert!(role(json!({ "email": "ann@example.org", "email_verified": false })).is_err());
+        // Amazon Cognito sends the claim as text.
+        assert!(role(json!({ "email": "ann@example.org", "email_verified": "false" })).is_err());
         assert!(role(json!({ "email": "ann@example.com", "sub": "ann@example.org" })).is_err());
     }
 
