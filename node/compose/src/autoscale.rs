@@ -10,10 +10,10 @@ use super::report::Report;
 use super::support::{AUTOSCALE, TARGETS};
 use crate::units::{bytes, cpu_millis, duration_ms};
 
-/// Most connections or requests that are anybody's target for one replica.
+/// Upper limit on the target number of connections or requests per replica.
 const MAX_CONNECTIONS: u64 = 1_000_000;
 
-/// Reads `x-dunlin.autoscale`. `None` when it lacks what it cannot do without.
+/// Reads `x-dunlin.autoscale`. Returns `None` when a required key is missing.
 pub(super) fn autoscale(report: &mut Report, view: &View<'_>) -> Option<Autoscale> {
     let mut autoscale = Autoscale {
         min: 1,
@@ -54,7 +54,7 @@ pub(super) fn autoscale(report: &mut Report, view: &View<'_>) -> Option<Autoscal
         report.fault_hint(view, "autoscale has no target", hint);
         return None;
     }
-    // Faults in them have been reported.
+    // Faults in the targets have already been reported.
     (!autoscale.targets.is_empty()).then_some(autoscale)
 }
 
@@ -67,7 +67,7 @@ fn read_targets(report: &mut Report, view: &View<'_>) -> BTreeMap<Metric, Aim> {
             "cpu" => (Metric::Cpu, report.parsed(&field, cpu)),
             "memory" => (Metric::Memory, report.parsed(&field, memory)),
             "connections" => (Metric::Connections, connections(report, &field, 1)),
-            // In thousandths a second.
+            // In thousandths per second.
             "new_connections" => (Metric::NewConnections, connections(report, &field, 1_000)),
             "requests" => (Metric::Requests, connections(report, &field, 1_000)),
             _ => {

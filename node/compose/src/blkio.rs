@@ -29,7 +29,7 @@ pub(super) fn read(report: &mut Report, view: &View<'_>) -> BlkioConfig {
     config
 }
 
-/// What is said of each device, by its path.
+/// Reads the weight or rate of each device, keyed by the device's path.
 fn devices(report: &mut Report, view: &View<'_>, section: &Section) -> BTreeMap<String, u64> {
     let mut devices = BTreeMap::new();
     for item in report.list(view) {
@@ -52,7 +52,7 @@ fn devices(report: &mut Report, view: &View<'_>, section: &Section) -> BTreeMap<
     devices
 }
 
-/// As the official tool writes it.
+/// Formats `blkio_config` as Docker Compose prints it.
 pub(super) fn canonical(config: &BlkioConfig) -> Value {
     let BlkioConfig {
         weight,

@@ -1,4 +1,4 @@
-//! `build`: how the image of a service comes to be.
+//! `build`: how the image of a service is built.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,10 +13,10 @@ use super::support::BUILD;
 use super::{Context, Scope};
 use crate::units::bytes;
 
-/// What stands before the name of another service whose image is a context.
+/// Prefix of a build context that is the image of another service.
 pub const SERVICE: &str = "service:";
 
-/// Keys whose values are texts, which the `docker` command takes one by one.
+/// Keys that hold lists of strings. The `docker` command takes each string as a separate option.
 const LISTS: &[&str] = &[
     "cache_from",
     "cache_to",
@@ -29,46 +29,46 @@ const LISTS: &[&str] = &[
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Build {
-    /// The folder with its files, or an address from which the engine fetches them.
+    /// The context directory, or a URL from which the engine fetches the context.
     pub context: String,
     /// Path of the Dockerfile in the build context; `Dockerfile` when absent.
     pub dockerfile: Option<String>,
     pub dockerfile_inline: Option<String>,
     pub target: Option<String>,
-    /// Arguments of the instructions; one without a value takes it from the environment.
+    /// Build arguments. An argument without a value takes its value from the environment.
     pub args: BTreeMap<String, Option<String>>,
     pub labels: BTreeMap<String, String>,
     /// Network of the build's `RUN` instructions.
     pub network: Option<String>,
-    /// The values of those keys that are lists of texts: `cache_from`, `tags` and others.
+    /// The values of the keys that hold lists of strings: `cache_from`, `tags` and others.
     pub lists: BTreeMap<&'static str, Vec<String>>,
     pub secrets: Vec<BuildSecret>,
     pub ulimits: BTreeMap<String, Ulimit>,
     /// Further `/etc/hosts` entries during the build, as `name:address`.
     pub extra_hosts: Vec<String>,
-    /// Other folders and images, by the names that the instructions know them by.
+    /// Additional directories and images, keyed by the names that the Dockerfile uses for them.
     pub additional_contexts: BTreeMap<String, String>,
     /// Bytes of shared memory during the build.
     pub shm_size: Option<u64>,
     pub no_cache: bool,
     pub pull: bool,
-    /// What is noted of how the image came to be: `true`, `false`, or settings of it.
+    /// The provenance attestation: `true`, `false`, or its settings.
     pub provenance: Option<String>,
     pub sbom: Option<String>,
 }
 
-/// A secret that the instructions can read while they run.
+/// A secret that the Dockerfile's instructions can read during the build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BuildSecret {
-    /// Its name in the file.
+    /// The secret's name in the Compose file.
     pub source: String,
-    /// What the instructions call it, unless as the file does.
+    /// The secret's name in the Dockerfile, if it differs from `source`.
     pub target: Option<String>,
     /// `src=FILE` or `env=VARIABLE`.
     pub place: String,
 }
 
-/// Reads `build`: a folder, or a mapping with more.
+/// Reads `build`: a directory, or a mapping with further settings.
 pub(super) fn build(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Option<Build> {
     if !view.is_map() {
         let context = place(scope, report.given(view).unwrap_or("."));
@@ -123,7 +123,7 @@ pub(super) fn build(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> 
     Some(build)
 }
 
-/// Where the secrets of a file have their content. Those that are made elsewhere have none here.
+/// Returns the source (file or variable) of each secret of a Compose file. External secrets have no source here.
 pub(super) fn sources(context: &Context<'_>, secrets: &View<'_>) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (name, secret) in secrets.pairs() {
@@ -150,7 +150,7 @@ fn secrets(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Vec<Build
             match key {
                 "source" => source = field.as_text(),
                 "target" => target = field.as_text(),
-                // Who runs the instructions reads them in any case.
+                // The user that runs the instructions can read the secrets in any case.
                 _ => {}
             }
         }
@@ -172,7 +172,7 @@ fn secrets(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Vec<Build
     secrets
 }
 
-/// A folder as a whole path; addresses and names of images stay as they are.
+/// Makes a directory path absolute. URLs and image names stay unchanged.
 fn place(scope: &Scope<'_>, text: &str) -> String {
     let is_address = text.contains("://") || text.starts_with("git@") || text.starts_with(SERVICE);
     match scope.directory {

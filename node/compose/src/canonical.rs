@@ -1,8 +1,7 @@
-//! What a project means, in the words of Compose: the canonical model, as `docker compose config` prints
-//! it.
+//! The canonical model of a project, in Compose syntax, as `docker compose config` prints it.
 //!
-//! It is made from the specifications that the cluster would get, and not from the file, so that it holds
-//! what Dunlin honours and nothing else. Only names come from the file, where the cluster has others.
+//! The model is built from the specifications that the cluster would receive, not from the file, so it contains only
+//! the settings that Dunlin honours. Only names come from the file, where the cluster uses different ones.
 
 mod deploy;
 mod mounts;
@@ -21,7 +20,7 @@ use serde_json::{Map, Value, json};
 use super::networks::MTU;
 use super::{Membership, Project, ProjectService, blkio, passed};
 
-/// The canonical model of a project. A dollar sign is doubled, so that it can be read as a Compose file.
+/// The canonical model of a project. Dollar signs are doubled, so that the model can be read as a Compose file.
 pub fn canonical(project: &Project) -> Value {
     let whole = project.services.iter();
     let whole = whole.filter(|service| service.written.step_of.is_none());
@@ -50,11 +49,11 @@ pub fn canonical(project: &Project) -> Value {
     escaped(model)
 }
 
-/// A model with its keys in the order of the official tool, for those who compare texts.
+/// Serializes a model with its keys in Docker Compose's order, so that the two outputs can be compared as text.
 #[derive(Debug)]
 pub struct InOrder<'m>(pub &'m Value);
 
-/// Keys that do not stand in the order of the alphabet, but in this one before all others.
+/// Keys that are not sorted alphabetically: they come before all others, in this order.
 const ORDER: [&str; 5] = ["subnet", "gateway", "ip_range", "driver", "config"];
 
 impl Serialize for InOrder<'_> {
@@ -160,7 +159,7 @@ fn service(
     out
 }
 
-/// What the cluster knows by other names than the file.
+/// Writes the settings for which the cluster uses other names than the file, with the file's names.
 fn as_written(one: &ProjectService, project: &Project, out: &mut Map<String, Value>) {
     let written = &one.written;
     put(out, "external_links", json!(written.external_links));
@@ -170,14 +169,14 @@ fn as_written(one: &ProjectService, project: &Project, out: &mut Map<String, Val
         json!(written.has_no_search.then_some([""])),
     );
     put(out, "volumes_from", json!(written.volumes_from));
-    // Other words than this one mean what the options say.
+    // Any other mode is already expressed by the container options.
     let is_usual = |mode: &&String| matches!(mode.as_str(), "bridge" | "default");
     let is_other = out.contains_key("network_mode");
     let mode = written.network_mode.as_ref();
     let mode = mode.filter(|mode| is_other || is_usual(mode));
     put(out, "network_mode", json!(mode));
     put(out, "pull_policy", json!(written.pull));
-    // What happens unless a file says something else.
+    // The default, unless the file sets another policy.
     out.entry("pull_policy").or_insert_with(|| json!("missing"));
     if !out.contains_key("network_mode") {
         put(out, "networks", joined(one));
@@ -289,7 +288,7 @@ fn ulimits(limits: &BTreeMap<String, Ulimit>) -> Value {
         .collect()
 }
 
-/// The official tool leaves a limit of nothing out, and an empty mapping stands for it.
+/// Docker Compose omits a limit of 0 and prints an empty mapping for it.
 fn ulimit(limit: Ulimit) -> Value {
     match limit {
         Ulimit::Both(0) => json!({}),
@@ -303,7 +302,7 @@ fn ulimit(limit: Ulimit) -> Value {
     }
 }
 
-/// The word of the file, where it means what happens, else the one that does.
+/// The `restart` value as written in the file if it matches the effective policy, otherwise the value that does.
 fn restart(one: &ProjectService) -> Option<String> {
     let RestartPolicy {
         condition,
@@ -377,7 +376,7 @@ fn health(check: &HealthCheck) -> Value {
     Value::Object(out)
 }
 
-/// What a file says of a check whose test is the image's.
+/// Formats the timing that a file sets for a health check that uses the image's test.
 fn times(times: &HealthTimes) -> Value {
     let mut out = Map::new();
     for (key, ms) in [
@@ -445,7 +444,7 @@ fn depends_on(
     let written = all.filter(|dependency| !steps.contains(&&dependency.service));
     let dependencies = written.map(|dependency| {
         let condition = match dependency.condition {
-            // Compose has no word for the second.
+            // Compose has no name for `ServiceRolledOut`.
             Condition::ServiceStarted | Condition::ServiceRolledOut => "service_started",
             Condition::ServiceHealthy => "service_healthy",
             Condition::ServiceCompletedSuccessfully => "service_completed_successfully",
@@ -458,7 +457,7 @@ fn depends_on(
         let key = &dependency.service;
         let name = match names.get(key) {
             Some(name) => (*name).to_owned(),
-            // One that is left out now.
+            // A dependency that is currently left out of the project.
             None if key.namespace() == one.key.namespace() => key.name().to_owned(),
             None => key.to_string(),
         };
@@ -467,7 +466,7 @@ fn depends_on(
     Value::Object(dependencies.collect())
 }
 
-/// The networks of a service, and what it is called in them.
+/// The networks of a service, with its aliases in each.
 fn joined(one: &ProjectService) -> Value {
     if one.written.networks.is_empty() {
         return json!({ DEFAULT_NETWORK: null });

@@ -1,5 +1,5 @@
-//! The services of a file that a command is about. What is wrong with the others does not keep these from being
-//! deployed, as in Docker Compose.
+//! Selects the services of a file that a command applies to. As in Docker Compose, faults in other services do not
+//! prevent the selected ones from being deployed.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +8,16 @@ use dunlin_state::model::ServiceKey;
 use super::tree::join;
 use super::{Project, ProjectService, names};
 
-/// Services by their names, as written or as the cluster calls them.
+/// A selection of services by name, either as written in the file or as the cluster names them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Choice {
     pub names: Vec<String>,
-    /// Whether those that they need belong to them.
+    /// Whether the selection includes the dependencies of the named services.
     pub with_needed: bool,
 }
 
 impl Choice {
-    /// The chosen services of a project, or the name that none has.
+    /// Returns the chosen services of a project, or the first name that matches no service.
     pub fn of<'n>(&'n self, project: &Project) -> Result<BTreeSet<ServiceKey>, &'n str> {
         let mut chosen = BTreeSet::new();
         for name in &self.names {
@@ -31,7 +31,7 @@ impl Choice {
         if self.with_needed {
             add_needed(project, &mut chosen);
         } else {
-            // They are a part of it.
+            // The steps of a chosen service are part of that service.
             let is_part = |service: &&ProjectService| {
                 let whole = service.written.step_of.as_ref();
                 whole.is_some_and(|whole| chosen.contains(whole))
@@ -43,8 +43,8 @@ impl Choice {
         Ok(chosen)
     }
 
-    /// The profiles to be active, as `COMPOSE_PROFILES` lists them, if those of a chosen service are not. Who names a
-    /// service wants it all the same.
+    /// Returns the profiles to activate, in the format of `COMPOSE_PROFILES`, if the profiles of a chosen service are
+    /// not active. Naming a service selects it regardless of its profiles.
     pub(super) fn profiles(&self, project: &Project) -> Option<String> {
         let labels: Vec<String> = self.names.iter().filter_map(|n| names::label(n)).collect();
         let origin = &project.origin;
@@ -58,10 +58,10 @@ impl Choice {
         (!wanted.is_empty()).then(|| active.chain(wanted).collect::<Vec<_>>().join(","))
     }
 
-    /// Where the file says something that matters to the chosen services.
+    /// Returns the parts of the file that are relevant to the chosen services.
     pub(super) fn focus(&self, project: &Project) -> Focus {
         let mut focus = Focus::default();
-        // Of a service that is not there, nothing matters but that.
+        // If a named service does not exist, that is the only fault worth reporting.
         let chosen = self.of(project).unwrap_or_default();
         for service in &project.services {
             let place = join("services", &service.written.name);
@@ -76,7 +76,7 @@ impl Choice {
     }
 }
 
-/// Adds the services that the chosen ones wait for or have to run beside, and those that these need.
+/// Adds the services that the chosen ones depend on or must share a node with, transitively.
 fn add_needed(project: &Project, chosen: &mut BTreeSet<ServiceKey>) {
     let mut open: Vec<ServiceKey> = chosen.iter().cloned().collect();
     while let Some(key) = open.pop() {
@@ -91,7 +91,7 @@ fn add_needed(project: &Project, chosen: &mut BTreeSet<ServiceKey>) {
     }
 }
 
-/// Places of a file, by their key paths.
+/// Parts of a file, identified by key path.
 #[derive(Debug, Default)]
 pub(super) struct Focus {
     services: BTreeSet<String>,
@@ -101,18 +101,18 @@ pub(super) struct Focus {
 }
 
 impl Focus {
-    /// Whether what is said at a place matters.
+    /// Whether the key path is relevant to the chosen services.
     pub(super) fn has(&self, path: &str) -> bool {
         if path.starts_with("secrets.") || path.starts_with("configs.") {
             return longest(&self.items, path) > 0;
         }
-        // A name may have dots, and begin with the whole of another.
+        // A service name may contain dots, and may have another service's name as a prefix.
         !path.starts_with("services.")
             || longest(&self.services, path) > longest(&self.others, path)
     }
 }
 
-/// The length of the longest place that a path is in.
+/// The length of the longest key path in `places` that contains `path`.
 fn longest(places: &BTreeSet<String>, path: &str) -> usize {
     let holds = |place: &&String| {
         let rest = path.strip_prefix(place.as_str());

@@ -1,4 +1,4 @@
-//! Keys that only a container engine knows, and hands on to the kernel as they are.
+//! Keys that only a container engine understands, and passes to the kernel unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use super::support::{DEVICE, DEVICES, LOGGING, TMPFS, ULIMIT};
 use super::{Scope, blkio};
 use crate::units::bytes;
 
-/// Reads a key of a service into its options; `false` when it is none of them.
+/// Reads one key of a service into its container options. Returns `false` if the key is not such an option.
 pub(super) fn read(
     report: &mut Report,
     (scope, names): (&Scope<'_>, &Names),
@@ -186,7 +186,7 @@ fn is_list(
         _ => return false,
     };
     let texts = report.texts(field);
-    // As in Compose, an entry that is there already adds nothing.
+    // As in Compose, duplicate entries are dropped.
     let mut seen = BTreeSet::new();
     *slot = texts
         .into_iter()
@@ -195,7 +195,7 @@ fn is_list(
     true
 }
 
-/// `host`, or the namespace of another service, which may be named by its container.
+/// Parses `host`, or the namespace of another service, given by service name or container name.
 fn shared(names: &Names, text: &str) -> Result<String, String> {
     match other(names, text)? {
         Some(service) => Ok(format!("{}{service}", ContainerOptions::OF_SERVICE)),
@@ -217,7 +217,7 @@ fn network_mode(names: &Names, text: &str) -> Result<Option<NetworkMode>, String
     }
 }
 
-/// The service that `service:NAME` or `container:NAME` means.
+/// Resolves `service:NAME` or `container:NAME` to a service.
 fn other(names: &Names, text: &str) -> Result<Option<String>, String> {
     if let Some(service) = text.strip_prefix("service:") {
         return match names::label(service) {
@@ -242,7 +242,7 @@ fn pull_policy(report: &mut Report, view: &View<'_>) -> Option<PullPolicy> {
     match text {
         "always" => Some(PullPolicy::Always),
         "never" => Some(PullPolicy::Never),
-        // What has to be built is reported where `build` is read.
+        // Images that must be built are reported where `build` is read.
         "missing" | "if_not_present" | "build" => None,
         "daily" | "weekly" => Some(PullPolicy::Always),
         every if every.starts_with("every_") => Some(PullPolicy::Always),
@@ -328,7 +328,7 @@ fn gpus(report: &mut Report, view: &View<'_>) -> Vec<DeviceRequest> {
     device_requests(report, view)
 }
 
-/// What `gpus` and `deploy.resources.reservations.devices` list.
+/// Reads the list under `gpus` or `deploy.resources.reservations.devices`.
 pub(super) fn device_requests(report: &mut Report, view: &View<'_>) -> Vec<DeviceRequest> {
     let mut requests = Vec::new();
     for item in report.list(view) {
@@ -358,7 +358,7 @@ pub(super) fn device_requests(report: &mut Report, view: &View<'_>) -> Vec<Devic
     requests
 }
 
-/// Names with their addresses, as `name=address`, in order.
+/// Reads `extra_hosts` into sorted `name=address` entries.
 pub(super) fn extra_hosts(report: &mut Report, view: &View<'_>) -> Vec<String> {
     let mut hosts = BTreeSet::new();
     let mut add = |report: &mut Report, item: &View<'_>, name: &str, addresses: &str| {
@@ -387,7 +387,7 @@ pub(super) fn extra_hosts(report: &mut Report, view: &View<'_>) -> Vec<String> {
         let Some(text) = report.given(&item) else {
             continue;
         };
-        // An address of IPv6 has colons too, so '=' goes first.
+        // An IPv6 address contains colons too, so try '=' first.
         match text.split_once('=').or_else(|| text.split_once(':')) {
             Some((name, addresses)) => add(report, &item, name, addresses),
             None => report.fault_hint(
@@ -400,8 +400,7 @@ pub(super) fn extra_hosts(report: &mut Report, view: &View<'_>) -> Vec<String> {
     hosts.into_iter().collect()
 }
 
-/// Options of security modules. A profile of system calls is a file of this machine, and nodes are given
-/// its content.
+/// Reads `security_opt`. A seccomp profile is a file on this machine, so its content is sent to the nodes.
 fn security_opt(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Vec<String> {
     let mut options = Vec::new();
     for item in report.list(view) {
@@ -502,7 +501,7 @@ pub(super) fn tmpfs_volumes(report: &mut Report, view: &View<'_>) -> Vec<TmpfsVo
     found
 }
 
-/// YAML makes a number of it first, which is one in base 8 only where it begins with a zero.
+/// Reads a file mode. YAML parses it as a number first, which is octal only if it begins with a zero.
 fn mode(report: &mut Report, view: &View<'_>) -> Option<u32> {
     report.line(view)?;
     let mode = canonical(view.node).parse::<u32>().ok();

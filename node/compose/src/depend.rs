@@ -1,4 +1,4 @@
-//! `depends_on`: who waits for whom.
+//! `depends_on`: dependencies between services.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ const CONDITIONS: &[(&str, Condition)] = &[
 /// A dependency and where it is written.
 pub(super) struct Placed {
     pub(super) dependency: Dependency,
-    /// Whether it restarts when the dependency changes.
+    /// Whether the dependent service restarts when the dependency changes.
     pub(super) restart: bool,
     at: Position,
     path: String,
@@ -89,7 +89,7 @@ pub(super) fn depends_on(report: &mut Report, key: &ServiceKey, view: &View<'_>)
     found
 }
 
-/// Adds the dependency that something else says, such as `links`, unless it is there already.
+/// Adds a dependency that another key implies, such as `links`, unless it is already listed.
 pub(super) fn implied(
     found: &mut Vec<Placed>,
     service: ServiceKey,
@@ -114,8 +114,8 @@ pub(super) fn implied(
     });
 }
 
-/// Checks the dependencies of all services of a file: that they exist and do not run in circles.
-/// `left_out` are services that were left out because of their profiles.
+/// Checks that the dependencies of all services of a file exist and form no cycle. `left_out` lists the services that
+/// were left out because of their profiles.
 pub(super) fn check(report: &mut Report, read: &mut [Read], left_out: &[ServiceKey]) {
     let names: Vec<ServiceKey> = read.iter().map(|r| r.service.key.clone()).collect();
     for one in read.iter_mut() {
@@ -123,7 +123,7 @@ pub(super) fn check(report: &mut Report, read: &mut [Read], left_out: &[ServiceK
         let mut kept = Vec::new();
         for placed in std::mem::take(&mut one.depends_on) {
             let wanted = &placed.dependency.service;
-            // One that a profile leaves out may come later.
+            // An optional dependency that a profile leaves out may be deployed later.
             let may_come = left_out.contains(wanted) && !placed.dependency.required;
             let is_elsewhere = wanted.namespace() != namespace;
             let known = names.contains(wanted) || is_elsewhere || may_come;
@@ -168,7 +168,7 @@ pub(super) fn check(report: &mut Report, read: &mut [Read], left_out: &[ServiceK
             );
             let hint = "remove one of these dependencies";
             report.error_hint(place.at, &place.path, text, hint);
-            // The same cycle can be entered at each of its services.
+            // Report one cycle only: the same cycle would be found from each of its services.
             return;
         }
     }

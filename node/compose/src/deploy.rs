@@ -21,7 +21,7 @@ use super::support::{
 };
 use crate::units::{bytes, cpu_millis, duration_ms};
 
-/// The modes of a service, and whether it is a job.
+/// The values of `mode`, each with whether it makes the service a job.
 const MODES: &[(&str, (Mode, bool))] = &[
     ("replicated", (Mode::Replicated, false)),
     ("global", (Mode::Global, false)),
@@ -62,7 +62,7 @@ impl<T> Default for Once<T> {
 }
 
 impl<T: PartialEq + Copy> Once<T> {
-    /// Takes the value, or reports that it contradicts the one from elsewhere.
+    /// Stores the value, or reports that it conflicts with the value from the other place.
     pub(super) fn set(&mut self, report: &mut Report, view: &View<'_>, value: Option<T>) {
         let Some(value) = value else {
             return;
@@ -89,7 +89,7 @@ impl<T: PartialEq + Copy> Once<T> {
     }
 }
 
-/// What is said of starting again what has ended, as far as it bears on jobs.
+/// The restart settings that matter for jobs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Restarts {
     pub(super) condition: Option<RestartCondition>,
@@ -97,7 +97,7 @@ pub(super) struct Restarts {
     pub(super) delay_ms: Option<u64>,
 }
 
-/// Everything that `deploy` and its older forms say.
+/// All settings from `deploy` and its older equivalents.
 #[derive(Debug, Default)]
 pub(super) struct Deployment {
     pub(super) mode: Mode,
@@ -115,7 +115,7 @@ pub(super) struct Deployment {
     pub(super) roles: Vec<String>,
     pub(super) pids: Once<i64>,
     pub(super) devices: Vec<DeviceRequest>,
-    /// What nodes need that `generic_resources` names.
+    /// Node constraints derived from `generic_resources`.
     generic: Vec<Constraint>,
     pub(super) update: Option<UpdatePolicy>,
     pub(super) rollback: Option<UpdatePolicy>,
@@ -195,7 +195,7 @@ impl Deployment {
         }
     }
 
-    /// Puts it all into the specification, and returns the number of replicas.
+    /// Writes all settings into the specification, and returns the number of replicas.
     pub(super) fn apply(
         self,
         report: &mut Report,
@@ -222,7 +222,7 @@ impl Deployment {
             .constraints
             .extend(self.placement.constraints.into_iter().chain(self.generic));
         spec.placement.max_per_node = self.placement.max_per_node;
-        // Those of `x-dunlin` may have been read before.
+        // The spread preferences of `x-dunlin` may already have been read.
         spec.placement.spread.extend(self.placement.spread);
         if let Some(update) = self.update {
             spec.update = update;
@@ -248,13 +248,13 @@ pub(super) fn memory(slot: &mut Once<u64>, report: &mut Report, view: &View<'_>)
 pub(super) fn labels(report: &mut Report, view: &View<'_>) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     for (key, value, _) in report.assignments(view) {
-        // Of two with one key the later counts.
+        // If a key appears twice, the later value wins.
         labels.insert(key, value.unwrap_or_default());
     }
     labels
 }
 
-/// Zero is no limit.
+/// Reports a reservation that exceeds its limit. A limit of zero means no limit.
 fn within(report: &mut Report, what: &str, reserved: &Once<u64>, limit: &Once<u64>) {
     let (Some(reservation), Some(most)) = (reserved.get(), limit.get()) else {
         return;
@@ -273,7 +273,7 @@ fn update_config(report: &mut Report, view: &View<'_>, section: &Section) -> Upd
     for (key, field) in report.section(view, section) {
         match key {
             "parallelism" => {
-                // Docker takes 0 for all at once.
+                // For Docker, 0 means all at once.
                 if let Some(number) = report.number(&field, 0, MAX_REPLICAS) {
                     policy.parallelism = if number == 0 { MAX_REPLICAS } else { number };
                 }
@@ -321,7 +321,7 @@ fn restart_policy(report: &mut Report, view: &View<'_>) -> (RestartPolicy, Resta
                 set(&mut policy.delay_ms, said.delay_ms);
             }
             "max_attempts" => {
-                // Docker takes 0 for no limit.
+                // For Docker, 0 means no limit.
                 policy.max_attempts = report.number(&field, 0, u32::MAX).filter(|n| *n > 0);
                 said.max_attempts = policy.max_attempts;
             }

@@ -1,4 +1,4 @@
-//! Files of this host.
+//! Reads project files from the local file system.
 
 use std::io::{Error, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use super::load::STDIN;
 use super::{Files, MAX_FILE_BYTES};
 
-/// Reads files of this host, and `-` as standard input.
+/// Reads local files, and `-` as standard input.
 #[derive(Debug, Clone, Copy)]
 pub struct Disk;
 
@@ -32,7 +32,7 @@ impl Files for Disk {
     }
 }
 
-/// The same for who only looks at a project, and needs no content of its secrets and configs.
+/// Like `Disk`, for commands that only inspect a project and do not need the content of its secrets and configs.
 pub(super) struct Look;
 
 impl Files for Look {
@@ -57,7 +57,7 @@ impl Files for Look {
     }
 }
 
-/// A regular file: a pipe or a device could make the reader wait for ever.
+/// Opens a regular file only: a pipe or a device could block the reader forever.
 fn open(path: &Path) -> std::io::Result<std::fs::File> {
     let file = std::fs::File::open(path)?;
     match file.metadata()?.is_file() {
@@ -69,7 +69,7 @@ fn open(path: &Path) -> std::io::Result<std::fs::File> {
     }
 }
 
-/// What has come through standard input, however often it is asked for.
+/// Reads standard input once, and returns the same bytes on every call.
 fn standard_input() -> std::io::Result<Vec<u8>> {
     static READ: OnceLock<Vec<u8>> = OnceLock::new();
     if let Some(bytes) = READ.get() {

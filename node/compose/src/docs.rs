@@ -33,14 +33,14 @@ Unknown keys fail with the nearest known key as a hint, except those that start 
 /// The text of `docs/compose.md`.
 pub fn documentation() -> String {
     let mut text = INTRODUCTION.to_owned();
-    // Neighbours with the same keys share a table.
+    // Adjacent sections with the same keys share a table.
     for sections in SECTIONS.chunk_by(|one, next| one.keys == next.keys) {
         describe(&mut text, sections);
     }
     text
 }
 
-/// Sections with the same keys: those that have a remark in a table, the others in a line for each kind.
+/// Documents sections with the same keys. Keys with a remark go into a table, the others into one line per kind.
 fn describe(text: &mut String, sections: &[Section]) {
     let paths = sections.iter().map(|s| s.path.replace('<', "\\<"));
     let paths: Vec<String> = paths.collect();

@@ -1,8 +1,8 @@
-//! Files of variables: `.env`, and what `env_file` names.
+//! Parses environment files: `.env`, and the files that `env_file` names.
 //!
-//! They are read as Docker Compose reads them: a value in quotes may span lines, `'it\'s'` has one quote
-//! in it, and `NAME: value` says the same as `NAME=value`. What a variable refers to comes from the
-//! surroundings first, and then from the lines before it.
+//! The syntax is that of Docker Compose: a quoted value may span lines, `'it\'s'` contains one quote, and `NAME: value`
+//! means the same as `NAME=value`. A variable reference is looked up in the outer environment first, and then in the
+//! preceding lines.
 
 use super::fault::Position;
 use super::interpolate::{Variables, interpolate};
@@ -93,7 +93,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Reads `NAME=value`, or `NAME`, which takes the value from the surroundings. Returns the name.
+    /// Reads `NAME=value`, or `NAME`, which takes its value from the outer environment. Returns the name.
     fn statement(&mut self) -> Result<String, Fault> {
         if let Some(rest) = self.rest.strip_prefix("export")
             && rest.starts_with([' ', '\t'])
@@ -133,8 +133,8 @@ impl Parser<'_> {
         Ok(name)
     }
 
-    /// Reads a value: single quotes take it literally, double quotes know escapes, and without quotes it
-    /// ends with the line or before ` #`.
+    /// Reads a value. A single-quoted value is literal, a double-quoted value may contain escapes, and an unquoted
+    /// value ends at the end of the line or before ` #`.
     fn value(&mut self) -> Result<String, String> {
         let quote = self.rest.chars().next().filter(|c| matches!(c, '\'' | '"'));
         let Some(quote) = quote else {
@@ -177,8 +177,8 @@ impl Parser<'_> {
     }
 }
 
-/// What stands for the escapes of double quotes. An escaped dollar sign is doubled, which keeps it from
-/// being replaced.
+/// Resolves the escapes in a double-quoted value. An escaped dollar sign is doubled, which protects it from
+/// interpolation.
 fn unescaped(text: &str) -> String {
     let mut out = String::new();
     let mut chars = text.chars().peekable();

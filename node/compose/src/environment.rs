@@ -14,7 +14,7 @@ use super::support::ENV_FILE;
 /// Variables that the daemon sets for each replica; a value given here would be replaced.
 const RESERVED_PREFIX: &str = "DUNLIN_";
 
-/// Variables of a service: those of its files, then its own.
+/// The variables of a service: those from `env_file`, overridden by those from `environment`.
 pub(super) fn environment(
     report: &mut Report,
     scope: &Scope<'_>,
@@ -32,12 +32,12 @@ pub(super) fn environment(
             let text = format!("{name} has no value and is not set here, so it was left out");
             report.warn_key(&item, text);
         }
-        // Of two with one name the later counts.
+        // If a name appears twice, the later value wins.
         values.insert(name, value);
     }
     let mut variables = Variables::new();
     if let Some(view) = files {
-        // What files refer to may come from the service too.
+        // Environment files may also refer to the service's own variables.
         let own = values.iter();
         let mut known: Variables = own
             .filter_map(|(name, value)| Some((name.clone(), value.clone()?)))

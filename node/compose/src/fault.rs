@@ -1,4 +1,4 @@
-//! Faults and warnings with their places, and how they are shown.
+//! Faults and warnings with their source positions, and how they are displayed.
 
 use std::fmt;
 
@@ -9,11 +9,11 @@ const EXCERPT_CHARS: usize = 120;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub struct Position {
-    /// From 1.
+    /// Starts at 1.
     pub line: u32,
-    /// From 1, in characters.
+    /// Starts at 1, and counts characters.
     pub column: u32,
-    /// Characters on that line that belong to it, at least 1.
+    /// Number of characters that the span covers on that line, at least 1.
     pub width: u32,
     /// Index of the file among those that were read.
     #[serde(skip)]
@@ -32,7 +32,7 @@ impl fmt::Display for Position {
 pub struct ComposeError {
     /// The file's name as the user gave it.
     pub file: String,
-    /// Where in the file; line 0 when it is about the file as a whole.
+    /// The position in the file. Line 0 means the file as a whole.
     #[serde(flatten)]
     pub at: Position,
     /// The key path, such as `services.web.ports[0]`.
@@ -40,14 +40,14 @@ pub struct ComposeError {
     pub message: String,
     pub hint: Option<String>,
     pub excerpt: Option<String>,
-    /// Another place that belongs to the fault, and why.
+    /// A second position that is related to the fault, with an explanation.
     pub related: Option<(Position, String)>,
-    /// The file of `related`, if that is another one.
+    /// The file of `related`, if it is a different file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub related_file: Option<String>,
 }
 
-/// Something that deploys but not quite as written.
+/// A setting that can be deployed, but not exactly as written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Warning {
     /// The file's name as the user gave it.
@@ -128,7 +128,7 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// The source line, cut to what fits, and the carets below it.
+/// Returns the source line, truncated to fit, and the carets that go below it.
 fn underline(line: &str, at: Position) -> (String, String) {
     let chars: Vec<char> = line.chars().collect();
     let start = (at.column.max(1) as usize - 1).min(chars.len());
@@ -148,7 +148,7 @@ fn underline(line: &str, at: Position) -> (String, String) {
     (text, marks)
 }
 
-/// Text for a terminal: a file must not be able to send it escape sequences.
+/// Makes text safe for a terminal: a file must not be able to inject escape sequences.
 fn printable(text: &str) -> String {
     text.chars().map(show).collect()
 }

@@ -1,4 +1,4 @@
-//! Where the files of a project come from.
+//! Access to the files of a project.
 
 use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ pub trait Files {
         text.map_err(|text| Error::new(ErrorKind::InvalidData, text))
     }
 
-    /// The text of a file of variables, which may be in any encoding.
+    /// Reads an environment file, which may be in any encoding.
     fn read_variables(&self, path: &Path) -> std::io::Result<String> {
         decoded_variables(self.read_bytes(path)?)
     }
@@ -23,17 +23,16 @@ pub trait Files {
 
     fn is_file(&self, path: &Path) -> bool;
 
-    /// The path from the root.
     fn absolute(&self, path: &Path) -> std::io::Result<PathBuf>;
 
-    /// Whether the content of secrets and configs may be missing, as for a look at what a file means.
+    /// Whether the content of secrets and configs may be missing, as when a file is only inspected.
     fn may_lack(&self) -> bool {
         false
     }
 }
 
-/// Text of a file of variables. Docker Compose takes such files in any encoding, and passes U+FFFD on for what is
-/// no UTF-8, which is mostly an umlaut in a comment.
+/// Decodes an environment file. Docker Compose accepts such files in any encoding and replaces invalid UTF-8 with
+/// U+FFFD. The usual cause is an umlaut in a comment.
 fn decoded_variables(bytes: Vec<u8>) -> std::io::Result<String> {
     match bytes[..] {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
@@ -43,7 +42,7 @@ fn decoded_variables(bytes: Vec<u8>) -> std::io::Result<String> {
     }
 }
 
-/// Text in UTF-8, or in UTF-16 with the mark that editors on Windows write.
+/// Decodes UTF-8, or UTF-16 with the byte order mark that Windows editors write.
 fn decoded(bytes: Vec<u8>) -> Result<String, String> {
     let wide = |order: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes[2..].as_chunks::<2>();

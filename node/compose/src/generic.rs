@@ -1,4 +1,4 @@
-//! `deploy.resources.reservations.generic_resources`: Swarm's counts of things that nodes were told they have.
+//! `deploy.resources.reservations.generic_resources`: Swarm's counts of resources that nodes are configured to offer.
 
 use dunlin_state::model::{Constraint, ConstraintOp, DeviceRequest};
 
@@ -6,11 +6,11 @@ use super::read::View;
 use super::report::Report;
 use super::support::{DISCRETE, GENERIC};
 
-/// What a service reserves by such entries.
+/// The resources that a service reserves through these entries.
 #[derive(Debug, Default)]
 pub(super) struct Generic {
     pub(super) gpus: Vec<DeviceRequest>,
-    /// Of everything else, a node says by a label how much it has.
+    /// Constraints for all other resources. A node declares its amount of each in a label.
     pub(super) constraints: Vec<Constraint>,
 }
 

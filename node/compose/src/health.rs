@@ -11,7 +11,7 @@ use crate::units::duration_ms;
 /// A higher number of retries is rejected as a mistake.
 const MAX_RETRIES: u32 = 1_000;
 
-/// The health check of a service: `healthcheck`. Without a test it changes values of the image's own.
+/// Reads `healthcheck`. Without a test, it overrides the timing of the image's own check.
 pub(super) fn health(
     report: &mut Report,
     view: &View<'_>,
@@ -26,7 +26,7 @@ pub(super) fn health(
     (None, Some(times).filter(|t| *t != HealthTimes::default()))
 }
 
-/// The values that a file names, of a check that has all.
+/// Extracts from a complete check only the values that the file sets explicitly.
 fn times(view: &View<'_>, check: &HealthCheck) -> HealthTimes {
     let pairs = view.pairs();
     let named = |name: &str| pairs.iter().any(|(key, _)| *key == name);
@@ -114,7 +114,7 @@ fn port(report: &mut Report, view: &View<'_>) -> Option<u16> {
     report.number(view, 1, u16::MAX)
 }
 
-/// A path, or a mapping with more.
+/// Reads an HTTP check: a path, or a mapping with further settings.
 fn http(report: &mut Report, view: &View<'_>) -> Option<HttpTest> {
     let mut test = HttpTest::default();
     if !view.is_map() {
@@ -156,7 +156,7 @@ fn positive(report: &mut Report, view: &View<'_>) -> Option<u64> {
 fn test(report: &mut Report, view: &View<'_>) -> Option<HealthTest> {
     if !view.is_list() {
         return report.filled(view).map(|line| match line {
-            // No command is called so, and whoever writes it means the list with this one word.
+            // No command has this name, so the author means the list `["NONE"]`.
             "NONE" => HealthTest::None,
             line => HealthTest::Shell(line.to_owned()),
         });
@@ -169,7 +169,7 @@ fn test(report: &mut Report, view: &View<'_>) -> Option<HealthTest> {
         Some("NONE") if words.len() == 1 => Some(HealthTest::None),
         Some("CMD") if words.len() > 1 => Some(HealthTest::Exec(rest(&words))),
         Some("CMD-SHELL") if words.len() == 2 => Some(HealthTest::Shell(words[1].to_owned())),
-        // The further words are arguments of the shell, as in Docker.
+        // The remaining items are arguments of the shell, as in Docker.
         Some("CMD-SHELL") if words.len() > 2 => {
             let mut command = vec!["/bin/sh".to_owned(), "-c".to_owned()];
             command.extend(rest(&words));

@@ -1,5 +1,5 @@
-//! `x-dunlin.http`: requests that the cluster's HTTP proxy leads to a service. And the words that files have
-//! for other proxies: labels of Traefik ([`traefik`]), variables of nginx-proxy ([`virtual_host`]).
+//! `x-dunlin.http`: the requests that the cluster's HTTP proxy routes to a service. Also translates settings for other
+//! proxies: Traefik labels ([`traefik`]) and nginx-proxy variables ([`virtual_host`]).
 
 mod borrowed;
 mod order;
@@ -131,7 +131,7 @@ fn route(report: &mut Report, view: &View<'_>) -> HttpRoute {
                 };
             }
             "plain" => route.plain = report.flag(&field).unwrap_or_default(),
-            // Read with the address that they belong to.
+            // Read together with `auth`, the address that these headers belong to.
             "auth_headers" => {}
             _ => route.steps.extend(step(report, key, (view, &field))),
         }
@@ -143,7 +143,7 @@ fn route(report: &mut Report, view: &View<'_>) -> HttpRoute {
     route
 }
 
-/// What one key does to requests. `None` when it does nothing.
+/// Returns the request-processing step for one key, or `None` if the key adds no step.
 fn step(
     report: &mut Report,
     key: &str,
@@ -192,8 +192,8 @@ fn step(
     }
 }
 
-/// Declares the ports that routes name: so a replica is ready when it answers there, and a service that
-/// sleeps is woken by a request. A process of the host is given a port in its place.
+/// Declares the ports that routes name, so that a replica is ready when it answers there and a request wakes a sleeping
+/// service. A host process is assigned a port in place of the declared one.
 pub(super) fn declare_ports(spec: &mut ServiceSpec) {
     let named: Vec<u16> = spec
         .traffic
@@ -212,8 +212,8 @@ pub(super) fn declare_ports(spec: &mut ServiceSpec) {
     }
 }
 
-/// Takes over what the files say to other proxies, where a service says nothing to this one. Host processes
-/// have none of that.
+/// Translates settings for other proxies into routes, for each service that has no `x-dunlin.http` routes. Host
+/// processes are skipped.
 pub(super) fn of_other_proxies(report: &mut Report, services: &mut [Read]) {
     let all = services.iter().map(|read| &read.service);
     let middlewares = Middlewares::of(all.map(|service| (&service.key, &service.spec)));
@@ -231,7 +231,7 @@ pub(super) fn of_other_proxies(report: &mut Report, services: &mut [Read]) {
     }
 }
 
-/// The routes that each of these services has by its labels and variables, and notes about them.
+/// Returns, for each service, the routes that its labels and variables define, and notes about them.
 fn meaning<'s>(
     specs: impl Iterator<Item = Option<&'s ServiceSpec>>,
     middlewares: &Middlewares,
@@ -247,13 +247,13 @@ fn meaning<'s>(
 }
 
 fn said(spec: &ServiceSpec, middlewares: &Middlewares) -> Said {
-    // Where a service has several ports and none is named, each proxy takes another one.
+    // If a service has several ports and names none, each proxy picks a different default.
     let ports = spec.ports.iter().filter(|p| p.protocol == Protocol::Tcp);
     let ports: BTreeSet<u16> = ports.map(|port| port.target).collect();
     let lowest = ports.first().copied().filter(|_| ports.len() > 1);
     let mut said = traefik::routes(&spec.labels, middlewares);
     said.choose(lowest);
-    // What one proxy keeps private must not be public by the words for another.
+    // A route that is private in one proxy's settings must not become public through another proxy's settings.
     let is_left_out = said
         .notes
         .iter()
@@ -267,7 +267,7 @@ fn said(spec: &ServiceSpec, middlewares: &Middlewares) -> Said {
     said
 }
 
-/// What words for another proxy mean, and what of them has no meaning here.
+/// The routes translated from another proxy's settings, and notes on the settings that could not be translated.
 #[derive(Debug, Default)]
 struct Said {
     routes: Vec<Ranked>,
@@ -275,14 +275,14 @@ struct Said {
 }
 
 impl Said {
-    /// Leads the routes to this port that name none.
+    /// Sets this port on the routes that name none.
     fn choose(&mut self, port: Option<u16>) {
         for Ranked { route, .. } in &mut self.routes {
             route.port = route.port.or(port);
         }
     }
 
-    /// The routes that can be served, and what is to be said about the others.
+    /// Returns the routes that can be served, and notes about the others.
     fn checked(self) -> (Vec<HttpRoute>, Vec<String>) {
         let (mut routes, mut notes) = (Vec::new(), self.notes);
         for Ranked { route, .. } in self.routes {

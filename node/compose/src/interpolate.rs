@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-/// How deep defaults may nest, as in `${A:-${B:-${C}}}`. People need two.
+/// Maximum nesting of defaults, as in `${A:-${B:-${C}}}`. Real files need two levels.
 const MAX_DEPTH: usize = 8;
 
 /// Longest value that interpolation may give, in bytes: environments are at most 128 KiB on Linux.
 const MAX_VALUE_BYTES: usize = 128 * 1024;
 
-/// What interpolation found: `dollar` counts the dollar signs before the one it is about.
+/// A problem found during interpolation. `dollar` is the number of dollar signs before the one that it refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) dollar: usize,
@@ -52,7 +52,7 @@ enum Operator {
 }
 
 impl<'a> Run<'a> {
-    /// Copies and replaces up to the end, or in braces up to the `}` that closes them.
+    /// Copies and interpolates text up to the end or, inside braces, up to the closing `}`.
     fn until_end(&mut self, depth: usize, in_braces: bool) -> Result<String, Finding> {
         let start = self.dollars.saturating_sub(1);
         let mut out = String::new();
@@ -142,7 +142,7 @@ impl<'a> Run<'a> {
                 )),
             };
         };
-        // The other branch's text must be skipped all the same, but its unset variables are no news.
+        // The text of the unused branch must still be skipped, but its unset variables are not reported.
         let known = self.unset.len();
         let rest = self.until_end(depth + 1, true)?;
         self.at += 1;
@@ -198,7 +198,7 @@ impl<'a> Run<'a> {
         String::new()
     }
 
-    /// The name here; empty when there is none.
+    /// Reads the variable name at the current position. Returns an empty string if there is none.
     fn name(&mut self) -> &'a str {
         let rest = self.text.get(self.at..).unwrap_or_default();
         let inner = |c: char| c == '_' || c.is_ascii_alphanumeric();

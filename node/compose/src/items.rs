@@ -14,11 +14,11 @@ use super::support::{FILE_MOUNT, Section, TOP_CONFIG, TOP_SECRET};
 use super::tree::{Value, join};
 use super::{Context, ProjectItem, Scope};
 
-/// Most secrets, or configs, of a service.
+/// Maximum number of secrets, or of configs, per service.
 const MAX_MOUNTS: usize = 128;
 
-/// Whether a file's name says that it is for few eyes, as those of `.env`, `db_password.txt` and `id_rsa` do. Every
-/// member of the cluster can read configs, and people seldom think of the file's mode.
+/// Whether a file name suggests confidential content, as `.env`, `db_password.txt` and `id_rsa` do. Every cluster
+/// member can read configs, and users rarely think of the file's mode.
 pub fn is_named_like_secret(path: &str) -> bool {
     const PARTS: [&str; 5] = ["pass", "secret", "token", "credential", "private"];
     const ENDINGS: [&str; 9] = [
@@ -31,7 +31,7 @@ pub fn is_named_like_secret(path: &str) -> bool {
         || ENDINGS.iter().any(|ending| name.ends_with(ending))
 }
 
-/// What is declared at the top level: the key in the file, and the name in the cluster.
+/// Top-level declarations: maps the key in the file to the name in the cluster.
 pub(super) type Declared = BTreeMap<String, String>;
 
 /// Reads the secrets or configs at the top level, with the content of those that are not external.
@@ -182,7 +182,7 @@ fn variable(report: &mut Report, context: &Context<'_>, view: &View<'_>) -> Opti
     }
 }
 
-/// Content that is not there: a fault for who deploys, and a word for who looks.
+/// Reports missing content: as a fault when deploying, and as a warning when only inspecting the project.
 fn lacking(
     report: &mut Report,
     context: &Context<'_>,
@@ -209,7 +209,7 @@ pub(super) fn mounts(
             true => long(report, scope, kind, &item),
             false => report.line(&item).and_then(|name| {
                 let source = source(report, scope, kind, &item, name)?;
-                // Docker calls the file as the Compose file calls the secret.
+                // Docker names the file after the secret's key in the Compose file.
                 let target = if source == name { "" } else { name };
                 Some(FileMount {
                     source,
@@ -235,7 +235,7 @@ pub(super) fn mounts(
     mounts
 }
 
-/// Where the file declares the secrets or configs of a service.
+/// The key paths at which the file declares the secrets or configs of a service.
 pub(super) fn declared_at(kind: ItemKind, view: &View<'_>) -> Vec<String> {
     let Value::List(items) = &view.node.value else {
         return Vec::new();
@@ -251,7 +251,7 @@ pub(super) fn declared_at(kind: ItemKind, view: &View<'_>) -> Vec<String> {
     named.map(|name| join(&format!("{kind}s"), name)).collect()
 }
 
-/// The targets that a service gives secrets or configs.
+/// The explicit targets of a service's secrets or configs.
 pub(super) fn given_names(view: &View<'_>) -> Vec<String> {
     let Value::List(items) = &view.node.value else {
         return Vec::new();
@@ -335,8 +335,8 @@ fn target(text: &str) -> Result<String, String> {
     }
 }
 
-/// A text is in base 8. Without quotes it is a number of YAML, which is in base 8 only if it begins with a zero:
-/// programs that write files say 288 for 0440.
+/// Reads a file mode. A quoted value is octal. An unquoted value is a YAML number, which is octal only if it begins
+/// with a zero: generated files contain 288 for 0440.
 fn mode(report: &mut Report, view: &View<'_>) -> Option<u32> {
     let text = report.line(view)?;
     let mode = match view.node.plain {

@@ -1,4 +1,4 @@
-//! Jobs: `x-dunlin.job`, `deploy.mode: replicated-job`, and what others wait for to end.
+//! Jobs: `x-dunlin.job`, `deploy.mode: replicated-job`, and services that others wait for to complete.
 
 use dunlin_state::model::{
     CatchUp, Condition, Hook, Hooks, Job, Overlap, RestartCondition, Schedule,
@@ -30,7 +30,7 @@ const MAX_COMPLETIONS: u32 = dunlin_state::desired::MAX_COMPLETIONS;
 
 const MAX_RETRIES: u32 = 1_000;
 
-/// What `x-dunlin.job` says itself, so that nothing else is asked about it.
+/// The settings that `x-dunlin.job` sets explicitly, which are then not taken from other keys.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Said {
     completions: bool,
@@ -118,7 +118,7 @@ pub(super) fn hooks(report: &mut Report, view: &View<'_>) -> Hooks {
     hooks
 }
 
-/// A command, or a mapping with one.
+/// Reads a hook: a command, or a mapping that contains one.
 fn hook(report: &mut Report, view: &View<'_>) -> Hook {
     let mut hook = Hook::default();
     if view.is_map() {
@@ -145,7 +145,7 @@ fn set<T>(slot: &mut T, value: Option<T>) {
     }
 }
 
-/// How often a job is tried again, by what is said of restarts. `Err` when that has no end.
+/// Derives the number of retries of a job from its restart settings. Returns `Err` if they ask for endless restarts.
 fn retries(restarts: Restarts) -> Result<Option<u32>, Endless> {
     let attempts = restarts.max_attempts.map(|n| n.min(MAX_RETRIES));
     match restarts.condition {
@@ -159,8 +159,8 @@ fn retries(restarts: Restarts) -> Result<Option<u32>, Endless> {
 /// Restart condition `any`, which a job cannot have.
 struct Endless;
 
-/// Takes from what is said of restarts what `x-dunlin.job` leaves open: work that must not be done
-/// twice says so there.
+/// Fills in from the restart settings the values that `x-dunlin.job` does not set. Users set `restart` to keep work
+/// from running twice.
 pub(super) fn retried(
     report: &mut Report,
     view: &View<'_>,
@@ -185,7 +185,7 @@ pub(super) fn retried(
     }
 }
 
-/// Takes the number of replicas for that of completions, unless `x-dunlin.job` has one.
+/// Uses the number of replicas as the number of completions, unless `x-dunlin.job` sets that.
 pub(super) fn completed(report: &mut Report, job: &mut Job, said: Said, replicas: &Once<u32>) {
     let (Some(number), Some((at, path))) = (replicas.get(), replicas.place()) else {
         return;
@@ -199,7 +199,7 @@ pub(super) fn completed(report: &mut Report, job: &mut Job, said: Said, replicas
     }
 }
 
-/// Checks a job's number of replicas, which is its completions.
+/// Checks a job's number of replicas, which becomes its number of completions.
 fn completions(report: &mut Report, at: Position, path: &str, replicas: u32) -> Option<u32> {
     if replicas == 0 {
         let hint = "remove the number; 'x-dunlin: {job: {manual: true}}' lets it run only by \
@@ -214,8 +214,8 @@ fn completions(report: &mut Report, at: Position, path: &str, replicas: u32) -> 
     None
 }
 
-/// A service that another one waits for to end with success is a job, as in Compose, where nothing
-/// is started again unless `restart` says so.
+/// Turns a service into a job if another service waits for it to complete successfully. This matches Compose, which
+/// restarts nothing unless `restart` says so.
 pub(super) fn by_dependents(report: &mut Report, read: &mut [Read]) {
     let ends = read.iter().flat_map(|one| &one.service.spec.depends_on);
     let ends = ends.filter(|d| d.condition == Condition::ServiceCompletedSuccessfully);

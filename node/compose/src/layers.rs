@@ -1,10 +1,10 @@
-//! From the texts of Compose files to one tree.
+//! Combines the Compose files of a project into one tree.
 //!
-//! A project may be spread over files in three ways: a later file changes what an earlier one says
-//! ([`merge`]), a service begins as a copy of another ([`extends`]), and a file brings the services of
-//! others along ([`include`]). As with Docker Compose, variables are replaced first, in each file; then
-//! come what it includes and what its services extend, and then it is merged into the files before it.
-//! Paths of other folders are made whole on the way ([`paths`]), for all readers start from one.
+//! A project can span several files in three ways: a later file overrides an earlier one ([`merge`]), a service starts
+//! as a copy of another ([`extends`]), and a file pulls in the services of other files ([`include`]). As in Docker
+//! Compose, each file is first interpolated, then its includes and `extends` are resolved, and then it is merged into
+//! the preceding files. Paths relative to other directories are made absolute along the way ([`paths`]), because all
+//! readers resolve paths from a single directory.
 
 mod extends;
 mod include;
@@ -23,11 +23,12 @@ use super::source::Source;
 use super::tree::{self, Budget, Node, Pair, Value};
 use super::{Context, Files, MAX_FILE_BYTES};
 
-/// Files of one project. Collections of development services have one for each, more than a hundred.
+/// Maximum number of files in one project. Collections of development services have one file per service, and more than
+/// a hundred services.
 const MAX_FILES: usize = 1_000;
 
-/// The tree of a file, a mapping, as further files change it; later ones go before earlier ones. `None`
-/// when there is none; the report says why.
+/// Returns the tree of a file (a mapping) with the override files merged in. Later files take precedence. Returns
+/// `None` on failure, with the reason in the report.
 pub(super) fn load_merged(
     text: &str,
     overrides: &[PathBuf],
@@ -79,7 +80,7 @@ fn is_short(bytes: usize, at: Position, report: &mut Report) -> bool {
 }
 
 struct Place<'a> {
-    /// Where its relative paths start; none for standard input.
+    /// Base directory for the file's relative paths. `None` for standard input.
     directory: Option<PathBuf>,
     variables: &'a Variables,
     /// Files that include this one, to detect cycles and limit the depth.
@@ -94,8 +95,8 @@ struct Loading<'a> {
 }
 
 impl Loading<'_> {
-    /// The number of a file that another one names. `None` when it cannot be read, which is reported
-    /// where it is named.
+    /// Opens a file that another file names, and returns its index. If it cannot be read, reports a fault at the
+    /// reference and returns `None`.
     fn open(&mut self, path: &Path, at: Position, report: &mut Report) -> Option<u16> {
         if let Some(file) = self.opened.get(path) {
             return Some(*file);
@@ -118,7 +119,7 @@ impl Loading<'_> {
         Some(file)
     }
 
-    /// Merges the documents of a file into what earlier files say.
+    /// Merges the documents of a file into the tree of the earlier files.
     fn layer(
         &mut self,
         file: u16,

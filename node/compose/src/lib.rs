@@ -1,17 +1,14 @@
-//! Compose files, turned into what the cluster stores.
+//! Converts Compose files into the specifications that the cluster stores.
 //!
-//! A file passes through five steps, each in its own module: the text becomes a tree that knows the
-//! place of every key and value (`tree`), with variables replaced on the way (`interpolate`); a
-//! table says what Dunlin does with each key of the specification ([`support`]); readers turn
-//! values into specifications (`service` and its neighbours); and what they found on the way is
-//! collected (`report`) and shown with its source line (`fault`).
+//! A file passes through five steps, each in its own module: the text becomes a tree that records the position of every
+//! key and value (`tree`), with variables replaced along the way (`interpolate`); a table defines how Dunlin treats
+//! each key of the specification ([`support`]); readers turn values into specifications (`service` and related
+//! modules); and the problems that they find are collected (`report`) and shown with their source lines (`fault`).
+//! Projects with several files are merged between the tree and the readers (`layers`).
 //!
-//! Nothing is dropped in silence: a key that has no effect is a [`Warning`], an unknown one a
-//! [`ComposeError`]. All faults of a file are reported together. The parser is pure but for the
-//! files that `env_file` names, which it reads through [`Files`].
-//!
-//! Later, several files that override each other can be merged between the tree and the readers:
-//! a node knows its place, and only needs to know its file too.
+//! Nothing is dropped silently: a key that has no effect is a [`Warning`], and an unknown key is a [`ComposeError`].
+//! All faults of a file are reported together. The parser is pure except for the files that a Compose file refers to,
+//! such as `env_file`, which it reads through [`Files`].
 
 mod autoscale;
 mod blkio;
@@ -101,11 +98,11 @@ pub const MAX_FILE_BYTES: usize = 1024 * 1024;
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
     pub file: &'a str,
-    /// The directory that relative paths start from; none for standard input.
+    /// Base directory for relative paths. `None` for standard input.
     pub directory: Option<&'a Path>,
-    /// The project's name, if it was given on the command line; goes before the file's.
+    /// The project name from the command line, if any. Overrides the name in the file.
     pub project: Option<&'a str>,
-    /// The namespace, if it was given on the command line; goes before the file's.
+    /// The namespace from the command line, if any. Overrides the namespace in the file.
     pub namespace: Option<&'a str>,
     /// Variables for `${…}`, and for `environment` without a value.
     pub variables: &'a BTreeMap<String, String>,
@@ -117,20 +114,20 @@ pub struct Project {
     pub name: String,
     pub namespace: String,
     pub origin: Origin,
-    /// Its services, in the order of the file.
+    /// The services, in file order.
     pub services: Vec<ProjectService>,
-    /// The secrets and configs whose content it names, in the order of the file.
+    /// The secrets and configs for which the file provides content, in file order.
     pub items: Vec<ProjectItem>,
-    /// Keys of the file that need no effect, in its shape, with volumes by their names on the nodes.
+    /// The keys that need no effect, in the structure of the file, with volumes keyed by their names on the nodes.
     pub passed: serde_json::Value,
-    /// Named volumes that are bind mounts, by their paths.
+    /// Named volumes that are bind mounts, keyed by path.
     pub bound_volumes: BTreeMap<String, BoundVolume>,
     pub warnings: Vec<Warning>,
-    /// What it was read from; empty when that was a text alone.
+    /// The files and variables that the project was read from. Empty if it was parsed from a string.
     pub sources: Sources,
 }
 
-/// A secret or config of a [`Project`]. It shows its content to nobody.
+/// A secret or config of a [`Project`]. Its content is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ProjectItem {
     pub kind: ItemKind,
@@ -150,42 +147,42 @@ pub struct ProjectService {
     pub key: ServiceKey,
     pub spec: ServiceSpec,
     pub replicas: Option<u32>,
-    /// How its image is built. Until then the specification has the name that it will get.
+    /// How the service's image is built. Before the build, the specification holds the name that the image will get.
     pub build: Option<Build>,
-    /// What the file calls things that its specification knows by other names.
+    /// Names and values as written in the file, where the specification uses different ones.
     pub written: Written,
 }
 
-/// What a file says of a service in words of its own.
+/// Settings of a service as written in the file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Written {
     pub name: String,
     pub has_image: bool,
-    /// Whether another service waits for its end, which makes it a job.
+    /// Whether another service waits for this one to complete, which makes it a job.
     pub is_awaited: bool,
     pub container_name: Option<String>,
     /// Entries of `links` as written.
     pub links: Vec<String>,
-    /// What runs before it starts.
+    /// The steps that run before the service starts.
     pub pre_start: Vec<Step>,
-    /// The service that it is such a step of.
+    /// If this service is a `pre_start` step, the service that it belongs to.
     pub step_of: Option<ServiceKey>,
-    /// Containers of other projects, each with the name that it has here: `CONTAINER[:ALIAS]`.
+    /// Containers of other projects, each with its local alias: `CONTAINER[:ALIAS]`.
     pub external_links: Vec<String>,
-    /// Its networks by the keys of the file.
+    /// The service's networks, keyed as in the file.
     pub networks: BTreeMap<String, Membership>,
     pub restart: Option<String>,
     /// `pull_policy`.
     pub pull: Option<String>,
     pub network_mode: Option<String>,
-    /// Whether names are not looked for in the host's own domains, which they never are.
+    /// Whether the file turns off the host's DNS search domains, which Dunlin never uses anyway.
     pub has_no_search: bool,
     pub volumes_from: Vec<String>,
-    /// How many of its last volumes come from the services in `volumes_from`.
+    /// Number of volumes at the end of the list that come from the services in `volumes_from`.
     pub shared_volumes: usize,
-    /// Where the file declares its secrets and configs.
+    /// The key paths at which the file declares the service's secrets and configs.
     pub items: BTreeSet<String>,
-    /// File names of secrets and configs, where they are given.
+    /// Explicit file names of secrets and configs.
     pub file_names: BTreeSet<String>,
     /// Whether `deploy.update_config` is given.
     pub has_update: bool,
@@ -193,7 +190,7 @@ pub struct Written {
     pub condition: Option<String>,
     /// Constraints on Swarm roles, which every node meets.
     pub roles: Vec<String>,
-    /// Dependencies whose change also restarts this service.
+    /// Dependencies that restart this service when they change.
     pub restarts_with: BTreeSet<ServiceKey>,
 }
 
@@ -204,7 +201,7 @@ struct Scope<'a> {
     volumes: volumes::Declared,
     networks: networks::Declared,
     secrets: items::Declared,
-    /// Where the content of secrets is, as `docker build` wants to know it.
+    /// The source of each secret, in the form that `docker build` expects.
     secret_sources: BTreeMap<String, String>,
     configs: items::Declared,
     profiles: BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! Commands that belong to the life of a container: `pre_start`, `post_start` and `pre_stop`.
+//! Container lifecycle hooks: `pre_start`, `post_start` and `pre_stop`.
 
 use dunlin_state::model::LifecycleHook;
 
@@ -29,7 +29,7 @@ pub(super) fn lifecycle(report: &mut Report, view: &View<'_>) -> Vec<LifecycleHo
     hooks
 }
 
-/// Reads a key of such a command; `false` if it is none.
+/// Reads one key of a hook. Returns `false` if it is not a hook key.
 pub(super) fn hook_field(
     report: &mut Report,
     key: &str,

@@ -1,4 +1,4 @@
-//! Which files a project has, and what they say together.
+//! Finds the files of a project and loads them together.
 
 use std::collections::BTreeMap;
 use std::io::Error;
@@ -13,10 +13,10 @@ use super::source::Source;
 use super::sources::Recorder;
 use super::{Choice, Context, Files, Project};
 
-/// The name for what comes through standard input.
+/// The file name that stands for standard input.
 pub(super) const STDIN: &str = "-";
 
-/// The names that Compose looks for, best first.
+/// The file names that Compose looks for, in order of preference.
 const FILE_NAMES: [&str; 4] = [
     "compose.yaml",
     "compose.yml",
@@ -24,7 +24,7 @@ const FILE_NAMES: [&str; 4] = [
     "docker-compose.yaml",
 ];
 
-/// The names of files that change what these say, best first.
+/// The names of override files, in order of preference.
 const OVERRIDE_NAMES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",
@@ -41,9 +41,9 @@ fn find(directory: &Path, names: &[&str], files: &dyn Files) -> Option<PathBuf> 
     candidates.find(|path| files.is_file(path))
 }
 
-/// The files of the project that a directory belongs to: those that the variable `COMPOSE_FILE` names, also
-/// in `env_files` or else the directory's `.env`, or the Compose file here or above it, with the one that
-/// changes it.
+/// Finds the Compose files for a directory. These are the files named by `COMPOSE_FILE`, which may also be set in
+/// `env_files` or else in the directory's `.env`. Otherwise they are the Compose file in this directory or a parent,
+/// and its override file.
 pub fn find_files(
     directory: &Path,
     env_files: &[PathBuf],
@@ -52,14 +52,14 @@ pub fn find_files(
     find_files_in(&Disk, directory, env_files, environment)
 }
 
-/// Like [`find_files`], among these files.
+/// Like [`find_files`], but searches `files`.
 pub fn find_files_in(
     files: &dyn Files,
     directory: &Path,
     env_files: &[PathBuf],
     environment: &BTreeMap<String, String>,
 ) -> Vec<PathBuf> {
-    // A faulty file is reported when it is read for good.
+    // A faulty file is reported later, when the project is loaded.
     let variables =
         all_variables(files, Some(directory), env_files, environment).unwrap_or_default();
     if let Some(list) = variables
@@ -78,7 +78,7 @@ pub fn find_files_in(
     let absolute = files.absolute(directory);
     let absolute = absolute.unwrap_or_else(|_| directory.to_path_buf());
     for above in absolute.ancestors() {
-        // Names stay as short as they can be: people read them in messages.
+        // Keep paths as short as possible, because they appear in messages.
         let above = if above == absolute { directory } else { above };
         if let Some(file) = find(above, &FILE_NAMES, files) {
             return std::iter::once(file)
@@ -89,22 +89,22 @@ pub fn find_files_in(
     Vec::new()
 }
 
-/// What a command says of the project that it reads.
+/// A command's options for loading a project.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Asked<'a> {
     pub project: Option<&'a str>,
     pub namespace: Option<&'a str>,
-    /// Files of variables that take the place of `.env`.
+    /// Environment files that replace `.env`.
     pub env_files: &'a [PathBuf],
-    /// The services that it is about; without it all.
+    /// The services that the command applies to. `None` means all.
     pub choice: Option<&'a Choice>,
-    /// Whether it deploys nothing: then what secrets and configs hold may be missing.
+    /// Whether the command only inspects the project. The content of secrets and configs may then be missing.
     pub is_look: bool,
 }
 
-/// Reads Compose files, of which later ones change what earlier ones say; `-` means standard input. Variables come
-/// from `environment`, and below that from the files that `asked` names, or else from a `.env` file beside the
-/// first Compose file, where relative paths start too.
+/// Reads Compose files. Later files override earlier ones, and `-` means standard input. Variables come from
+/// `environment` and, with lower precedence, from the files that `asked` names or else from `.env` beside the first
+/// Compose file. Relative paths start from that file's directory too.
 pub fn load(
     paths: &[PathBuf],
     asked: &Asked<'_>,
@@ -114,7 +114,7 @@ pub fn load(
     load_from(files, paths, asked, environment)
 }
 
-/// Like [`load`], from these files.
+/// Like [`load`], but reads from `files`.
 pub fn load_from(
     files: &dyn Files,
     paths: &[PathBuf],
@@ -172,7 +172,7 @@ fn read(
     }
 }
 
-/// Variables of the environment, which override those of files: of `env_files`, or else of the directory's `.env`.
+/// The variables from `env_files`, or else from the directory's `.env`, overridden by those of the environment.
 fn all_variables(
     files: &dyn Files,
     directory: Option<&Path>,
@@ -183,7 +183,7 @@ fn all_variables(
     let usual = usual.filter(|path| env_files.is_empty() && files.exists(path));
     let mut variables = BTreeMap::new();
     for path in env_files.iter().chain(&usual) {
-        // Nothing is read from it, which is how people say "no file".
+        // Users write `/dev/null` to mean "no file".
         if path != Path::new("/dev/null") {
             add_variables(files, path, environment, &mut variables)?;
         }
@@ -192,7 +192,7 @@ fn all_variables(
     Ok(variables)
 }
 
-/// Adds what a file of `NAME=VALUE` lines sets.
+/// Adds the variables from a file of `NAME=VALUE` lines.
 fn add_variables(
     files: &dyn Files,
     path: &Path,

@@ -1,4 +1,4 @@
-//! What is special about mounts: `/:/host:ro,rslave`, or `bind` and `volume` of the long form.
+//! Mount options: `/:/host:ro,rslave`, or `bind` and `volume` in the long syntax.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -13,7 +13,7 @@ const PROPAGATION: &[&str] = &[
     "private", "rprivate", "slave", "rslave", "shared", "rshared",
 ];
 
-/// The options of a service's mounts, by where they appear.
+/// The options of a service's mounts, keyed by target path.
 pub(super) fn read(report: &mut Report, view: &View<'_>) -> BTreeMap<String, MountOptions> {
     if !view.is_list() {
         return BTreeMap::new();
@@ -89,7 +89,7 @@ fn volume(report: &mut Report, view: &View<'_>, options: &mut MountOptions) {
     }
 }
 
-/// A path that leads to something within a volume.
+/// Checks that a path stays inside the volume.
 fn within(text: &str) -> Result<String, String> {
     let is_plain = |part| matches!(part, Component::Normal(_) | Component::CurDir);
     match Path::new(text).components().all(is_plain) {

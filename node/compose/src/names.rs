@@ -1,8 +1,8 @@
-//! Names of services: what people write, and what they are called in the cluster.
+//! Maps service names as written in the file to their names in the cluster.
 //!
-//! A service is known by a DNS label. Compose lets people write more (`web_app`, `Web`, `cache.db`), and
-//! they reach a service also by the name of its container, by its host name and by aliases. The written
-//! name gives the label, the same wherever it is written, and the others become further names.
+//! A service name in the cluster is a DNS label. Compose allows more (`web_app`, `Web`, `cache.db`), and a service is
+//! also reachable by its container name, its host name and its aliases. The label is derived from the written name, in
+//! the same way wherever the name appears. The other names become additional names of the service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// Looks through the services of a file, without a word about faults.
+    /// Collects the service and container names of a file, without reporting faults.
     pub(super) fn of(services: Option<&View<'_>>) -> Self {
         let mut names = Self::default();
         for (name, service) in services.map(View::pairs).unwrap_or_default() {
@@ -45,7 +45,7 @@ impl Names {
     }
 }
 
-/// What a service of this name is called in the cluster: itself, if it is a DNS label, else the nearest.
+/// The cluster's name for a service: the name itself if it is a DNS label, otherwise the closest valid label.
 pub fn label(name: &str) -> Option<String> {
     let lower = name.to_ascii_lowercase().replace(['_', '.', ' '], "-");
     let label = lower.trim_matches('-');
@@ -61,8 +61,8 @@ pub(super) fn key(namespace: &str, text: &str) -> Result<ServiceKey, String> {
     ServiceKey::new(namespace, &label).map_err(|error| error.to_string())
 }
 
-/// Adds a further name of a service, if it is one that programs can ask for. Templates become names only
-/// in each replica.
+/// Adds an additional name to a service, if programs can resolve it through DNS. Templates are skipped, because they
+/// are expanded per replica.
 pub(super) fn add(
     report: &mut Report,
     field: &View<'_>,

@@ -1,6 +1,6 @@
-//! What a project is called.
+//! Determines the project name.
 //!
-//! The name is found before the files are read: they may ask for it as `${COMPOSE_PROJECT_NAME}`.
+//! The name is determined before the files are read, because they may refer to it as `${COMPOSE_PROJECT_NAME}`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,12 +19,12 @@ const VARIABLE: &str = "COMPOSE_PROJECT_NAME";
 #[derive(Clone)]
 pub(super) struct Named {
     pub(super) name: String,
-    /// Whether only the folder gives it.
+    /// Whether the name comes only from the directory.
     pub(super) is_of_folder: bool,
 }
 
 impl Named {
-    /// The variables with the name among them.
+    /// Returns the variables with the project name added.
     pub(super) fn among(&self, variables: &Variables) -> Variables {
         let mut variables = variables.clone();
         variables.insert(VARIABLE.to_owned(), self.name.clone());
@@ -58,7 +58,7 @@ pub(super) fn of_docker(context: &Context<'_>) -> String {
     normal(&folder(context).unwrap_or_default())
 }
 
-/// The name that a file gives. Compose leaves out what no name can have.
+/// Validates the name from a file. Compose drops characters that are not allowed in a name.
 pub(super) fn checked(text: &str) -> Result<String, String> {
     match fitting(text) {
         name if name.is_empty() => Err(format!(
@@ -69,7 +69,7 @@ pub(super) fn checked(text: &str) -> Result<String, String> {
     }
 }
 
-/// The name in the last file that has one. Faults are reported when the files are read for good.
+/// The name from the last file that sets one. Faults are reported later, when the project is loaded.
 fn of_files(text: &str, overrides: &[PathBuf], context: &Context<'_>) -> Option<String> {
     let later = overrides.iter().rev();
     let later = later.filter_map(|path| context.files.read(path).ok());
@@ -78,7 +78,7 @@ fn of_files(text: &str, overrides: &[PathBuf], context: &Context<'_>) -> Option<
 }
 
 fn of_text(text: &str, variables: &BTreeMap<String, String>) -> Option<String> {
-    // Most files have none, and need not be read twice.
+    // Most files set no name, and need not be parsed twice.
     let may_have = |line: &str| line.starts_with(['n', 'N', '"', '\'', '{', '?', '\u{feff}']);
     if text.len() > super::MAX_FILE_BYTES || !text.lines().any(may_have) {
         return None;
@@ -96,16 +96,15 @@ fn of_text(text: &str, variables: &BTreeMap<String, String>) -> Option<String> {
     )
 }
 
-/// The folder that a project may be named after. What comes through standard input belongs to the one in
-/// which the command runs.
+/// The directory that a project may be named after. For standard input, this is the working directory.
 fn folder(context: &Context<'_>) -> Option<String> {
     let here = context.variables.get("PWD").map(Path::new);
     let name = context.directory.or(here)?.file_name()?;
     Some(name.to_string_lossy().into_owned())
 }
 
-/// The name of a project for any text. What Compose would leave of a text with other letters than those of
-/// ASCII may be nothing, or the name of another project; a hash distinguishes them.
+/// Derives a project name from any text. Compose's normalisation could reduce non-ASCII text to nothing, or to the name
+/// of another project, so a hash keeps such names distinct.
 fn fitting(text: &str) -> String {
     match text.is_ascii() {
         true => normal(text),

@@ -12,13 +12,13 @@ use super::report::Report;
 use super::suggest::closest;
 use super::support::{IPAM, IPAM_CONFIG, SERVICE_NETWORK, TOP_NETWORK};
 
-/// Most networks of a service, as in the cluster's own check.
+/// Maximum number of networks per service, as in the cluster's own validation.
 const MAX_NETWORKS: usize = 128;
 
-/// Drivers that mean no more than "services that are in it reach each other".
+/// Drivers that only mean that the services in the network can reach each other.
 const PLAIN_DRIVERS: &[&str] = &["bridge", "overlay", "default"];
 
-/// The option of Docker's drivers for the size of packets. The others say how a host's bridge is made.
+/// The MTU option of Docker's drivers. Their other options configure a host's bridge.
 pub(super) const MTU: &str = "com.docker.network.driver.mtu";
 
 /// Declared networks by their keys in the file.
@@ -62,7 +62,7 @@ pub(super) fn declared(report: &mut Report, view: &View<'_>) -> Declared {
     declared
 }
 
-/// The name that the declaration gives, and whether others have it too.
+/// Reads a network declaration. Returns its explicit name, if any, and whether the network is external.
 fn settings(
     report: &mut Report,
     view: &View<'_>,
@@ -94,7 +94,7 @@ fn settings(
             _ => report.unhandled(&value),
         }
     }
-    // As in Docker, subnets of IPv6 alone give containers no address.
+    // As in Docker, an IPv6 subnet alone does not give containers an IPv6 address.
     options.ipv6 = match has_ipv6 {
         true => Some(options.ipv6.take().unwrap_or_default()),
         false => None,
@@ -201,7 +201,7 @@ fn address<A: FromStr>(text: &str) -> Result<A, String> {
     })
 }
 
-/// The networks of a service, and what it is called in them: a list, or a mapping with settings of each.
+/// Reads the networks of a service and its aliases in them: a list, or a mapping with settings for each network.
 pub(super) fn joined(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Joined {
     let mut networks = Joined::new();
     let mut join = |report: &mut Report, view: &View<'_>, name: &str, own: Own| {
@@ -302,7 +302,7 @@ impl Own {
     }
 }
 
-/// What a service is in that names no network: `default`, as the file declares it.
+/// The networks of a service that names none: `default`, as the file declares it.
 pub(super) fn usual(scope: &Scope<'_>) -> Joined {
     let declared = scope.networks.get(DEFAULT_NETWORK);
     let is_special = |found: &&Declaration| {
@@ -322,7 +322,7 @@ pub(super) fn usual(scope: &Scope<'_>) -> Joined {
         .collect()
 }
 
-/// What a service wants of its networks, by their names in its specification.
+/// A service's network options, keyed by the network names in its specification.
 pub(super) fn options(joined: &Joined) -> BTreeMap<String, NetworkOptions> {
     let special = joined
         .values()

@@ -1,5 +1,5 @@
-//! Files of a project that are sent to a node, and how they are read there. There is nothing else: whatever a Compose
-//! file names, no file of the node's own host is read for it.
+//! The files of a project that are sent to a node, and how the node reads them. Only these files are available: the
+//! node never reads its own host's files, whatever a Compose file names.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,18 +9,18 @@ use std::path::{Component, Path, PathBuf};
 use super::Files;
 use super::disk::too_large;
 
-/// What has come under a name.
+/// An entry received under a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Packed {
     File(RegularFile),
-    /// A file that is longer than any that is read.
+    /// A file that exceeds the size limit.
     TooLarge,
     Folder,
-    /// A link, a device or the like. Links are not followed: where they lead is not what somebody has packed.
+    /// A link, a device or similar. Links are not followed, because their targets are not part of the upload.
     Other,
 }
 
-/// A regular file. It shows its content to nobody.
+/// A regular file. Its content is never printed.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct RegularFile {
     pub bytes: Vec<u8>,
@@ -36,10 +36,10 @@ impl fmt::Debug for RegularFile {
     }
 }
 
-/// The files that have come, in memory.
+/// The received files, in memory.
 #[derive(Debug, Clone, Default)]
 pub struct PackedFiles {
-    /// Where relative paths start.
+    /// Base directory for relative paths.
     directory: PathBuf,
     entries: BTreeMap<PathBuf, Packed>,
 }
@@ -56,19 +56,19 @@ impl PackedFiles {
         &self.directory
     }
 
-    /// Adds what is at a path. Of two with one path the later counts, as when an archive is unpacked.
+    /// Adds an entry. If a path appears twice, the later entry wins, as when an archive is unpacked.
     pub fn insert(&mut self, path: &Path, packed: Packed) {
         self.entries.insert(self.normal(path), packed);
     }
 
-    /// What is at a path; `None` if nothing has come.
+    /// The entry at a path, or `None` if none was received.
     pub fn get(&self, path: &Path) -> Option<&Packed> {
         let path = self.normal(path);
         let below = || self.below(&path).next().map(|_| &Packed::Folder);
         self.entries.get(&path).or_else(below)
     }
 
-    /// What has come of a folder.
+    /// The received entries below a directory.
     pub fn below<'s>(&'s self, folder: &Path) -> impl Iterator<Item = (&'s Path, &'s Packed)> {
         let folder = self.normal(folder);
         let from = self.entries.range(folder.clone()..);
@@ -80,7 +80,7 @@ impl PackedFiles {
         below.take_while(move |(path, _)| path.starts_with(&folder))
     }
 
-    /// The path from the root without `.` and `..`.
+    /// The absolute path without `.` and `..`.
     fn normal(&self, path: &Path) -> PathBuf {
         let mut normal = PathBuf::new();
         for part in self.directory.join(path).components() {

@@ -1,6 +1,6 @@
-//! Keys that need no effect here, such as `attachable` or the labels of networks, as the file says them.
+//! Keys that need no effect in Dunlin, such as `attachable` or network labels, kept as written in the file.
 //!
-//! What they ask for is so in any case, and so the canonical model shows them.
+//! The behaviour that they ask for always holds, so the canonical model includes them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,14 +12,14 @@ use super::support::{SECTIONS, Section, Support};
 use super::tree::{Node, Value};
 use super::volumes::normal;
 
-/// Sections below a list have no name that says which one is meant.
+/// Marks sections inside a list, which have no name that identifies an item.
 const LIST: &str = "[]";
 
-/// The passed keys of a file, in the shape of the file.
+/// The passed keys of a file, in the structure of the file.
 pub(super) fn passed(root: &Node, directory: Option<&Path>) -> Json {
     let mut found = Json::Null;
     for section in SECTIONS {
-        // Of the whole file there is only its version, which is obsolete.
+        // The only passed key at the top level is `version`, which is obsolete.
         let is_whole = section.path.starts_with('(');
         if !is_whole && !section.path.contains(LIST) {
             let parts: Vec<&str> = section.path.split('.').collect();
@@ -63,7 +63,7 @@ fn below(node: &Node, parts: &[&str], section: &Section) -> Json {
     }
 }
 
-/// A value with the types that the official tool gives it.
+/// Converts a value to the types that Docker Compose gives it.
 fn written(key: &str, node: &Node) -> Json {
     match &node.value {
         Value::Null | Value::Faulty => Json::Null,
@@ -101,7 +101,7 @@ fn written(key: &str, node: &Node) -> Json {
     }
 }
 
-/// A rule of `develop.watch`, as the official tool writes it.
+/// Formats a rule of `develop.watch` as Docker Compose prints it.
 fn watch(rule: &mut Json, directory: Option<&Path>) {
     let Some(rule) = rule.as_object_mut() else {
         return;
@@ -127,7 +127,7 @@ fn merge(into: &mut Json, from: Json) {
     }
 }
 
-/// Calls volumes as nodes do.
+/// Renames volumes to their names on the nodes.
 pub(super) fn rename_volumes(passed: &mut Json, names: &BTreeMap<String, String>) {
     let volumes = passed.get_mut("volumes").and_then(Json::as_object_mut);
     if let Some(volumes) = volumes {
@@ -138,13 +138,13 @@ pub(super) fn rename_volumes(passed: &mut Json, names: &BTreeMap<String, String>
     }
 }
 
-/// Adds them to the services, networks and volumes that a model has.
+/// Adds the passed keys to the services, networks and volumes that exist in the model.
 pub(super) fn add(model: &mut Json, passed: &Json) {
     for section in ["services", "networks", "volumes"] {
         let of_section = passed.get(section).and_then(Json::as_object);
         for (name, more) in of_section.into_iter().flatten() {
             let known = model.get_mut(section).and_then(|all| all.get_mut(name));
-            // What is external is declared elsewhere.
+            // External resources are declared elsewhere.
             if let Some(known) = known.filter(|known| known.get("external").is_none()) {
                 merge(known, more.clone());
             }

@@ -1,4 +1,4 @@
-//! From what the YAML parser says about places to places in the file.
+//! Converts the YAML parser's markers to positions in the file.
 
 use saphyr_parser::{Marker, Span};
 
@@ -21,7 +21,7 @@ pub(super) fn event_place(source: &Source, span: Span) -> Position {
     }
 }
 
-/// The place of a syntax fault, and whether a tab in the indentation is its cause.
+/// Returns the position of a syntax fault, and whether a tab in the indentation caused it.
 pub(super) fn fault_place(source: &Source<'_>, marker: &Marker) -> (Position, bool) {
     // Faults at the end of the input may be placed beyond its last line.
     let line = number(marker.line()).clamp(1, source.last_line());
@@ -42,9 +42,9 @@ pub(super) fn fault_place(source: &Source<'_>, marker: &Marker) -> (Position, bo
     (at, tab)
 }
 
-/// Where in the source the dollar sign of a finding stands. Escapes and line folding move text
-/// about, but keep the order of dollar signs; an escaped dollar sign, which nobody writes,
-/// leaves the place of the whole value.
+/// Finds the source position of a finding's dollar sign. Escapes and line folding move text, but keep the order of
+/// dollar signs. For a dollar sign written as a YAML escape, which is rare, this returns the position of the whole
+/// value.
 pub(super) fn dollar_place(
     source: &Source<'_>,
     at: Position,
@@ -79,7 +79,7 @@ pub(super) fn dollar_place(
     at
 }
 
-/// Characters of the variable that starts at this dollar sign.
+/// Length in characters of the variable that starts at this dollar sign.
 fn variable_width(line: &str, column: usize) -> u32 {
     let rest = line.chars().skip(column + 1);
     let braced = rest.clone().next() == Some('{');

@@ -10,7 +10,7 @@ use super::report::Report;
 use super::suggest::closest;
 use super::support::PLACEMENT;
 
-/// Most placement constraints of a service; each is checked on every node for every bid.
+/// Maximum number of placement constraints per service. Each is checked on every node for every bid.
 const MAX_CONSTRAINTS: usize = 64;
 
 pub(super) fn placement(report: &mut Report, view: &View<'_>) -> Placement {
@@ -19,7 +19,7 @@ pub(super) fn placement(report: &mut Report, view: &View<'_>) -> Placement {
         match key {
             "constraints" => placement.constraints = constraints(report, &field),
             "max_replicas_per_node" => {
-                // Docker takes 0 for no limit.
+                // For Docker, 0 means no limit.
                 let most = report.number(&field, 0, MAX_REPLICAS);
                 placement.max_per_node = most.filter(|n| *n > 0);
             }
@@ -30,7 +30,7 @@ pub(super) fn placement(report: &mut Report, view: &View<'_>) -> Placement {
     placement
 }
 
-/// The constraints on Swarm's roles. Here each node is a manager and a worker, so they hold everywhere.
+/// The constraints on Swarm roles. Every Dunlin node is both a manager and a worker, so they always hold.
 pub(super) fn roles(view: &View<'_>) -> Vec<String> {
     let fields = view.pairs();
     let constraints = fields.iter().find(|(key, _)| *key == "constraints");
@@ -97,8 +97,8 @@ pub(super) fn constraint(report: &mut Report, view: &View<'_>) -> Option<Constra
     Some(constraint)
 }
 
-/// The place of a part of a value, where the value stands in the file as it is or in quotes; else
-/// that of the whole value.
+/// The position of a part of a value, if the value appears in the file verbatim or in quotes. Otherwise the position of
+/// the whole value.
 fn within(whole: Position, text: &str, at: usize) -> Position {
     let chars = u32::try_from(text.chars().count()).unwrap_or(u32::MAX);
     let at = u32::try_from(at).unwrap_or(u32::MAX);
@@ -114,7 +114,7 @@ fn within(whole: Position, text: &str, at: usize) -> Position {
     }
 }
 
-/// What to write instead of `key`; nothing when it is right.
+/// Suggests a replacement for `key`, or returns `None` if the key is valid.
 pub(super) fn key_hint(key: &str) -> Option<String> {
     if Constraint::is_known_key(key) {
         return None;

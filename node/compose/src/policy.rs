@@ -1,4 +1,4 @@
-//! What a service is worth among others, and what becomes of it where its node is alone.
+//! A service's policy: its priority among other services, and its behaviour when its node is isolated.
 
 use dunlin_state::model::{NodeId, Policy, TagRange};
 
@@ -7,7 +7,7 @@ use super::report::Report;
 use super::support::{FOLLOW, SINGLETON};
 use crate::units::duration_ms;
 
-/// Reads one key of `x-dunlin`. `false` when it is none of these.
+/// Reads one key of `x-dunlin`. Returns `false` if it is not a policy key.
 pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &mut Policy) -> bool {
     match name {
         "priority" => policy.priority = report.parsed(field, priority).unwrap_or_default(),
@@ -47,14 +47,14 @@ fn singleton(report: &mut Report, view: &View<'_>, policy: &mut Policy) {
     }
 }
 
-/// Ids, not names: nobody can take the id of another node.
+/// Voters are given by id, not by name, because a node cannot take over another node's id.
 fn voter(text: &str) -> Result<NodeId, String> {
     text.parse().map_err(|_not_an_id| {
         format!("'{text}' is not the id of a node, as `dunlin nodes --json` shows it")
     })
 }
 
-/// A time, or a mapping with one.
+/// Reads `follow`: an interval, or a mapping that contains one.
 fn follow(report: &mut Report, view: &View<'_>, policy: &mut Policy) {
     if !view.is_map() {
         policy.follow_ms = report.parsed(view, interval);

@@ -12,7 +12,7 @@ use super::support::PORT;
 
 const PROTOCOLS: &[(&str, Protocol)] = &[("tcp", Protocol::Tcp), ("udp", Protocol::Udp)];
 
-/// A protocol that engines know and the cluster's proxies do not.
+/// A protocol that container engines support but the cluster's proxies do not.
 const SCTP: &str = "sctp";
 
 const MODES: &[(&str, PublishMode)] = &[
@@ -60,7 +60,7 @@ pub(super) fn ports(
     ports
 }
 
-/// The ports that can be forwarded; names the others.
+/// Returns the ports that can be forwarded, and reports the others.
 fn forwarded<'n>(report: &mut Report, list: Option<&View<'n>>, key: &str) -> Vec<View<'n>> {
     let items = list.map(|view| report.list(view)).unwrap_or_default();
     let is_sctp = |item: &View<'_>| {
@@ -104,7 +104,7 @@ fn add(report: &mut Report, ports: &mut Vec<PlacedPort>, item: &View<'_>, spec: 
             known.path.clone_from(&item.path);
             return;
         }
-        // It is there already, and perhaps published elsewhere.
+        // The port is already listed, but may be published on another address or port.
         for place in spec.publications() {
             if !known.spec.publications().any(|other| other == place) {
                 known.spec.also.push(place);
@@ -119,14 +119,14 @@ fn add(report: &mut Report, ports: &mut Vec<PlacedPort>, item: &View<'_>, spec: 
             path: item.path.clone(),
         });
     } else {
-        // Said once for each item; the report drops equal faults.
+        // Reported for each item. The report drops duplicate faults.
         let text = format!("a service has at most {MAX_PORTS} ports");
         let hint = "publish fewer, or give it the ports of its host with 'network_mode: host'";
         report.fault_hint(item, text, hint);
     }
 }
 
-/// The port that two services publish, if they cannot both be answered on one host.
+/// The port that two services both publish, if they cannot both listen on it on one host.
 pub(super) fn collide(a: &PortSpec, b: &PortSpec) -> Option<u16> {
     let clash = |one: &Publication, other: &Publication| {
         let address = match (&one.host_ip, &other.host_ip) {
@@ -170,8 +170,8 @@ fn long(report: &mut Report, view: &View<'_>) -> Option<PortSpec> {
     Some(spec)
 }
 
-/// Docker takes a free port of a range that is given for one port of the container. Here every node
-/// answers, so it has to be one that all know.
+/// Warns that the first port of a range is used. Docker picks any free port from a range that maps to one container
+/// port. In Dunlin every node listens on the port, so all nodes must agree on it.
 fn first_of(report: &mut Report, view: &View<'_>, range: &RangeInclusive<u16>) {
     let (first, last) = (range.start(), range.end());
     let text =
@@ -192,7 +192,7 @@ fn short(text: &str) -> Result<(Vec<PortSpec>, Option<RangeInclusive<u16>>), Str
         None => (None, None),
         Some(outside) => match outside.rsplit_once(':') {
             None => (None, Some(outside)),
-            // An address may be left empty, as where a variable gives it.
+            // The address may be empty, for example when it comes from a variable.
             Some(("", published)) => (None, Some(published)),
             Some((address, published)) => (Some(host_ip(address)?), Some(published)),
         },

@@ -1,8 +1,8 @@
-//! `pre_start`: what runs to its end, in containers of its own, before the first replica of a service starts.
+//! `pre_start`: steps that run to completion in their own containers before the first replica of a service starts.
 //!
-//! Each step becomes a job of the cluster that shares the service's volumes and networks. It waits for the step before
-//! it, and the service for the last, as if the file had said so with `depends_on`. So a step runs once, however many
-//! replicas there are, and again when it has failed or the service has changed.
+//! Each step becomes a cluster job that shares the service's volumes and networks. Each step waits for the previous
+//! one, and the service waits for the last, as if the file used `depends_on`. A step therefore runs once, regardless of
+//! the number of replicas, and again if it has failed or the service has changed.
 
 use std::collections::BTreeSet;
 
@@ -20,13 +20,13 @@ use super::support::PRE_START;
 use super::together::edition;
 use super::{ProjectService, Written};
 
-/// Steps of one service.
+/// Maximum number of steps per service.
 const MAX_STEPS: usize = 32;
 
-/// One entry.
+/// One entry of `pre_start`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Step {
-    /// The service's own when absent.
+    /// Defaults to the service's image.
     pub image: Option<String>,
     pub hook: LifecycleHook,
 }
@@ -64,7 +64,7 @@ pub(super) fn read(report: &mut Report, view: &View<'_>) -> Vec<Step> {
     steps
 }
 
-/// The jobs of a service, and the service that waits for them.
+/// Returns the step jobs of a service, and the service itself, which waits for them.
 pub(super) fn with_steps(
     report: &mut Report,
     read: Read,
@@ -117,7 +117,7 @@ pub(super) fn with_steps(
     all
 }
 
-/// A name that leaves room for that of its run.
+/// The key of a step's job, short enough to leave room for the name of a run.
 fn key(service: &ServiceKey, number: usize) -> Option<ServiceKey> {
     let end = format!("-pre-start-{number}");
     let (name, room) = (service.name(), MAX_JOB_NAME.saturating_sub(end.len()));
@@ -132,7 +132,7 @@ fn key(service: &ServiceKey, number: usize) -> Option<ServiceKey> {
     ServiceKey::new(service.namespace(), &(stem + &end)).ok()
 }
 
-/// What a step has of its service: where it runs, its networks, its files and its environment.
+/// Builds a step's job, which inherits the service's placement, networks, files and environment.
 fn job(service: &ServiceSpec, step: &Step) -> ServiceSpec {
     let Step { image, hook } = step;
     let mut environment = service.environment.clone();

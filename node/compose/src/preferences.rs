@@ -1,5 +1,4 @@
-//! The keys that say where replicas would better run: those of `x-dunlin`, and Compose's own
-//! `deploy.placement.preferences`.
+//! Placement preferences: the keys of `x-dunlin`, and Compose's `deploy.placement.preferences`.
 
 use dunlin_state::desired::MAX_REPLICAS;
 use dunlin_state::model::{
@@ -12,7 +11,7 @@ use super::read::View;
 use super::report::Report;
 use super::support::{PREFERENCE, PREFERRED, SPREAD, WEIGHTS};
 
-/// Most services, preferences or spreads in a list, as in the cluster's own check.
+/// Maximum number of services, preferences or spreads in a list, as in the cluster's own validation.
 const MAX_LISTED: usize = 64;
 
 const STRATEGIES: [(&str, Strategy); 3] = [
@@ -21,7 +20,7 @@ const STRATEGIES: [(&str, Strategy); 3] = [
     ("random", Strategy::Random),
 ];
 
-/// Reads one key of `x-dunlin`. `false` when it is none of these.
+/// Reads one key of `x-dunlin`. Returns `false` if it is not a placement key.
 pub(super) fn read(
     report: &mut Report,
     key: &ServiceKey,
@@ -59,7 +58,7 @@ pub(super) fn read(
     true
 }
 
-/// `deploy.placement.preferences`, as Docker knows it: only `spread`, the first before the others.
+/// Reads `deploy.placement.preferences` as Docker does: only `spread`, with earlier entries taking precedence.
 pub(super) fn preferences(report: &mut Report, view: &View<'_>) -> Vec<SpreadRule> {
     let mut rules = Vec::new();
     let items = limited(report, view);
@@ -68,7 +67,7 @@ pub(super) fn preferences(report: &mut Report, view: &View<'_>) -> Vec<SpreadRul
             match name {
                 "spread" => {
                     let rule = node_key(report, &field).map(SpreadRule::over);
-                    // Each counts ten times the next, which is nearly Docker's one after another.
+                    // Each entry weighs ten times as much as the next, which approximates Docker's strict order.
                     let weight = 10_u32.checked_pow(2_u32.saturating_sub(index as u32));
                     rules.extend(rule.map(|rule| SpreadRule {
                         weight: weight.unwrap_or(1),

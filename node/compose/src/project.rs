@@ -18,17 +18,17 @@ use super::{Choice, Context, Project, Scope, Sources, build, items, layers, nami
 /// How the project's name and namespace were determined.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Origin {
-    /// The directory of the file; none for standard input.
+    /// The directory of the file. `None` for standard input.
     pub directory: Option<PathBuf>,
-    /// Whether the project is named after its folder, because nobody has named it.
+    /// Whether the project is named after its directory, because no name was given.
     pub is_of_folder: bool,
-    /// Whether the command line or the file names the namespace. Else it is that of the project.
+    /// Whether the command line or the file names the namespace. Otherwise the project's own namespace is used.
     pub has_namespace: bool,
-    /// What Docker Compose calls the project: another name where the folder's has letters beyond ASCII.
+    /// Docker Compose's name for the project. It differs if the directory name has non-ASCII characters.
     pub docker_name: String,
-    /// Services of the file that are not deployed, such as those whose profiles are not active.
+    /// Services of the file that are not deployed, for example because their profiles are not active.
     pub left_out: Vec<ServiceKey>,
-    /// The profiles of those that are not active.
+    /// The profiles of the services that are not active.
     pub profiles: BTreeMap<ServiceKey, Vec<String>>,
     pub active_profiles: BTreeSet<String>,
 }
@@ -38,8 +38,8 @@ pub fn parse(text: &str, context: &Context<'_>) -> Result<Project, Vec<ComposeEr
     parse_merged(text, &[], context, None)
 }
 
-/// Like [`parse`], with further files merged into the first, and without the faults of services that are not
-/// chosen. They are in the project too, as far as they can be read.
+/// Like [`parse`], but merges further files into the first, and ignores faults in services that are not chosen. Those
+/// services are still included in the project, as far as they can be read.
 pub(super) fn parse_merged(
     text: &str,
     overrides: &[PathBuf],
@@ -57,7 +57,7 @@ pub(super) fn parse_merged(
         ..*context
     };
     if let Some(choice) = choice {
-        // Only the whole file says what the chosen services need.
+        // The dependencies of the chosen services are only known after reading the whole file.
         let mut unheard = Report::new(&source);
         let whole = read(text, overrides, (&context, named.clone()), &mut unheard);
         if let Some(whole) = whole {
@@ -72,7 +72,7 @@ pub(super) fn parse_merged(
     })
 }
 
-/// What stands for a file that could not be read; its faults are returned instead.
+/// A placeholder for a file that could not be read. The caller gets the faults instead.
 fn unreadable() -> Project {
     Project {
         name: String::new(),
@@ -132,7 +132,7 @@ impl Origin {
 impl<'n> Top<'n> {
     fn field(&mut self, report: &mut Report, key: &str, field: View<'n>) {
         match key {
-            // It has been found before the rest was read.
+            // The name was determined before the rest of the file was read.
             "name" => drop(report.parsed(&field, naming::checked)),
             "services" => self.services = Some(field),
             "volumes" => self.volumes = Some(field),
@@ -245,7 +245,7 @@ impl<'n> Top<'n> {
 }
 
 fn checked_namespace(text: &str) -> Result<String, String> {
-    // The service's part is checked where it is read.
+    // Only the namespace is checked here. Service names are checked where they are read.
     match ServiceKey::new(text, "any") {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),

@@ -1,4 +1,4 @@
-//! Typed reading of the tree: what a value must be, and the fault when it is something else.
+//! Typed access to the tree: each reader checks the type of a value and reports a fault if it is wrong.
 
 use std::str::FromStr;
 
@@ -9,7 +9,7 @@ use super::suggest::closest;
 use super::support::{SECTIONS, Section, Support};
 use super::tree::{Node, Value, join};
 
-/// Options of a bind mount that are so in any case, or matter nowhere else than they are.
+/// Bind mount options that need no warning: they always hold, or matter only on the host where they apply.
 const SILENT: &[&str] = &["create_host_path", "selinux"];
 
 /// A value together with the key it was given for.
@@ -30,7 +30,7 @@ impl<'n> View<'n> {
         }
     }
 
-    /// Where a fault of the value is shown. Mappings and missing values are shown at their key.
+    /// The position at which a fault in the value is shown. For mappings and missing values, this is the key.
     pub(super) fn at(&self) -> Position {
         match self.node.value {
             Value::Null | Value::Map(_) => self.key_at,
@@ -66,7 +66,7 @@ impl<'n> View<'n> {
         pairs.iter().map(child).collect()
     }
 
-    /// The texts of a list, without a word about what is none.
+    /// The strings in a list. Other items are skipped without a fault.
     pub(super) fn texts_as_written(&self) -> Vec<&'n str> {
         let Value::List(items) = &self.node.value else {
             return Vec::new();
@@ -78,7 +78,7 @@ impl<'n> View<'n> {
         texts.collect()
     }
 
-    /// Whether it says as much as if it were not there.
+    /// Whether the value is equivalent to omitting the key.
     pub(super) fn is_empty(&self) -> bool {
         match &self.node.value {
             Value::Null => true,
@@ -154,7 +154,7 @@ impl Report<'_> {
             };
             match entry.support {
                 Support::Honoured(_) => honoured.push((entry.key, child)),
-                // What says nothing has no effect anywhere.
+                // An empty value has no effect anywhere, so it needs no warning.
                 Support::Ignored(_) if child.is_empty() => {}
                 Support::Passed(_) => {}
                 Support::Ignored(instead) => {
@@ -191,7 +191,7 @@ impl Report<'_> {
         self.error_hint(view.key_at, &view.path, text, hint);
     }
 
-    /// The pairs of a mapping; a fault when it is none.
+    /// The pairs of a mapping. Reports a fault if the value is not a mapping.
     pub(super) fn mapping<'n>(&mut self, view: &View<'n>) -> Vec<(&'n str, View<'n>)> {
         if !view.is_map() {
             self.wrong_kind(view, "a mapping");
@@ -199,7 +199,7 @@ impl Report<'_> {
         view.pairs()
     }
 
-    /// The items of a list; a fault when it is none.
+    /// The items of a list. Reports a fault if the value is not a list.
     pub(super) fn list<'n>(&mut self, view: &View<'n>) -> Vec<View<'n>> {
         let Value::List(items) = &view.node.value else {
             self.wrong_kind(view, "a list");
@@ -213,7 +213,7 @@ impl Report<'_> {
         items.iter().enumerate().map(item).collect()
     }
 
-    /// A text, which may be empty. Text with a NUL byte reaches no process and is a fault.
+    /// Reads a string, which may be empty. A NUL byte is a fault, because it cannot be passed to a process.
     pub(super) fn text<'n>(&mut self, view: &View<'n>) -> Option<&'n str> {
         let Some(text) = view.as_text() else {
             self.wrong_kind(view, "a single value");
@@ -239,7 +239,7 @@ impl Report<'_> {
         Some(text)
     }
 
-    /// A text that is not empty and stays on one line, as names and paths do.
+    /// Reads a non-empty, single-line string, such as a name or a path.
     pub(super) fn line<'n>(&mut self, view: &View<'n>) -> Option<&'n str> {
         let text = self.filled(view)?;
         if text.chars().any(char::is_control) {
@@ -250,7 +250,7 @@ impl Report<'_> {
         Some(text)
     }
 
-    /// A text of one line that may be empty, as where a variable gives it; then it says nothing.
+    /// Reads a single-line string. An empty string, for example from a variable, counts as absent.
     pub(super) fn given<'n>(&mut self, view: &View<'n>) -> Option<&'n str> {
         match view.as_text() {
             Some("") => None,
@@ -258,7 +258,7 @@ impl Report<'_> {
         }
     }
 
-    /// A value with a reader of its own, unless it is empty.
+    /// Parses a value with `read`, unless the value is empty.
     pub(super) fn parsed_given<T>(
         &mut self,
         view: &View<'_>,
@@ -270,7 +270,7 @@ impl Report<'_> {
         }
     }
 
-    /// One text or a list of them; empty ones say nothing.
+    /// Reads one string or a list of strings. Empty strings are skipped.
     pub(super) fn texts(&mut self, view: &View<'_>) -> Vec<String> {
         let items = match view.is_list() {
             true => self.list(view),
@@ -288,7 +288,7 @@ impl Report<'_> {
         })
     }
 
-    /// Whether something exists already, outside of the project. Old files give its name there.
+    /// Reads `external`: whether a resource already exists outside the project. Old files put its name under this key.
     pub(super) fn external(&mut self, view: &View<'_>) -> bool {
         view.is_map() || self.flag(view).unwrap_or(false)
     }
@@ -355,8 +355,8 @@ impl Report<'_> {
         None
     }
 
-    /// Pairs written as a mapping or as a list of `KEY=VALUE`; `None` where no value is given. Of two
-    /// with one key the later counts.
+    /// Reads pairs written as a mapping or as a list of `KEY=VALUE`. A key without a value gets `None`. If a key
+    /// appears twice, the later value wins.
     pub(super) fn assignments<'n>(
         &mut self,
         view: &View<'n>,
@@ -371,7 +371,7 @@ impl Report<'_> {
         };
         if view.is_list() {
             for item in self.list(view) {
-                // A variable may stand for a whole assignment, or for none.
+                // A variable may expand to a whole assignment, or to nothing.
                 let Some(text) = self.text(&item).filter(|text| !text.is_empty()) else {
                     continue;
                 };
@@ -393,8 +393,8 @@ impl Report<'_> {
         pairs
     }
 
-    /// A key that the table honours but the reader does not know: a fault of this program, which a
-    /// test looks for.
+    /// Reports a key that the table lists as honoured but no reader handles. This is a bug in Dunlin, and a test checks
+    /// for it.
     pub(super) fn unhandled(&mut self, view: &View<'_>) {
         self.fault(view, UNHANDLED);
     }

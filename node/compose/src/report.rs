@@ -6,17 +6,17 @@ use super::choice::Focus;
 use super::fault::{ComposeError, Position, Warning};
 use super::source::Source;
 
-/// Faults, and as many warnings, that are kept: beyond that nobody reads them, and a hostile file
-/// must not fill memory with them.
+/// Maximum number of faults, and of warnings, that are kept. Users would not read more, and a hostile file must not
+/// fill memory with them.
 const MAX_KEPT: usize = 100;
 
 pub(super) struct Report<'s> {
-    /// The files that places may be in; the first is the one that the person named.
+    /// The files that positions refer to. The first is the file that the user named.
     sources: Vec<Rc<Source<'s>>>,
     errors: Vec<ComposeError>,
     warnings: Vec<Warning>,
     dropped: usize,
-    /// What matters; everything if there is none.
+    /// The parts of the file to report on. `None` means all.
     focus: Option<Focus>,
 }
 
@@ -31,17 +31,17 @@ impl<'s> Report<'s> {
         }
     }
 
-    /// Ignores from now on what is said of other places.
+    /// From now on, ignores faults and warnings outside `focus`.
     pub(super) fn look_at(&mut self, focus: Focus) {
         self.focus = Some(focus);
     }
 
-    /// Whether faults and warnings of a place matter.
+    /// Whether faults and warnings at this key path are reported.
     pub(super) fn is_about(&self, path: &str) -> bool {
         self.focus.as_ref().is_none_or(|focus| focus.has(path))
     }
 
-    /// Adds a file; its number is that of the places in it.
+    /// Adds a file, and returns the index that positions use to refer to it.
     pub(super) fn add_source(&mut self, source: Source<'s>) -> u16 {
         self.sources.push(Rc::new(source));
         u16::try_from(self.sources.len() - 1).unwrap_or(u16::MAX)

@@ -1,13 +1,13 @@
-//! What a value without quotes means where a text is wanted.
+//! Converts unquoted values where a string is expected.
 //!
-//! YAML takes `1.10` for a number and `0022` for one in base 8, and Docker Compose writes that number
-//! anew: `1.1`, `18`. A program must see the same from here. The rules are those of its YAML library.
+//! YAML parses `1.10` as a number and `0022` as an octal number, and Docker Compose formats them again as `1.1` and
+//! `18`. A program must see the same values under Dunlin. The rules are those of Docker Compose's YAML library.
 
 use std::borrow::Cow;
 
 use super::tree::{Node, Value};
 
-/// The text of a single value, as Docker Compose hands it on; empty for anything else.
+/// The text of a scalar as Docker Compose passes it on. Empty for any other value.
 pub(super) fn canonical(node: &Node) -> Cow<'_, str> {
     match &node.value {
         Value::Text(text) if node.plain => match rewritten(text) {
@@ -19,12 +19,12 @@ pub(super) fn canonical(node: &Node) -> Cow<'_, str> {
     }
 }
 
-/// A truth value, number or date in its usual form; `None` for any other text.
+/// Normalises a boolean, number or date. Returns `None` for any other text.
 fn rewritten(text: &str) -> Option<String> {
     match text {
         "True" | "TRUE" => return Some("true".to_owned()),
         "False" | "FALSE" => return Some("false".to_owned()),
-        // The only whole number with a sign that means nothing and is kept.
+        // The only integer that keeps a redundant sign.
         "-0" => return None,
         _ => {}
     }
@@ -38,7 +38,7 @@ fn rewritten(text: &str) -> Option<String> {
     whole(&digits).or_else(|| decimal(&digits))
 }
 
-/// A whole number in base 2, 8, 10 or 16.
+/// Normalises an integer in base 2, 8, 10 or 16.
 fn whole(text: &str) -> Option<String> {
     let (sign, digits) = match text.as_bytes().first()? {
         b'-' => ("-", &text[1..]),
@@ -61,7 +61,7 @@ fn whole(text: &str) -> Option<String> {
     Some(format!("{sign}{value}"))
 }
 
-/// A number with a point or an exponent, or too large for a whole one.
+/// Normalises a number that has a decimal point or an exponent, or is too large for an integer.
 fn decimal(text: &str) -> Option<String> {
     let known = |c: char| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-');
     let ends = text.ends_with(|c: char| c.is_ascii_digit() || c == '.');
@@ -73,7 +73,7 @@ fn decimal(text: &str) -> Option<String> {
     let scientific = format!("{value:e}");
     let (mantissa, exponent) = scientific.split_once('e')?;
     let exponent: i32 = exponent.parse().ok()?;
-    // From here on Go prefers an exponent.
+    // Outside this range Go uses an exponent.
     if (-4..6).contains(&exponent) {
         return Some(format!("{value}"));
     }
@@ -149,7 +149,7 @@ fn days(year: u32, month: u32) -> u32 {
 mod tests {
     use super::*;
 
-    /// What Docker Compose 5.6.1 gives a program for `NAME: value`.
+    /// The values that Docker Compose 5.6.1 passes to a program for `NAME: value`.
     const OFFICIAL: &[(&str, &str)] = &[
         ("True", "true"),
         ("FALSE", "false"),

@@ -46,13 +46,13 @@ pub(super) struct Read {
     pub(super) depends_on: Vec<depend::Placed>,
     pub(super) restarts: Restarts,
     pub(super) links: Vec<Link>,
-    /// Services whose volumes it has too, and whether it may only read them.
+    /// The services from which this one inherits volumes, each with whether they are read-only.
     pub(super) volumes_from: Vec<(ServiceKey, bool)>,
     pub(super) at: Position,
     pub(super) path: String,
 }
 
-/// A further name of another service.
+/// An alias for another service.
 pub(super) struct Link {
     pub(super) service: ServiceKey,
     pub(super) alias: String,
@@ -98,7 +98,7 @@ pub(super) fn service(
     if report.faults() == faults
         && let Err(fault) = check_spec(&read.service.spec)
     {
-        // What the readers let through and the cluster would refuse: bounds, above all.
+        // Faults that the readers accept but the cluster would refuse, mostly exceeded limits.
         let place = match (&fault, &environment) {
             (SpecFault::EnvironmentTooLarge { .. }, Some(environment)) => environment,
             (SpecFault::BadAutoscale(_), _) => autoscale.as_ref().unwrap_or(view),
@@ -109,7 +109,7 @@ pub(super) fn service(
     Some(read)
 }
 
-/// Whether a service without profiles, or with one that is wanted, is deployed.
+/// Whether the service is deployed: it has no profiles, or one of them is active.
 fn is_active(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> bool {
     let fields = view.pairs();
     let Some((_, field)) = fields.iter().find(|(key, _)| *key == "profiles") else {
@@ -132,7 +132,7 @@ fn is_active(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> bool {
 struct Reader<'n> {
     spec: ServiceSpec,
     container: ContainerOptions,
-    /// The keys that have become options of the container.
+    /// The keys that were read as container options.
     options: Vec<(&'static str, View<'n>)>,
     written: Written,
     links: Vec<Link>,
@@ -155,7 +155,7 @@ struct Reader<'n> {
 }
 
 impl<'n> Reader<'n> {
-    /// Reads a key that has a field of the specification; `false` when it has none.
+    /// Reads a key that maps to a field of the specification. Returns `false` for any other key.
     fn field(
         &mut self,
         report: &mut Report,
@@ -166,7 +166,7 @@ impl<'n> Reader<'n> {
     ) -> bool {
         let spec = &mut self.spec;
         match name {
-            // As a variable gives it that is not set: then the image is built.
+            // An unset variable gives an empty image name. The image is then built.
             "image" if field.as_text() == Some("") => {}
             "image" => {
                 self.image = Some(field.clone());
@@ -231,7 +231,7 @@ impl<'n> Reader<'n> {
         true
     }
 
-    /// Reads a key that names services, or this one; `false` when it is none of them.
+    /// Reads a key that names this service or others. Returns `false` for any other key.
     fn named(
         &mut self,
         report: &mut Report,
@@ -282,7 +282,7 @@ impl<'n> Reader<'n> {
         true
     }
 
-    /// `SERVICE[:ALIAS]`, which Compose also waits for.
+    /// Reads `SERVICE[:ALIAS]` entries. As in Compose, each link is also a dependency.
     fn links(&mut self, report: &mut Report, key: &ServiceKey, field: &View<'_>) {
         for item in report.list(field) {
             let Some(text) = report.given(&item) else {
@@ -433,8 +433,7 @@ impl<'n> Reader<'n> {
         }
     }
 
-    /// What is said of starting again what has ended. Who says nothing gets a replica that is started
-    /// again until it has done its work.
+    /// Reads the restart settings. By default, a replica is restarted until it has completed its work.
     fn restarts(&mut self, report: &mut Report) -> Restarts {
         self.written.condition = self.deployment.condition.take();
         self.written.roles = std::mem::take(&mut self.deployment.roles);
@@ -464,8 +463,8 @@ impl<'n> Reader<'n> {
         said
     }
 
-    /// The networks that it is in, and the services whose network, processes or memory it shares: it
-    /// waits for them, and runs where they do.
+    /// Sets the service's networks. If it shares the network, PID or IPC namespace of other services, it waits for them
+    /// and runs on the same node.
     fn networks(&mut self, scope: &Scope<'_>, key: &ServiceKey, view: &View<'_>) {
         if self.written.networks.is_empty() && self.container.network_mode.is_none() {
             self.written.networks = networks::usual(scope);
@@ -487,8 +486,8 @@ impl<'n> Reader<'n> {
         }
     }
 
-    /// Gives the options of its container to the specification. A process of the host has none: it must
-    /// not run without the protection that some of them give.
+    /// Moves the container options into the specification. A host process cannot have them, and must not run without
+    /// the protection that some of them provide.
     fn engine(&mut self, report: &mut Report) {
         let options = std::mem::take(&mut self.container);
         if self.spec.runtime != RuntimeKind::Process {

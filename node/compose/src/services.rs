@@ -13,7 +13,7 @@ use super::{ProjectService, Scope, depend, http, job, pre_start, together};
 
 const MAX_SERVICES: usize = 1_000;
 
-/// Reads all services. Returns those that are deployed, and the profiles of the others, none of which is active.
+/// Reads all services. Returns the services that are deployed, and the profiles of the others, none of which is active.
 pub(super) fn services(
     report: &mut Report,
     scope: &Scope<'_>,
@@ -39,7 +39,7 @@ pub(super) fn services(
             Ok(key) => key,
             Err(message) => {
                 report.error(entry.key_at, &entry.path, message);
-                // Its other faults are reported too, under a name that fits.
+                // Continue under a valid name, so that the service's other faults are reported too.
                 let Ok(key) = ServiceKey::new(namespace, "unnamed") else {
                     continue;
                 };
@@ -97,8 +97,8 @@ fn profiles(service: &View<'_>) -> Vec<String> {
     texts.map(str::to_owned).collect()
 }
 
-/// Reports ports that another service of the file publishes too. Ports of mode `host` may stand on
-/// different nodes.
+/// Reports ports that another service of the file also publishes. Two ports in `host` mode do not conflict, because
+/// they can be on different nodes.
 fn check_ports(
     report: &mut Report,
     published: &mut Vec<(String, PlacedPort)>,

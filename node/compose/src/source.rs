@@ -1,11 +1,11 @@
-//! A source text that knows its lines.
+//! A source text with an index of its lines.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
 use super::fault::{ComposeError, Position, Warning};
 
-/// Characters of a source line that a fault keeps: enough for what is shown around its place.
+/// Number of characters of a source line that a fault stores: enough for the excerpt around its position.
 const KEPT_CHARS: usize = 2_000;
 
 #[derive(Clone)]
@@ -41,7 +41,7 @@ impl<'a> Source<'a> {
         &self.text
     }
 
-    /// The text of line `number`, counted from 1, without its end.
+    /// The text of line `number`, counted from 1, without the line ending.
     pub(super) fn line(&self, number: u32) -> Option<&str> {
         let index = (number as usize).checked_sub(1)?;
         let range = self.lines.get(index)?;
@@ -87,7 +87,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Lines as YAML 1.2 ends them: LF, CR LF or CR.
+/// Splits lines at the line endings of YAML 1.2: LF, CR LF or CR.
 fn line_ranges(text: &str) -> Vec<Range<usize>> {
     let bytes = text.as_bytes();
     let mut ranges = Vec::new();

@@ -1,4 +1,4 @@
-//! What a project was read from, so that another machine can read it again and get the same.
+//! Records the inputs of a project, so that another machine can read it again with the same result.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 use super::load::STDIN;
 use super::{Asked, Files, Project};
 
-/// Variables that have a meaning although no file names them.
+/// Variables that take effect even if no file refers to them.
 const ALWAYS: [&str; 2] = ["COMPOSE_PROFILES", "COMPOSE_PROJECT_NAME"];
 
 /// The files and variables behind a project, by absolute path. `Debug` leaves out their content.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Sources {
-    /// The Compose files, of which later ones change what earlier ones say.
+    /// The Compose files. Later ones override earlier ones.
     pub compose: Vec<PathBuf>,
-    /// The files of variables, of which later ones go before earlier ones.
+    /// The environment files. Later ones override earlier ones.
     pub env_files: Vec<PathBuf>,
     /// All files that were read.
     pub files: BTreeMap<PathBuf, Vec<u8>>,
-    /// Variables of the environment that the files may use. They go before those of files.
+    /// The environment variables that the files may use. They override variables from environment files.
     pub variables: BTreeMap<String, String>,
     /// The project's name and namespace, where the caller has given them.
     pub project: Option<String>,
@@ -33,7 +33,7 @@ impl fmt::Debug for Sources {
     }
 }
 
-/// Remembers what is read.
+/// Records the files that are read.
 pub(super) struct Recorder<'f> {
     files: &'f dyn Files,
     read: RefCell<BTreeMap<PathBuf, Vec<u8>>>,
@@ -100,7 +100,7 @@ impl Files for Recorder<'_> {
     }
 }
 
-/// Where a file lies. What comes through standard input has no folder.
+/// The absolute path of a file. Standard input has no directory.
 fn place(files: &dyn Files, path: &Path) -> PathBuf {
     match path == Path::new(STDIN) {
         true => PathBuf::from("/compose.yaml"),
@@ -108,7 +108,7 @@ fn place(files: &dyn Files, path: &Path) -> PathBuf {
     }
 }
 
-/// The variables whose names stand in a file.
+/// The variables that any of the files mentions by name.
 fn used(
     environment: &BTreeMap<String, String>,
     files: &BTreeMap<PathBuf, Vec<u8>>,

@@ -1,10 +1,9 @@
 //! "Did you mean …?"
 
-/// Longest word that is compared: the cost grows with the square.
+/// Longest word that is compared, because the cost is quadratic in the length.
 const MAX_WORD_CHARS: usize = 48;
 
-/// The candidate closest to `word`, when it is close enough to be a slip of the fingers: one edit
-/// in three characters.
+/// The candidate closest to `word`, if it is close enough to be a typo: at most one edit per three characters.
 pub fn closest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let length = word.chars().count();
     if length > MAX_WORD_CHARS {
@@ -18,7 +17,7 @@ pub fn closest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Opt
         .map(|(_, candidate)| candidate)
 }
 
-/// Insertions, deletions, replacements and swaps of neighbours between two words (optimal string
+/// Edit distance between two words, counting insertions, deletions, substitutions and adjacent swaps (optimal string
 /// alignment).
 fn distance(a: &str, b: &str) -> usize {
     let a: Vec<char> = a.chars().collect();

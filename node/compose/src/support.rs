@@ -1,7 +1,7 @@
-//! Every key that the Compose specification knows, and what Dunlin does with it.
+//! Every key of the Compose specification, and how Dunlin treats it.
 //!
-//! The parser asks this table what to say about a key, and `docs/compose.md` is generated from it,
-//! so that the two cannot differ. One file for each part of a Compose file.
+//! The parser looks up each key in this table, and `docs/compose.md` is generated from it, so the two cannot diverge.
+//! Each part of a Compose file has its own submodule.
 
 mod attached;
 mod autoscale;
@@ -41,14 +41,14 @@ pub use top::{
 /// How Dunlin treats a key of a Compose file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
-    /// It has its effect; the text says where it differs from Compose, or nothing.
+    /// The key takes effect. The text, if any, says how it differs from Compose.
     Honoured(&'static str),
-    /// It is accepted with a warning; the text says what to use instead, or nothing.
+    /// The key is accepted with a warning. The text, if any, says what to use instead.
     Ignored(&'static str),
-    /// It says nothing that matters here and is passed over; the text says why, or nothing.
+    /// The key is irrelevant to Dunlin and is skipped. The text, if any, says why.
     Passed(&'static str),
-    /// It is a fault, because ignoring it would deploy something else than what is written; the
-    /// text says what to do.
+    /// The key is a fault, because ignoring it would deploy something other than the file describes. The text says what
+    /// to do.
     Refused(&'static str),
 }
 
@@ -63,7 +63,7 @@ pub struct Entry {
 pub struct Section {
     /// Key path, such as `services.<name>.deploy`.
     pub path: &'static str,
-    /// Its keys, in the order of the documentation.
+    /// The section's keys, in the order of the documentation.
     pub keys: &'static [Entry],
 }
 

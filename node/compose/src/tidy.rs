@@ -1,8 +1,8 @@
-//! Indentation that other parsers take, and ours does not.
+//! Repairs indentation that other parsers accept and ours rejects.
 //!
-//! YAML wants what stands between brackets, or in quotes over several lines, further in than the key
-//! before it. People put the closing bracket below the key, and the parser of Docker Compose lets them.
-//! Such lines are moved to the right before they are read: there it means nothing how far in they are.
+//! YAML requires flow collections and multi-line quoted strings to be indented further than the preceding key. Users
+//! put the closing bracket directly below the key, and Docker Compose's parser accepts that. Such lines are shifted to
+//! the right before parsing, which is safe because their indentation has no meaning.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,13 +11,13 @@ use saphyr_parser::Parser;
 
 use super::fault::Position;
 
-/// Columns by which a line is moved: further than anybody indents.
+/// Number of columns by which a line is shifted: more than any real indentation.
 const SHIFT: u32 = 200;
 
-/// Most lines that are indented further in one file.
+/// Maximum number of shifted lines in one file.
 const MAX_SHIFTED: usize = 500;
 
-/// Bytes that are read in search of such lines, beyond the first time.
+/// Maximum number of bytes that are parsed again to find such lines, after the first pass.
 const MAX_READ: usize = 4 * 1024 * 1024;
 
 /// A text with lines indented further, so that the parser accepts it.
@@ -59,7 +59,7 @@ impl<'a> Tidy<'a> {
         }
     }
 
-    /// The first line that is not far enough in, if that is why the text cannot be read.
+    /// The first line that is not indented enough, if that is why parsing fails.
     fn misplaced(&self) -> Option<u32> {
         let mut events = Parser::new_from_str(&self.text);
         let fault = std::iter::from_fn(|| events.next_event()).find_map(Result::err)?;

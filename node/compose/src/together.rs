@@ -1,4 +1,4 @@
-//! What services of one file have from each other.
+//! Relations between the services of one file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,8 @@ use super::report::Report;
 use super::service::Read;
 use super::tree::{Node, Value};
 
-/// Gives services the names by which others of the file link to them. In Compose such a name is known to
-/// the linking service alone; here all know it, unless it means another service to them.
+/// Adds the aliases from `links` to the linked services. In Compose only the linking service sees such an alias. In
+/// Dunlin all services see it, unless the name means another service to them.
 pub(super) fn link(report: &mut Report, found: &mut [Read]) {
     let mut given: BTreeMap<String, ServiceKey> = BTreeMap::new();
     let keys: BTreeSet<ServiceKey> = found.iter().map(|read| read.service.key.clone()).collect();
@@ -68,15 +68,15 @@ pub(super) fn share_volumes(found: &mut [Read]) {
     }
 }
 
-/// Keeps the services of networks with fixed addresses on one node: an address is one of its host's, and
-/// nobody reaches it from elsewhere. All follow one of them, which waits for none of the others.
+/// Keeps the services of networks with fixed addresses on one node, because such an address is local to its host and
+/// unreachable from elsewhere. All of them follow one service that depends on none of the others.
 pub(super) fn stay_near(report: &mut Report, found: &mut [Read]) {
     let mut groups: Vec<(BTreeSet<String>, BTreeSet<usize>)> = Vec::new();
     for (index, read) in found.iter().enumerate() {
         let networks = read.service.spec.networks.iter();
         let mut networks: BTreeSet<String> = networks.map(ToString::to_string).collect();
         let mut members = BTreeSet::from([index]);
-        // Groups that this one connects become one.
+        // Merge the groups that this service connects.
         groups.retain(|(other, theirs)| {
             let apart = other.is_disjoint(&networks);
             if !apart {
@@ -104,7 +104,7 @@ pub(super) fn stay_near(report: &mut Report, found: &mut [Read]) {
     }
 }
 
-/// Notes in all services of a network that one of them has an address of its own in it.
+/// Records in all services of a network that one of them has a fixed address in it.
 fn fix_subnets(found: &mut [Read], members: &BTreeSet<usize>) {
     let options = |read: &Read| {
         let options = read.service.spec.container.as_ref();
@@ -130,7 +130,7 @@ fn has_address(read: &Read) -> bool {
     networks.any(NetworkOptions::has_address)
 }
 
-/// Has all of these run where the first of them does that waits for none of the others.
+/// Gives all members an affinity to the first member that depends on none of the others.
 fn follow_one(found: &mut [Read], members: &BTreeSet<usize>) {
     let key = |index: &usize| found[*index].service.key.clone();
     let keys: BTreeSet<ServiceKey> = members.iter().map(key).collect();
@@ -148,7 +148,7 @@ fn follow_one(found: &mut [Read], members: &BTreeSet<usize>) {
     }
 }
 
-/// Whether a service waits for one of these, be it through others.
+/// Whether a service depends on one of `others`, directly or transitively.
 fn waits_for(found: &[Read], index: usize, others: &BTreeSet<ServiceKey>) -> bool {
     let (mut open, mut seen) = (vec![index], BTreeSet::from([index]));
     while let Some(index) = open.pop() {
@@ -165,21 +165,21 @@ fn waits_for(found: &[Read], index: usize, others: &BTreeSet<ServiceKey>) -> boo
     false
 }
 
-/// Another one when the replicas of a service are replaced.
+/// A hash of the specification that changes whenever the service's replicas are replaced.
 pub(super) fn edition(spec: &ServiceSpec) -> String {
     let mut text = serde_json::to_value(spec).unwrap_or_default();
-    // What is edited without restarting it restarts no other either.
+    // Fields that change without restarting this service do not restart other services either.
     for field in ["traffic", "depends_on", "hooks", "policy", "autoscale"] {
         text[field] = serde_json::Value::Null;
     }
     ContentId::of(text.to_string().as_bytes()).to_string()
 }
 
-/// Gives services another edition when one has changed with which they are restarted.
+/// Changes the edition of a service when a dependency that restarts it has changed.
 pub(super) fn restart(found: &mut [Read]) {
     let mut editions: BTreeMap<ServiceKey, String> = BTreeMap::new();
     let keys: BTreeSet<ServiceKey> = found.iter().map(|read| read.service.key.clone()).collect();
-    // A service comes after those that it waits for, or in a later round.
+    // A service is handled after its dependencies, in a later round if necessary.
     for _round in 0..found.len() {
         let known = editions.len();
         for read in found.iter_mut() {

@@ -29,7 +29,7 @@ const VERSIONS: [(&str, ProxyProtocol); 2] = [("v1", ProxyProtocol::V1), ("v2", 
 /// Highest connection limit that a file may set.
 const MAX_COUNT: u32 = 1_000_000;
 
-/// Most networks in a list, as in the cluster's own check.
+/// Maximum number of networks in a list, as in the cluster's own validation.
 const MAX_NETWORKS: usize = 128;
 
 /// Reads one key; returns `false` if it is not about traffic.
@@ -58,7 +58,7 @@ pub(super) fn read(
     true
 }
 
-/// `100/s`, or with the burst `100/s:200`; without one a second's worth.
+/// Parses `100/s`, or `100/s:200` with a burst size. The default burst is one second's worth.
 fn rate(text: &str) -> Result<RateLimit, String> {
     let wrong = || {
         "write connections a second as '100/s', with a burst of other size as '100/s:200'"

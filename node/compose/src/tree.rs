@@ -1,10 +1,9 @@
-//! YAML as a tree in which every node and key knows its place.
+//! A YAML tree in which every node and key records its position.
 //!
-//! Built from the events of `saphyr-parser`: the one maintained parser that follows YAML 1.2 and
-//! gives a span with every event. Its own tree (`saphyr`) loses the spans of keys and expands
-//! aliases by copying; `marked-yaml` refuses anchors. Here an alias shares the node it names, so
-//! memory never grows with it, and a budget on the *expanded* size stops documents that would
-//! unfold into billions of nodes when they are walked.
+//! The tree is built from the events of `saphyr-parser`, the only maintained parser that follows YAML 1.2 and gives a
+//! span with every event. Its own tree (`saphyr`) loses the spans of keys and expands aliases by copying, and
+//! `marked-yaml` refuses anchors. In this tree an alias shares the node that it names, so aliases use no extra memory.
+//! A budget on the *expanded* size rejects documents that would unfold into billions of nodes when traversed.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -21,23 +20,23 @@ use super::tidy::Tidy;
 /// Deepest nesting. Compose needs ten levels; recursion over the tree stays shallow.
 const MAX_DEPTH: usize = 64;
 
-/// Most nodes after aliases and merge keys are expanded: 100 times a large real file.
+/// Maximum number of nodes after aliases and merge keys are expanded: 100 times a large real file.
 const MAX_NODES: usize = 200_000;
 
-/// Most bytes of text that interpolation may produce in one file.
+/// Maximum number of bytes that interpolation may produce in one file.
 const MAX_INTERPOLATED_BYTES: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) at: Position,
     pub(super) value: Value,
-    /// Whether it is written without quotes and variables, so that YAML may take it for a number.
+    /// Whether the value is written without quotes and variables, so that YAML may parse it as a number.
     pub(super) plain: bool,
     /// How this value merges with that of an earlier file.
     pub(super) tag: MergeTag,
-    /// Nodes in it, aliases expanded.
+    /// Number of nodes in this subtree, with aliases expanded.
     size: usize,
-    /// Levels below it, aliases expanded.
+    /// Height of this subtree, with aliases expanded.
     height: usize,
 }
 
@@ -46,14 +45,14 @@ pub(super) enum MergeTag {
     /// No tag: the key's own merge rule applies.
     #[default]
     None,
-    /// `!reset`: neither value counts.
+    /// `!reset`: both values are dropped.
     Reset,
-    /// `!override`: this one counts alone.
+    /// `!override`: this value replaces the earlier one.
     Override,
 }
 
 impl Node {
-    /// A value that stands for what is written at this place.
+    /// Creates a node for the value written at this position.
     pub(super) fn new(at: Position, value: Value) -> Self {
         let children: Vec<&Rc<Self>> = match &value {
             Value::Null | Value::Text(_) | Value::Faulty => Vec::new(),
@@ -78,7 +77,7 @@ impl Node {
         Self { tag, ..self }
     }
 
-    /// Whether it is small enough to be walked.
+    /// Whether the subtree is small enough to traverse.
     pub(super) fn is_bounded(&self) -> bool {
         self.size <= MAX_NODES && self.height <= MAX_DEPTH
     }
@@ -88,10 +87,10 @@ impl Node {
 pub(super) enum Value {
     /// Nothing, `~` or `null`.
     Null,
-    /// Anything else that is neither list nor mapping, as written: types are decided by the key.
+    /// Any other scalar, as written. The key determines its type.
     Text(String),
-    /// A text whose variables could not be replaced. That has been reported, and what it would have
-    /// been is not known, so that nothing more is said about it.
+    /// A string that could not be interpolated. The fault has been reported and the value is unknown, so readers report
+    /// nothing more about it.
     Faulty,
     List(Vec<Rc<Node>>),
     Map(Vec<Pair>),
@@ -104,8 +103,8 @@ pub(super) struct Pair {
     pub(super) value: Rc<Node>,
 }
 
-/// Loads the documents of a file that the report knows under this number. `None` when they could not
-/// be read to their end; the report says why. Faults that leave the rest readable are reported too.
+/// Loads the documents of the file with this index in the report. Returns `None` if they could not be parsed to the
+/// end, with the reason in the report. Recoverable faults are reported too.
 pub(super) fn load(
     file: u16,
     variables: &Variables,
@@ -134,9 +133,9 @@ pub(super) fn load(
 /// Totals over all files of a project, checked against limits.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// Nodes, aliases expanded.
+    /// Number of nodes, with aliases expanded.
     nodes: usize,
-    /// Bytes that variables have given.
+    /// Bytes produced by interpolation.
     interpolated: usize,
 }
 
@@ -173,14 +172,14 @@ struct Mapping {
     pairs: Vec<Pair>,
     known: BTreeMap<Rc<str>, Position>,
     pending: Option<Pending>,
-    /// What `<<` names, in order.
+    /// The values of `<<` merge keys, in order.
     merges: Vec<Rc<Node>>,
 }
 
 enum Pending {
     Key(Rc<str>, Position),
     Merge(Position),
-    /// The key was faulty; its value is read and forgotten.
+    /// The key was faulty, so its value is read and discarded.
     Skip,
 }
 
@@ -204,7 +203,7 @@ impl Loader<'_, '_> {
                     self.open(at, (anchor, tag), Content::Map(Mapping::default()))?;
                 }
                 Event::SequenceEnd | Event::MappingEnd => self.close()?,
-                // Anchors hold within a document.
+                // Anchors are scoped to a document.
                 Event::DocumentStart(_) => self.anchors.clear(),
                 Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => {}
             }
@@ -225,7 +224,7 @@ impl Loader<'_, '_> {
         let at = self.place(at);
         let path = self.path();
         let text = format!("this is not valid YAML: {info}");
-        // The fault is found where the next line goes on.
+        // The parser may only detect the fault on the next line.
         let mut lines = [at.line.saturating_sub(1), at.line].into_iter();
         let odd = lines.any(|line| {
             let line = self.source.line(line).unwrap_or_default();
@@ -391,7 +390,7 @@ impl Loader<'_, '_> {
         self.attach(frame.anchor, node)
     }
 
-    /// The mapping's own pairs, then those of merge keys that it lacks.
+    /// The mapping's own pairs, followed by the pairs from merge keys that it does not override.
     fn merged(&mut self, at: Position, mapping: Mapping) -> Result<Vec<Pair>, Fatal> {
         let Mapping {
             mut pairs,
@@ -541,7 +540,7 @@ impl Loader<'_, '_> {
 }
 
 pub(super) fn join(path: &str, key: &str) -> String {
-    // Keys of a hostile file may be long; a path is for reading.
+    // A hostile file may have very long keys, and the path must stay readable.
     let key: String = key.chars().take(64).collect();
     if path.is_empty() {
         key

@@ -1,12 +1,12 @@
 //! Durations, sizes and numbers of cores, as Docker and Compose write them.
 
-/// Longest duration, in milliseconds: a year. Longer ones are slips.
+/// Longest duration, in milliseconds: a year. Anything longer is a mistake.
 const MAX_DURATION_MS: u64 = 365 * 24 * 3600 * 1000;
 
-/// Most cores: beyond any host.
+/// Maximum number of cores: more than any host has.
 const MAX_CORES: u64 = 100_000;
 
-/// Reads `1h5m30s20ms` into milliseconds, of which it may take a year.
+/// Parses `1h5m30s20ms` into milliseconds. The limit is a year.
 pub fn duration_ms(text: &str) -> Result<u64, String> {
     let ms = milliseconds(text)?;
     if ms > MAX_DURATION_MS {
@@ -15,7 +15,7 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
     Ok(ms)
 }
 
-/// Reads `1h5m30s20ms` into milliseconds, rounded up so that a short time never becomes none.
+/// Parses `1h5m30s20ms` into milliseconds, rounded up so that a short duration never becomes zero.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
     let expected = || format!("'{text}' is not a duration; write for example '10s' or '1m30s'");
     if text == "0" {

@@ -20,8 +20,7 @@ use super::support::{
 };
 use crate::units::duration_ms;
 
-/// Options of the short syntax that say how the engine should treat a mount. Those that matter are
-/// read as options of the container.
+/// Short-syntax options that control how the engine treats a mount. The relevant ones are read as container options.
 const OPTIONS_OF_ENGINE: &[&str] = &[
     "z",
     "Z",
@@ -42,7 +41,7 @@ const SEPARATORS: &[char] = &['-', '_', '.'];
 
 const MAX_MOUNTS: usize = 128;
 
-/// Backups of one kind that are kept: those of three years, day by day.
+/// Maximum number of backups of one kind to keep: three years of daily backups.
 const MAX_KEPT: u32 = 1_100;
 
 /// Declared volumes, by their keys in the file.
@@ -50,25 +49,25 @@ pub(super) type Declared = BTreeMap<String, Volume>;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Volume {
-    /// Its name on the nodes.
+    /// The volume's name on the nodes.
     name: String,
     scope: VolumeScope,
     allow_empty: bool,
     standby: Option<Standby>,
     driver: Option<VolumeDriver>,
     backup: Option<BackupPolicy>,
-    /// What the file says of one that is a path of the host.
+    /// The declaration as written, if the volume is a host path.
     bound: Option<BoundVolume>,
 }
 
-/// A named volume that its options make a bind mount.
+/// A named volume that is a bind mount because of its driver options.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BoundVolume {
     pub name: String,
     pub options: BTreeMap<String, String>,
 }
 
-/// What volumes are called on the nodes, by their keys in the file.
+/// Maps each volume's key in the file to its name on the nodes.
 pub(super) fn node_names(declared: &Declared) -> BTreeMap<String, String> {
     let names = declared.iter();
     names
@@ -76,7 +75,7 @@ pub(super) fn node_names(declared: &Declared) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Those that are paths of the host, by these.
+/// The volumes that are host paths, keyed by path.
 pub(super) fn bound(declared: &Declared) -> BTreeMap<String, BoundVolume> {
     let volumes = declared.values();
     let bound = volumes.filter_map(|volume| Some((volume.name.clone(), volume.bound.clone()?)));
@@ -158,7 +157,7 @@ fn describe(
             options: driver.options,
         });
     } else if !external && driver != VolumeDriver::default() {
-        // Any node can make it, and what it holds is elsewhere.
+        // Any node can create the volume, and its data is stored elsewhere.
         volume.allow_empty = true;
         volume.driver = Some(driver);
     }
@@ -166,7 +165,7 @@ fn describe(
     named.or_else(|| external.then(|| key.to_owned()))
 }
 
-/// A name without the templates of Swarm, and whether these give each replica a volume of its own.
+/// Strips Swarm templates from a name. Also returns whether the templates give each replica its own volume.
 fn without_templates(text: &str) -> (String, bool) {
     let mut name = String::new();
     let (mut rest, mut of_replica) = (text, false);
@@ -199,7 +198,7 @@ fn device_of(options: &BTreeMap<String, String>) -> Option<String> {
     is_path.then(|| normal(Path::new(device)))
 }
 
-/// How the engine makes those of these volumes that it makes.
+/// The driver settings of the mounted volumes that the engine creates.
 pub(super) fn drivers(scope: &Scope<'_>, mounts: &[VolumeMount]) -> BTreeMap<String, VolumeDriver> {
     let used = |name: &str| mounts.iter().any(|mount| mount.source == name);
     let made = scope.volumes.values().filter(|volume| used(&volume.name));
@@ -260,7 +259,7 @@ fn keep(report: &mut Report, view: &View<'_>) -> KeepBackups {
     keep
 }
 
-/// How the mounted volumes are backed up, by their names.
+/// The backup policies of the mounted volumes, keyed by name.
 pub(super) fn backups(scope: &Scope<'_>, mounts: &[VolumeMount]) -> BTreeMap<String, BackupPolicy> {
     let used = |name: &str| mounts.iter().any(|mount| mount.source == name);
     let saved = scope.volumes.values().filter(|volume| used(&volume.name));
@@ -314,7 +313,7 @@ fn every(text: &str) -> Result<u64, String> {
     }
 }
 
-/// The copies that there shall be of these volumes.
+/// The standby settings of the mounted volumes, keyed by name.
 pub(super) fn standbys(scope: &Scope<'_>, mounts: &[VolumeMount]) -> BTreeMap<String, Standby> {
     let used = |name: &str| mounts.iter().any(|mount| mount.source == name);
     let copied = scope.volumes.values().filter(|volume| used(&volume.name));
@@ -334,7 +333,7 @@ pub(super) fn mounts(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) ->
         let Some(mount) = mount else {
             continue;
         };
-        // As in Compose the later one counts, so that a second file can replace what the first says.
+        // As in Compose, the later mount wins, so that a second file can override the first.
         mounts.retain(|m| m.target != mount.target);
         if mounts.len() == MAX_MOUNTS {
             report.fault(&item, format!("a service has at most {MAX_MOUNTS} volumes"));
@@ -404,7 +403,7 @@ fn long(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Option<Volum
             "target" => target = report.line(&field).map(|text| (text, field)),
             "read_only" => read_only = report.flag(&field).unwrap_or(false),
             "x-dunlin" => shared = is_shared(report, &field).map(|shared| (shared, field)),
-            // Read with what only a container engine knows.
+            // These are read with the container options.
             "bind" | "volume" | "tmpfs" => {}
             _ => report.unhandled(&field),
         }
@@ -419,7 +418,7 @@ fn long(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Option<Volum
         report.fault_hint(field, "only a bind mount can be 'shared'", hint);
     }
     let source = match (kind, source) {
-        // Options of the container have these.
+        // `tmpfs` mounts are part of the container options.
         (Kind::Tmpfs, _) => return None,
         (Kind::Volume, None) => Some(None),
         (Kind::Bind, None) => {

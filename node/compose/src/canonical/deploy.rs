@@ -24,7 +24,7 @@ fn is_platform(constraint: &Constraint) -> bool {
 pub(super) fn deploy(one: &ProjectService) -> Map<String, Value> {
     let spec = &one.spec;
     let mut out = Map::new();
-    // A service that others wait for is a job here, and in Compose one that ends.
+    // A service that others wait for is a job in Dunlin. In Compose it is an ordinary service that exits.
     let is_job = spec.job.is_some() && !one.written.is_awaited;
     let mode = match (spec.mode, is_job) {
         (Mode::Replicated, false) => "replicated",
@@ -103,7 +103,7 @@ fn resources(one: &ProjectService) -> Value {
     let options = one.spec.container.as_deref();
     let amounts = |resources: Resources| {
         let mut out = Map::new();
-        // Thousandths of a core have no rounding that anybody would see.
+        // Thousandths of a core convert without visible rounding.
         #[allow(clippy::cast_precision_loss)]
         let cpus = resources.cpu_millis as f64 / 1_000.0;
         put(&mut out, "cpus", json!((cpus > 0.0).then_some(cpus)));
@@ -174,7 +174,7 @@ fn restart_policy(one: &ProjectService) -> Value {
 }
 
 fn policy(policy: &UpdatePolicy) -> Value {
-    // All at once is 0 for Compose.
+    // Compose writes "all at once" as 0.
     let parallelism = match policy.parallelism {
         MAX_REPLICAS => 0,
         number => number,

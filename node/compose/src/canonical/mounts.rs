@@ -61,7 +61,7 @@ fn mount(mount: &VolumeMount) -> Value {
     Value::Object(out)
 }
 
-/// The named volumes, each by its name on the nodes.
+/// The named volumes, keyed by their names on the nodes.
 pub(super) fn volumes(project: &Project) -> Value {
     let mut volumes = Map::new();
     for one in &project.services {
@@ -84,7 +84,7 @@ pub(super) fn volumes(project: &Project) -> Value {
     Value::Object(volumes)
 }
 
-/// The secrets or configs of a service, with the places where containers have them.
+/// The secrets or configs of a service, with their target paths in the container.
 pub(super) fn files(mounts: &[FileMount], directory: &str, named: &BTreeSet<String>) -> Value {
     let mounts = mounts.iter().map(|mount| {
         let target = match mount.target() {
@@ -106,7 +106,7 @@ pub(super) fn files(mounts: &[FileMount], directory: &str, named: &BTreeSet<Stri
     mounts.collect()
 }
 
-/// The secrets or configs of a project. Their content is shown to nobody.
+/// The secrets or configs of a project. Their content is never printed.
 pub(super) fn items(project: &Project, kind: ItemKind) -> Value {
     let made: Vec<&str> = project
         .items

@@ -1,4 +1,5 @@
-//! Middlewares that labels of another project define: people have Authelia in one file, and name it in all others.
+//! Middlewares defined by the labels of another project. Users often define Authelia in one file and refer to it in all
+//! others.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ fn lacks(warning: &Warning) -> bool {
     warning.text.starts_with(ROUTER) && warning.text.contains(UNDEFINED)
 }
 
-/// Reads the labels again with what services of other projects define. Returns whose each middleware is.
+/// Reads the labels again, with the middlewares that services of other projects define. Returns the service that
+/// defines each borrowed middleware.
 pub fn borrow_middlewares(
     project: &mut Project,
     others: &[(ServiceKey, ServiceSpec)],
@@ -31,7 +33,7 @@ pub fn borrow_middlewares(
         warnings.find(|w| w.path == path && lacks(w)).cloned()
     };
     let lacking: Vec<Option<Warning>> = project.services.iter().map(lacking).collect();
-    // Routes of services have an order among each other, so that those of others are read again too.
+    // Routes are ordered across services, so the labels of the other services are read again too.
     let has_labels = |service: &ProjectService| {
         let mut routes = service.spec.traffic.http.iter();
         routes.len() > 0 && routes.all(|route| route.yields)

@@ -1,30 +1,30 @@
-//! Traefik's order of routes, where it is not that of the HTTP proxy.
+//! Reproduces Traefik's route order where it differs from that of the HTTP proxy.
 //!
-//! Traefik looks at all routers at once, and takes the one with the highest priority: that of its label, or else the
-//! length of its rule. The proxy looks at the routes of the nearest host, and takes the longest path. Where a label
-//! makes a difference, the routes of a host get priorities, and those for other names too are repeated for it. So
-//! what nodes store means the same to all of them.
+//! Traefik considers all routers at once and picks the one with the highest priority: the value of its label, or else
+//! the length of its rule. The proxy considers the routes of the most specific host and picks the longest path. Where a
+//! label changes the outcome, the routes of a host get explicit priorities, and routes that also match other hosts are
+//! copied to that host. The stored routes therefore mean the same on every node.
 
 use std::collections::BTreeSet;
 
 use dunlin_state::model::{HttpCondition, HttpPatterns, HttpRoute};
 
-/// A route of a label, and what Traefik's order depends on.
+/// A route from a label, with the values that determine Traefik's order.
 #[derive(Debug, Clone)]
 pub(super) struct Ranked {
     pub(super) route: HttpRoute,
-    /// The priority that a label gives it.
+    /// The priority set by a label.
     pub(super) wanted: Option<i64>,
-    /// The length of its rule. None if it was written for another proxy.
+    /// The length of the rule. `None` if the route was written for another proxy.
     pub(super) length: Option<i64>,
-    /// Whether it refuses all requests, in the place of a route that was left out.
+    /// Whether the route refuses all requests, as a placeholder for a route that was left out.
     pub(super) is_closed: bool,
-    /// What names must match.
+    /// Patterns that host names must match.
     pub(super) patterns: HttpPatterns,
 }
 
 impl Ranked {
-    /// One that has no place in Traefik's order.
+    /// A route that does not take part in Traefik's order.
     pub(super) fn unordered(route: HttpRoute) -> Self {
         Self {
             route,
@@ -39,18 +39,18 @@ impl Ranked {
         self.wanted.or(self.length).unwrap_or_default()
     }
 
-    /// Whether it is for all requests to its host.
+    /// Whether the route matches all requests to its host.
     fn is_for_all(&self) -> bool {
         self.route.path.is_empty() && self.route.when.is_empty()
     }
 
-    /// Whether it is for requests to this host too.
+    /// Whether the route also matches requests to this host.
     fn covers(&self, host: &str) -> bool {
         let fits = host.starts_with("*.") || self.patterns.fit_host(host);
         fits && covers(&self.route.host, host)
     }
 
-    /// Whether a regular expression chooses its requests.
+    /// Whether the route matches requests with a regular expression.
     fn has_patterns(&self) -> bool {
         let mut when = self.route.when.iter();
         when.any(|condition| {
@@ -62,7 +62,7 @@ impl Ranked {
     }
 }
 
-/// Whether a host is for all names of another one, and for more.
+/// Whether `wide` matches all names that `host` matches, and more.
 fn covers(wide: &str, host: &str) -> bool {
     let below = host.split_once('.').map_or("", |(_, below)| below);
     wide != host
@@ -72,7 +72,7 @@ fn covers(wide: &str, host: &str) -> bool {
         }
 }
 
-/// Of two hosts, the one whose names the other one has too.
+/// Of two hosts, returns the one that the other covers or equals.
 pub(super) fn narrower<'h>(one: &'h String, other: &'h String) -> Option<&'h String> {
     match one == other || covers(other, one) {
         true => Some(one),
@@ -80,12 +80,12 @@ pub(super) fn narrower<'h>(one: &'h String, other: &'h String) -> Option<&'h Str
     }
 }
 
-/// Gives the routes of a file, a list for each service, the order that they have for Traefik.
+/// Orders the routes of a file, one list per service, as Traefik would.
 pub(super) fn settle(services: &mut [&mut Vec<Ranked>]) {
     let all = services.iter().flat_map(|routes| routes.iter());
     let all = all.filter(|ranked| ranked.length.is_some());
     let hosts: BTreeSet<String> = all.map(|ranked| ranked.route.host.clone()).collect();
-    // `*.a.org` last, so that what it gets from the nameless host does not go on from there to `x.a.org`.
+    // Handle `*.a.org` last, so that the routes it inherits from the empty host are not copied on to `x.a.org`.
     let (wide, single): (Vec<&String>, Vec<&String>) =
         hosts.iter().partition(|host| host.starts_with("*."));
     for host in single
@@ -127,8 +127,8 @@ fn close(services: &mut [&mut Vec<Ranked>]) {
     }
 }
 
-/// Repeats for one host what is for more names than that: paths, and what is left if no route of the host itself is
-/// for it.
+/// Copies to one host the routes of wider hosts that cover it: routes for paths, and the catch-all route if the host
+/// has none of its own.
 fn repeat(services: &mut [&mut Vec<Ranked>], host: &str) {
     let all = services.iter().flat_map(|routes| routes.iter());
     let for_all = all.filter(|ranked| ranked.is_for_all());
@@ -152,7 +152,7 @@ fn repeat(services: &mut [&mut Vec<Ranked>], host: &str) {
     }
 }
 
-/// Gives the routes of a host priorities, if they would be tried in another order without.
+/// Assigns priorities to the routes of a host, if they would otherwise be tried in a different order.
 fn rank(services: &mut [&mut Vec<Ranked>], host: &str) {
     let all = services.iter().flat_map(|routes| routes.iter());
     let here: Vec<&Ranked> = all.filter(|ranked| ranked.route.host == host).collect();
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn priorities_are_kept_where_they_make_a_difference() {
         for (web, api, expected) in [
-            // One for the rest goes last by itself.
+            // A catch-all route goes last without a priority.
             (Some(1), None, [("/api", None), ("", None)]),
             (None, None, [("/api", None), ("", None)]),
             (None, Some(100), [("/api", Some(100)), ("", None)]),
@@ -257,7 +257,7 @@ mod tests {
             "x.b.org",
         );
         assert_eq!(got, [(String::new(), None)]);
-        // What is left goes to the nearest.
+        // Unmatched requests go to the most specific host.
         let rest = [ranked("*.a.org", "", None, 40), ranked("", "", None, 5)];
         let one = ranked("x.a.org", "/one", None, 40);
         let got = order([vec![one], rest.to_vec()].concat(), "x.a.org");

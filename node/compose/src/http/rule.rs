@@ -1,6 +1,6 @@
 //! Rules of Traefik's routers, such as ``Host(`a.org`) && (PathPrefix(`/x`) || !Method(`POST`))``.
 
-/// One condition: a function with its arguments, or its opposite.
+/// One condition: a function with its arguments, possibly negated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Literal {
     pub(super) function: String,
@@ -8,7 +8,7 @@ pub(super) struct Literal {
     pub(super) not: bool,
 }
 
-/// Most alternatives that a rule may expand to.
+/// Maximum number of alternatives that a rule may expand to.
 const MAX_WAYS: usize = 32;
 
 const MAX_DEPTH: usize = 16;
@@ -21,7 +21,7 @@ enum Rule {
     Any(Vec<Rule>),
 }
 
-/// All ways in which a rule holds: in each, all of its conditions do.
+/// Expands a rule to disjunctive normal form: a list of alternatives, each with conditions that must all hold.
 pub(super) fn ways(text: &str) -> Result<Vec<Vec<Literal>>, String> {
     let mut reader = Reader { rest: text.trim() };
     let rule = reader.any(0)?;
@@ -65,7 +65,7 @@ fn expand(rule: &Rule, not: bool) -> Result<Vec<Vec<Literal>>, String> {
     Ok(ways)
 }
 
-/// Functions that Traefik 2 gives several arguments, of which one has to fit.
+/// Functions that take several arguments in Traefik 2, and match if any argument matches.
 const LISTS: [&str; 5] = ["hostregexp", "path", "pathprefix", "method", "clientip"];
 
 fn one_of(literal: &Literal, not: bool) -> Result<Vec<Vec<Literal>>, String> {

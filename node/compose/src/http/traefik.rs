@@ -1,8 +1,8 @@
-//! Labels of Traefik: routers, the ports of their services, and middlewares.
+//! Translates Traefik labels: routers, the ports of their services, and middlewares.
 //!
-//! A middleware that keeps people out and has no meaning here takes its route with it: without it, the
-//! service would be open. Nor may another route of the same host get those requests. All other middlewares are left out
-//! alone. Either is named.
+//! If an unsupported middleware may restrict access, its route is left out too, because the service would otherwise be
+//! open. No other route of the same host may receive those requests either. Any other unsupported middleware is dropped
+//! and its route is kept. Both cases produce a note.
 
 mod hosts;
 mod limits;
@@ -23,13 +23,13 @@ use super::{Said, as_sent, whole};
 
 const PREFIX: &str = "traefik.http.";
 
-/// What is said of a middleware whose definition is elsewhere.
+/// Part of the note about a middleware that is defined elsewhere.
 pub(super) const UNDEFINED: &str = "is not defined in this file";
 
-/// How notes about a router begin.
+/// Prefix of notes about a router.
 pub(super) const ROUTER: &str = "the label for Traefik's router";
 
-/// What is said of a router that has no meaning here.
+/// Part of the note about a router that cannot be translated.
 const LEFT_OUT: &str = "its route was left out";
 
 /// The options of one router, service or middleware, with their names in lower case.
@@ -56,7 +56,7 @@ fn options_of(labels: &BTreeMap<String, String>, kind: &str) -> BTreeMap<String,
     all
 }
 
-/// A list, as text with commas or with an option for each item: `prefixes`, `prefixes[0]`.
+/// Reads a list, written either as comma-separated text or as one option per item: `prefixes`, `prefixes[0]`.
 fn list(options: &Options, name: &str) -> Vec<String> {
     let is_it = |key: &str| key == name || key.starts_with(&format!("{name}["));
     let texts = options.iter().filter(|(key, _)| is_it(key));
@@ -67,17 +67,17 @@ fn list(options: &Options, name: &str) -> Vec<String> {
 
 struct Router {
     routes: Vec<HttpRoute>,
-    /// The priority that it is given, and the length of its rule.
+    /// The router's explicit priority, and the length of its rule.
     priority: (Option<i64>, i64),
     secure: bool,
     to_https: bool,
-    /// Whether clients never get the service from it: it is for ports without TLS, and sends them to HTTPS.
+    /// Whether the router never serves the service: it listens on ports without TLS and only redirects to HTTPS.
     only_redirects: bool,
-    /// Whether it was left out, and its routes only keep others from its requests.
+    /// Whether the router was left out, so that its routes only stop other routes from receiving its requests.
     is_closed: bool,
 }
 
-/// Whether Traefik would look at these labels. What of them has no meaning here at all is named.
+/// Whether Traefik would read these labels. Adds a note for kinds of label that are not supported at all.
 fn is_enabled(labels: &BTreeMap<String, String>, notes: &mut Vec<String>) -> bool {
     let mut all = labels.iter();
     let enabled = all.find(|(key, _)| key.eq_ignore_ascii_case("traefik.enable"));
@@ -133,7 +133,7 @@ pub(super) fn routes(labels: &BTreeMap<String, String>, middlewares: &Middleware
     said
 }
 
-/// The names that a route is for: its host, and what they must match.
+/// The names that a route matches: its host, and the patterns that they must match.
 fn names(route: &HttpRoute) -> (String, Vec<(String, bool)>) {
     let patterns = route.when.iter().filter_map(|condition| match condition {
         HttpCondition::HostMatches { value, not } => Some((value.clone(), *not)),
@@ -156,7 +156,7 @@ fn ranked(routers: Vec<Router>) -> Vec<Ranked> {
     for router in routers.into_iter().filter(|router| !router.only_redirects) {
         for mut route in router.routes {
             let names = names(&route);
-            // The proxy itself sends clients to HTTPS where there is a router for that.
+            // The HTTP proxy itself redirects to HTTPS if these names have a router with TLS.
             if !router.secure && secure.contains(&names) {
                 continue;
             }
@@ -166,7 +166,7 @@ fn ranked(routers: Vec<Router>) -> Vec<Ranked> {
                 patterns: HttpPatterns::of(&route.when).unwrap_or_default(),
                 route,
                 wanted,
-                // One that only leads to HTTPS is for another port there.
+                // In Traefik, a router that only redirects to HTTPS listens on another port, so it is not ranked.
                 length: Some(length).filter(|_| !router.to_https),
                 is_closed: router.is_closed,
             });
@@ -186,7 +186,7 @@ fn router(
         return Err("it has no rule".to_owned());
     }
     limits::check_ports(options)?;
-    // Traefik reads 0 as none.
+    // Traefik treats 0 as no priority.
     let priority = options.get("priority");
     let priority = priority.and_then(|text| text.parse::<i64>().ok());
     let priority = priority.filter(|priority| *priority != 0);
@@ -199,7 +199,7 @@ fn router(
     let ways = ways(rule).map_err(|reason| format!("its rule cannot be read: {reason}"))?;
     let (mut routes, reason) = all_routes(&template, &ways);
     if let Some(reason) = reason {
-        // Without this one, another route would get its requests.
+        // If this route were dropped, another route would receive its requests.
         if !template.steps.iter().any(HttpStep::keeps_out) {
             return Err(reason);
         }
@@ -211,7 +211,7 @@ fn router(
             close(route);
         }
     }
-    // Of all names, each is sent to HTTPS that has a certificate.
+    // A redirect for all hosts is not needed: every name that has a certificate is redirected to HTTPS.
     routes.retain(|route| !to_https || !route.host.is_empty());
     let entries = list(options, "entrypoints");
     let by_name = |name: &String| {
@@ -234,8 +234,8 @@ fn router(
     })
 }
 
-/// What the routes of a router have in common, and whether it only sends clients to HTTPS. An error if it may keep
-/// people out in a way that has no meaning here.
+/// Returns the settings that all routes of a router share, and whether the router only redirects to HTTPS. Fails if the
+/// router may restrict access in an unsupported way.
 fn template(
     options: &Options,
     services: &BTreeMap<String, Options>,
@@ -267,7 +267,8 @@ fn template(
     Ok((template, to_https))
 }
 
-/// A route that refuses all requests. It stands for one that is left out where another one would get its requests.
+/// A route that refuses all requests. It replaces a route that is left out, where another route would receive its
+/// requests.
 fn closed() -> HttpRoute {
     let networks = Vec::new();
     HttpRoute {
@@ -277,7 +278,7 @@ fn closed() -> HttpRoute {
     }
 }
 
-/// Has a route refuse the requests that it is for.
+/// Makes a route refuse the requests that it matches.
 fn close(route: &mut HttpRoute) {
     let HttpRoute {
         host, path, when, ..
@@ -290,7 +291,7 @@ fn close(route: &mut HttpRoute) {
     };
 }
 
-/// How the service of a router is asked.
+/// How the proxy connects to the service of a router.
 #[derive(Debug, Default)]
 struct Backend {
     port: Option<u16>,
@@ -327,7 +328,7 @@ fn backend(
             },
             "server.url" => return Err("its service is asked by a URL".to_owned()),
             "passhostheader" if flag(value) != Some(false) => {}
-            // No answer is held back, and the certificate of a replica is not looked at.
+            // The proxy never buffers responses, and does not verify a replica's certificate.
             "responseforwarding.flushinterval" | "serverstransport" => {}
             other if other.starts_with("sticky") => {}
             other => notes.push(format!("{other} was ignored: it has no meaning here")),
@@ -337,7 +338,7 @@ fn backend(
     Ok(backend)
 }
 
-/// The cookie that keeps a client at its replica; none when the text is empty.
+/// The cookie that pins a client to its replica. An empty string means no cookie.
 fn sticky(service: &Options) -> String {
     const STICKY: &str = "loadbalancer.sticky";
     let option = |name: &str| service.get(&format!("{STICKY}{name}")).map(String::as_str);
@@ -366,7 +367,7 @@ fn sticky(service: &Options) -> String {
     cookie
 }
 
-/// The routes that hold in one of these ways, and why they are not what the rule says.
+/// Returns the routes for these alternatives, and the reason if they differ from the rule.
 fn all_routes(template: &HttpRoute, ways: &[Vec<Literal>]) -> (Vec<HttpRoute>, Option<String>) {
     let (mut routes, mut reason) = (Vec::new(), None);
     for way in ways {
@@ -379,8 +380,8 @@ fn all_routes(template: &HttpRoute, ways: &[Vec<Literal>]) -> (Vec<HttpRoute>, O
     (routes, reason.or(fault.map(|fault| fault.to_string())))
 }
 
-/// The routes that hold where all of these conditions do. If one has no meaning here, it is named, and the routes are
-/// for more requests than that.
+/// Returns the routes that match when all these conditions hold. An unsupported condition is returned as the reason,
+/// and the routes then match more requests than the rule.
 fn way_routes(template: &HttpRoute, way: &[Literal]) -> (Vec<HttpRoute>, Option<String>) {
     let mut hosts = vec![String::new()];
     let mut route = template.clone();
@@ -425,8 +426,8 @@ fn way_routes(template: &HttpRoute, way: &[Literal]) -> (Vec<HttpRoute>, Option<
     (hosts.into_iter().map(with).collect(), reason)
 }
 
-/// The hosts of routes for which a condition may hold, if it says some, and what must hold there. `None` if it has no
-/// meaning here.
+/// Translates a condition into the hosts that it can match, if it names any, and the condition to check on those hosts.
+/// Returns `None` if the condition is not supported.
 fn meaning(literal: &Literal) -> Option<(Option<Vec<String>>, Option<HttpCondition>)> {
     let not = literal.not;
     let names = |value| HttpCondition::HostMatches { value, not };

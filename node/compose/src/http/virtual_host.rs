@@ -15,7 +15,7 @@ const INTERNAL: [&str; 4] = [
     "192.168.0.0/16",
 ];
 
-/// Variables that change what is served, and have no meaning here.
+/// Unsupported variables that would change what is served.
 const UNKNOWN: [&str; 1] = ["VIRTUAL_HOST_MULTIPORTS"];
 
 /// Reads routes from the variables of nginx-proxy, such as `VIRTUAL_HOST`.
@@ -89,7 +89,7 @@ pub(super) fn routes(environment: &BTreeMap<String, String>) -> Said {
     said
 }
 
-/// The step that restricts a service's clients, if it has restricted them.
+/// The step that restricts a service's clients, if `NETWORK_ACCESS` asks for one.
 fn access(word: &str) -> Result<Option<HttpStep>, String> {
     match word.to_ascii_lowercase().as_str() {
         "" | "external" => Ok(None),
@@ -104,7 +104,7 @@ fn access(word: &str) -> Result<Option<HttpStep>, String> {
     }
 }
 
-/// What puts another beginning in the place of a path.
+/// The steps that replace the prefix `path` with `by`.
 fn replaced(path: &str, by: &str) -> Vec<HttpStep> {
     if by.is_empty() {
         return Vec::new();

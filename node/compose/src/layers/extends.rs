@@ -10,7 +10,7 @@ use super::super::tree::{self, Node, Pair, Value};
 use super::merge::{merged, settled};
 use super::{Loading, Place, get, paths, with};
 
-/// How many services may extend each other in a row. People need two.
+/// Maximum length of a chain of `extends`. Real files need two.
 const MAX_CHAIN: usize = 16;
 
 struct Base<'n> {
@@ -63,7 +63,8 @@ impl Loading<'_> {
         Some(with(document, "services", Some(section)))
     }
 
-    /// A service over what it extends. `None` when that cannot be found, which is reported.
+    /// Merges a service over the service that it extends. Reports a fault and returns `None` if that base cannot be
+    /// found.
     fn service(
         &mut self,
         pair: &Pair,

@@ -1,4 +1,4 @@
-//! `include`: files whose services, volumes and the rest belong to the project too.
+//! `include`: files that add their services, volumes and other declarations to the project.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -14,23 +14,23 @@ use super::super::tree::{Node, Value};
 use super::merge::{merged, settled};
 use super::{Loading, Place, get, paths, with};
 
-/// What an included file brings into the project.
+/// The sections that an included file adds to the project.
 const SECTIONS: [&str; 5] = ["services", "volumes", "networks", "secrets", "configs"];
 
 const MAX_DEPTH: usize = 16;
 
 #[derive(Default)]
 struct Entry {
-    /// The files, of which later ones change what earlier ones say.
+    /// The files. Later ones override earlier ones.
     paths: Vec<PathBuf>,
-    /// Where their relative paths start; the folder of the first when absent.
+    /// Base directory for relative paths. Defaults to the directory of the first file.
     directory: Option<PathBuf>,
-    /// Where their variables come from; `.env` in that folder when absent.
+    /// The environment files. Defaults to `.env` in the base directory.
     env_files: Option<Vec<PathBuf>>,
 }
 
 impl Loading<'_> {
-    /// A document with what it includes. What it says itself goes before that.
+    /// Returns the document with its includes merged in. The document's own values take precedence.
     pub(super) fn included(
         &mut self,
         document: Rc<Node>,
@@ -69,7 +69,8 @@ impl Loading<'_> {
         Some(whole)
     }
 
-    /// The tree of the files of an entry, with paths that lead to the same places from here.
+    /// The merged tree of an entry's files, with paths rewritten so that they resolve correctly from the including
+    /// file.
     fn entry(
         &mut self,
         entry: &Entry,
@@ -108,7 +109,7 @@ impl Loading<'_> {
         Some(paths::resolved(&whole, &directory))
     }
 
-    /// The project's variables, and below them those of the entry's own files.
+    /// The variables from the entry's own environment files, overridden by the project's variables.
     fn variables(
         &self,
         entry: &Entry,
@@ -172,7 +173,7 @@ fn read(item: &View<'_>, place: &Place<'_>, report: &mut Report) -> Option<Entry
             "env_file" => {
                 let files = one_or_more(&field, report);
                 let files = files.iter().filter_map(|file| report.line(file));
-                // Nothing is read from it, which is how people say "no file".
+                // Users write `/dev/null` to mean "no file".
                 let files = files.filter(|file| *file != "/dev/null").map(from);
                 entry.env_files = Some(files.collect());
             }
@@ -193,7 +194,7 @@ fn one_or_more<'n>(view: &View<'n>, report: &mut Report) -> Vec<View<'n>> {
     }
 }
 
-/// A path of this machine. Docker Compose fetches others from the network.
+/// Accepts only a local path. Docker Compose would fetch other paths from the network.
 fn local<'n>(view: &View<'n>, report: &mut Report) -> Option<&'n str> {
     let path = report.line(view)?;
     let remote = path.contains("://") || path.starts_with("git@") || path.starts_with("oci:");

@@ -1,8 +1,8 @@
-//! What one file makes of another: the rules of the Compose specification for merging.
+//! Merges one file into another by the rules of the Compose specification.
 //!
-//! Mappings are merged key by key, lists get longer, and single values are replaced. Some keys have a
-//! short form and a long one, which are brought together first. Where a list then names the same thing
-//! twice, the later entry counts; the readers see to that, for a single file may do so too.
+//! Mappings are merged key by key, lists are concatenated, and scalars are replaced. Keys that have a short and a long
+//! form are first converted to the same form. If a list then names the same thing twice, the later entry wins. The
+//! readers handle that, because a single file can contain such duplicates too.
 
 use std::rc::Rc;
 
@@ -10,15 +10,15 @@ use super::super::report::Report;
 use super::super::scalar::canonical;
 use super::super::tree::{MergeTag, Node, Pair, Value};
 
-/// How the values of a key are merged, where it is not as their kind says.
+/// How the values of a key are merged, where this differs from the default for their type.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rule {
     Replace,
     /// A list of `KEY=VALUE`, or a mapping.
     Assignments,
-    /// A list of names, or a mapping with more about each.
+    /// A list of names, or a mapping from names to settings.
     Named,
-    /// A text, or a mapping in which it has this key.
+    /// A string, or a mapping that holds the string under this key.
     Short(&'static str),
     /// Options are merged only if the driver is the same.
     Driver,
@@ -46,7 +46,7 @@ fn rule(path: &[Rc<str>]) -> Option<Rule> {
     }
 }
 
-/// `base` as `over` changes it. `None` when they cannot be merged, which is reported.
+/// Merges `over` into `base`. Reports a fault and returns `None` if they cannot be merged.
 pub(super) fn merged(
     base: &Rc<Node>,
     over: &Rc<Node>,
@@ -147,7 +147,7 @@ fn listed(node: &Rc<Node>) -> Rc<Node> {
     Rc::new(Node::new(node.at, Value::List(items)))
 }
 
-/// A list of names as a mapping that says nothing more of them.
+/// Converts a list of names to a mapping with null values.
 fn named(node: &Rc<Node>) -> Rc<Node> {
     let Value::List(items) = &node.value else {
         return Rc::clone(node);
@@ -186,7 +186,7 @@ fn has_same_driver(base: &Node, over: &Node) -> bool {
     }
 }
 
-/// The tree without what `!reset` takes away. `None` when nothing is left.
+/// Removes the values tagged `!reset` from the tree. Returns `None` if nothing is left.
 pub(super) fn settled(node: &Rc<Node>) -> Option<Rc<Node>> {
     if node.tag == MergeTag::Reset {
         return None;

@@ -1,4 +1,4 @@
-//! Paths that start from a folder other than the project's.
+//! Resolves paths that are relative to a directory other than the project's.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::super::tree::{Node, Pair, Value};
 use super::{get, with};
 
-/// A file's tree with paths that lead to the same places from any folder.
+/// Returns a file's tree with its relative paths resolved against `directory`.
 pub(super) fn resolved(root: &Rc<Node>, directory: &Path) -> Rc<Node> {
     let mut root = Rc::clone(root);
     for section in ["secrets", "configs"] {
@@ -71,7 +71,7 @@ fn text_node(node: &Node, text: String) -> Rc<Node> {
     Rc::new(Node::new(node.at, Value::Text(text)).tagged(node.tag))
 }
 
-/// Changes the value of a key, where there is one.
+/// Transforms the value of a key, if the key is present.
 fn change(node: &Rc<Node>, key: &str, with_value: impl Fn(&Rc<Node>) -> Rc<Node>) -> Rc<Node> {
     match get(node, key) {
         Some(pair) => with(node, key, Some(with_value(&pair.value))),
@@ -93,7 +93,7 @@ fn each(node: &Rc<Node>, key: &str, with_value: impl Fn(&Rc<Node>) -> Rc<Node>) 
     })
 }
 
-/// Changes each item of a list, or the one value that stands for a list.
+/// Transforms each item of a list, or a single value written in place of a list.
 fn items(node: &Rc<Node>, with_item: impl Fn(&Rc<Node>) -> Rc<Node>) -> Rc<Node> {
     let Value::List(items) = &node.value else {
         return with_item(node);

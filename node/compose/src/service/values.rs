@@ -1,4 +1,4 @@
-//! Single values of a service, and what they may be.
+//! Parses and validates individual values of a service.
 
 use dunlin_state::model::{Constraint, ConstraintOp};
 
@@ -30,7 +30,7 @@ const SIGNALS: &[(&str, u8)] = &[
     ("PWR", 30),
 ];
 
-/// A command: a list of words, or a line that is split into words.
+/// Reads a command: a list of words, or a line that is split into words.
 pub(in super::super) fn command(report: &mut Report, view: &View<'_>) -> Vec<String> {
     if view.is_null() {
         return Vec::new();
@@ -106,7 +106,7 @@ pub(in super::super) fn signal(text: &str) -> Result<String, String> {
     }
 }
 
-/// Longest grace, in milliseconds: a drain waits for it.
+/// Longest stop grace period, in milliseconds. A drain waits for it.
 const MAX_GRACE_MS: u64 = 3_600_000;
 
 pub(in super::super) fn grace_ms(text: &str) -> Result<u64, String> {
@@ -124,7 +124,7 @@ pub(in super::super) fn absolute(text: &str) -> Result<String, String> {
     }
 }
 
-/// What the kernel takes, beyond what RFC 1123 allows: people write `wiki_db`, and `{{.Task.Slot}}`.
+/// Accepts host names that the kernel allows, beyond RFC 1123: real files use `wiki_db` and `{{.Task.Slot}}`.
 pub(in super::super) fn hostname(text: &str) -> Result<String, String> {
     let known = |c: char| c.is_ascii_alphanumeric() || "-_.{} ".contains(c);
     let is_template = text.contains("{{");

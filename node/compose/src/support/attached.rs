@@ -1,4 +1,4 @@
-//! What a service is given: files, ports, volumes, variables.
+//! Resources attached to a service: files, ports, volumes, variables.
 
 use super::{Section, pass, skip, yes};
 
@@ -87,7 +87,7 @@ pub const ENV_FILE: Section = Section {
     keys: &[yes("path", ""), yes("required", ""), yes("format", "")],
 };
 
-/// A network of a service, where more than its name is said.
+/// A network of a service in long syntax.
 pub const SERVICE_NETWORK: Section = Section {
     path: "services.<name>.networks.<network>",
     keys: &[

@@ -1,4 +1,4 @@
-//! What only a container engine knows.
+//! Keys that only a container engine understands.
 
 use super::{Section, yes};
 
@@ -19,7 +19,7 @@ pub const BLKIO_WEIGHT: Section = Section {
     keys: &[yes("path", ""), yes("weight", "")],
 };
 
-/// An entry of each of the other lists.
+/// An entry in one of the rate lists of `blkio_config`.
 pub const BLKIO_RATE: Section = Section {
     path: "services.<name>.blkio_config.<rate>[]",
     keys: &[yes("path", ""), yes("rate", "")],

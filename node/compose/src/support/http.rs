@@ -1,4 +1,4 @@
-//! What the HTTP proxy leads to a service: `x-dunlin.http`.
+//! `x-dunlin.http`: the requests that the HTTP proxy routes to a service.
 
 use super::{Section, yes};
 

@@ -1,4 +1,4 @@
-//! What Dunlin adds to a service: `x-dunlin`.
+//! `x-dunlin`: Dunlin's extensions to a service.
 
 use super::{Section, yes};
 

@@ -1,4 +1,4 @@
-//! Where replicas would better run.
+//! Placement preferences.
 
 use super::{Section, yes};
 

@@ -1,4 +1,4 @@
-//! A service.
+//! The keys of a service.
 
 use super::{Section, no, pass, skip, yes};
 

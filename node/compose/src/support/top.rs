@@ -1,4 +1,4 @@
-//! The top level of a file, and what it declares for services.
+//! The top-level keys of a file, and the resources that it declares for services.
 
 use super::{Section, pass, skip, yes};
 

@@ -1,4 +1,4 @@
-//! Services that follow their load.
+//! Autoscaling.
 
 use dunlin_state::model::{Aim, Autoscale, Metric};
 

@@ -83,7 +83,7 @@ volumes: {data: }
     assert_eq!(model["volumes"]["shop_data"]["name"], "shop_data");
 }
 
-/// What needs no effect here is so in any case, and who compares both tools should find it.
+/// Keys that need no effect always hold, and a user who compares the output of both tools should find them.
 #[test]
 fn what_needs_no_effect_is_printed_as_the_file_says_it() {
     let text = "
@@ -178,7 +178,7 @@ secrets: {key: {environment: HOME}}
     assert_eq!(web["depends_on"]["mail"]["required"], false);
 }
 
-/// It is a bind mount for the cluster, and a volume for whoever wrote it.
+/// The cluster sees a bind mount, but the file's author declared a volume.
 #[test]
 fn a_volume_of_a_path_is_printed_as_it_is_declared() {
     let text = "

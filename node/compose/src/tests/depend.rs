@@ -1,4 +1,4 @@
-//! Who waits for whom.
+//! Dependencies between services.
 
 use dunlin_state::model::Condition;
 
@@ -27,7 +27,7 @@ fn both_forms_are_understood() {
             ("other/api".to_owned(), started, true)
         ]
     );
-    // One that is not there and not required is forgotten.
+    // A missing optional dependency is dropped.
     assert_eq!(
         said(1),
         [

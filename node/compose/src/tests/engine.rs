@@ -1,4 +1,4 @@
-//! Keys that only a container engine knows.
+//! Keys that only a container engine understands.
 
 use dunlin_state::desired::check_spec;
 use dunlin_state::model::{

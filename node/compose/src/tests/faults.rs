@@ -1,4 +1,4 @@
-//! What is wrong, where, and what to do about it.
+//! Fault messages, their positions and their hints.
 
 use super::{file, parse_text, parse_with, shown};
 
@@ -418,7 +418,7 @@ fn volumes() {
 
 #[test]
 fn interpolation_is_placed_at_the_variable() {
-    // One fault each, and none about what the value would have been.
+    // One fault each, and no follow-up faults about the missing values.
     service(
         "deploy: {replicas: \"${N?}\"}\nports: [\"${P?}\"]\nlabels: ${L?}",
         &[

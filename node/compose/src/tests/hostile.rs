@@ -1,4 +1,4 @@
-//! Input that means harm, or is noise: it may be refused, never crash or take long.
+//! Malicious or random input. It may be refused, but must never crash the parser or take long.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! What people write for the HTTP proxy, and for other proxies.
+//! Settings for the HTTP proxy, and for other proxies.
 
 use dunlin_state::model::{HttpCondition, HttpRoute, HttpStep, ServiceSpec};
 
@@ -148,7 +148,7 @@ fn a_route_never_loses_what_keeps_people_out() {
     }
 }
 
-/// What other proxies keep from the internet must not be there by this one.
+/// A route that other proxies keep off the internet must not be exposed by the HTTP proxy.
 // docs/security.md: private sites made public
 #[test]
 fn private_routes_do_not_become_public() {
@@ -227,7 +227,7 @@ fn nginx_proxys_internal_network_is_a_list_of_addresses() {
     );
 }
 
-/// The catch-all of one service goes last, and a path of all names is one of each.
+/// One service's catch-all route goes last, and a path route for a wildcard host is copied to each matching host.
 #[test]
 fn routes_of_a_file_have_traefiks_order() {
     let project = good(
@@ -277,18 +277,18 @@ fn expressions_for_some_names_are_not_for_all() {
     assert_eq!(of("{host:.+}", ""), (String::new(), 0));
     assert_eq!(of(r"^api-[0-9]+\.a\.org$$", ""), ("*.a.org".to_owned(), 0));
     assert_eq!(of("^api-.+", ""), (String::new(), 1));
-    // Every name that has a certificate is sent to HTTPS anyway.
+    // Every name that has a certificate is redirected to HTTPS anyway.
     let more = "      traefik.http.routers.web.middlewares: tls
       traefik.http.middlewares.tls.redirectscheme.scheme: https\n";
     assert_eq!(of("{host:.+}", more), (String::new(), 0));
 }
 
-/// What is protected by an expression is no part of the open site beside it.
+/// Requests that an expression protects must not reach the open site next to it.
 // docs/security.md: private sites made public
 #[test]
 fn expressions_keep_people_out_as_for_traefik() {
     for (rule, open, expected) in [
-        // The name, the path, how many conditions there are, and whether it is protected or closed.
+        // The host, the path, the number of conditions, and whether the route is protected or closed.
         (
             r"HostRegexp(`^admin-[0-9]+\.a\.org$$`)",
             "HostRegexp(`{any}.a.org`)",
@@ -397,7 +397,7 @@ fn other_projects_define_middlewares_too() {
             .insert(label, "http://authelia:9091/verify".to_owned());
         (format!("{namespace}/authelia").parse().unwrap(), spec)
     };
-    // Which of them is meant is not clear.
+    // Two namespaces define the middleware, so it is ambiguous.
     let none = borrow_middlewares(&mut project.clone(), &[guard("auth"), guard("evil")]);
     assert!(none.is_empty());
     let owners = borrow_middlewares(&mut project, &[guard("auth")]);
@@ -410,7 +410,7 @@ fn other_projects_define_middlewares_too() {
     assert_eq!(address, "http://authelia.auth:9091/verify");
 }
 
-/// What Traefik users write for an application behind Authelia.
+/// Typical Traefik labels for an application behind Authelia.
 const GUARDED: &str = "services:
   web:
     image: nginx

@@ -45,7 +45,7 @@ configs:
         target: target.to_owned(),
         ..FileMount::default()
     };
-    // The file is called as the Compose file calls the secret.
+    // The file is named after the secret's key in the Compose file.
     assert_eq!(
         spec.secrets,
         [

@@ -1,4 +1,4 @@
-//! Work that ends.
+//! Jobs.
 
 use dunlin_state::model::{CatchUp, Job, Mode, Overlap};
 
@@ -80,7 +80,7 @@ fn what_others_wait_for_to_end_is_a_job_with_the_retries_of_its_restarts() {
     assert!(awaited.warnings[0].text.contains("until it has succeeded"));
 }
 
-/// What Compose has words for counts, where `x-dunlin.job` says nothing else.
+/// Compose's own keys apply unless `x-dunlin.job` overrides them.
 #[test]
 fn restarts_and_replicas_of_a_job_are_its_retries_and_completions() {
     let of = |lines: &str| job_of(&format!("services: {{a: {{image: a, {lines}}}}}"), 0);

@@ -1,4 +1,4 @@
-//! What files mean.
+//! The specifications that valid files produce.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ fn environment_is_a_map_or_a_list() {
         ])
     };
     let project = good(&file(lines));
-    // Where YAML sees a number, Compose writes it anew.
+    // Compose reformats values that YAML parses as numbers.
     assert_eq!(project.services[0].spec.environment, expected("1"));
     assert_eq!(project.warnings.len(), 1);
     assert_eq!(project.warnings[0].at.to_string(), "9:7");
@@ -148,7 +148,7 @@ fn a_port_may_be_published_in_several_places() {
     let two = "ports: ['127.0.0.1:53:53', '192.0.2.1:53:53', '127.0.0.1:53:53']";
     assert_eq!(places(two), ["127.0.0.1:53", "192.0.2.1:53"]);
     assert_eq!(places("ports: ['80:8000', '8000:8000']"), [":80", ":8000"]);
-    // As a variable with a default gives it.
+    // This form comes from a variable with a default.
     assert_eq!(places("ports: ['${PORT-:8088:80}']"), [":8088"]);
     assert_eq!(places("ports: [':2283:2283']"), [":2283"]);
     assert_eq!(places("ports: ['[::]:80:80']"), [":::80"]);

@@ -102,7 +102,7 @@ services:
     assert_eq!((web.ports.len(), web.ports[0].target), (1, 81));
     assert!(web.environment.is_empty() && web.labels.is_empty());
     assert_eq!(spec(&project, "db").user, None);
-    // In a file of its own there is nothing that they could change.
+    // With a single file, the tags have nothing to override.
     let alone = good("services: {a: {image: !override b, user: !reset c}}", &[]);
     assert_eq!(
         (spec(&alone, "a").image.as_str(), &spec(&alone, "a").user),

@@ -1,4 +1,4 @@
-//! What services are called, and by whom.
+//! Service names and aliases.
 
 use super::{bad, good, variables};
 

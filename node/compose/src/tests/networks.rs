@@ -103,7 +103,7 @@ fn services_stay_where_a_fixed_address_is() {
         let affinity = project.services[at].spec.placement.affinity.iter();
         affinity.map(ToString::to_string).collect::<Vec<_>>()
     };
-    // The one that waits for none of the others goes first.
+    // The service that depends on none of the others is placed first.
     assert_eq!(near(0), ["shop/dns"]);
     assert!(near(1).is_empty() && near(2).is_empty());
     let two = FIXED.replace("dns: {image: a,", "dns: {image: a, scale: 2,");

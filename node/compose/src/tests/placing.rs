@@ -1,4 +1,4 @@
-//! Where replicas may and would better run.
+//! Placement constraints and preferences.
 
 use dunlin_state::model::{
     Constraint, NodeId, Preference, Preferred, ScoreWeights, SpreadRule, Strategy,
@@ -36,7 +36,7 @@ fn reports_constraints_that_exclude_each_other() {
     let text = format!(
         "services:\n  a:\n    image: x\n    deploy: {{placement: {{constraints: {constraints}}}}}\n"
     );
-    // In YAML's own brackets a value with a comma needs quotes.
+    // In a YAML flow sequence, a value with a comma needs quotes.
     let quoted = text.replace("node.labels.zone in (a, b)", "'node.labels.zone in (a, b)'");
     let project = good(&quoted);
     assert_eq!(project.services[0].spec.placement.constraints.len(), 3);
@@ -144,7 +144,7 @@ fn constraints_that_make_no_sense() {
         let lines = format!("deploy:\n  placement:\n    constraints:\n      - {text}");
         faulty(&lines, &[(&format!("7:{column}"), place, words)]);
     };
-    // The place is that of the part which is wrong.
+    // The position points at the faulty part.
     at(26, "node.hostname", "compares nothing");
     at(27, "node.hostname ==", "no value to compare");
     at(27, "node.hostname is web", "'is' is not a comparison");

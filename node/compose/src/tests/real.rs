@@ -1,4 +1,4 @@
-//! Files as people write them.
+//! Real-world files.
 
 use super::good;
 

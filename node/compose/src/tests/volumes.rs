@@ -1,4 +1,4 @@
-//! `volumes`: named, without a name, and of the host.
+//! `volumes`: named volumes, anonymous volumes and bind mounts.
 
 use dunlin_state::model::{VolumeMount, VolumeScope};
 
@@ -47,7 +47,7 @@ services:
     assert_eq!(project.warnings, []);
 }
 
-/// What people copy from pages about programs that watch their host.
+/// Mounts that users copy from the documentation of host monitoring tools.
 #[test]
 fn options_of_docker_do_no_harm() {
     let project = good(
@@ -127,7 +127,7 @@ services:
     assert_eq!(spec.volumes[1], anywhere("shop_nas", "/b"));
     assert_eq!(spec.volumes[2], anywhere("/mnt/nas", "/c"));
     assert_eq!(project.warnings, []);
-    // The engine makes the one that is a share of the network, as it is written.
+    // The engine creates the network share volume with the options as written.
     let drivers = &spec.container.as_ref().unwrap().volume_drivers;
     let options = &drivers["shop_nas"].options;
     assert_eq!(drivers.len(), 1);

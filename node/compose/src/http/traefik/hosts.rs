@@ -1,31 +1,31 @@
-//! The names that an expression of `HostRegexp` is for.
+//! Derives host names from a `HostRegexp` expression.
 //!
-//! Routes have whole names, or `*.example.org` for all names one label below another. An expression that means
-//! something else, such as `api-[0-9]+.example.org`, becomes a condition of such a route.
+//! A route has a full host name, or `*.example.org` for all names one label below a domain. Any other expression, such
+//! as `api-[0-9]+.example.org`, becomes a condition on such a route.
 
 use std::slice;
 
 use dunlin_state::model::{http_regex, is_host};
 use regex_syntax::hir::{Class, Hir, HirKind, Repetition};
 
-/// Most names of one expression.
+/// Maximum number of names for one expression.
 const MAX_NAMES: usize = 32;
 
-/// Most parts that are looked at: each `(…)?` doubles them.
+/// Maximum number of subexpressions that are examined: each `(…)?` doubles their number.
 const MAX_PARTS: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Names {
-    /// The hosts of routes that lead there what the expression does: an empty one stands for every name. None if there
-    /// are no such hosts.
+    /// Route hosts that together cover all names that the expression matches. An empty host matches every name. The
+    /// list is empty if there are no such hosts.
     pub(super) hosts: Vec<String>,
-    /// Whether these have no other names.
+    /// Whether `hosts` match no names beyond those of the expression.
     pub(super) are_exact: bool,
-    /// An expression that matches the names alone.
+    /// A regular expression that matches exactly these names.
     pub(super) pattern: String,
 }
 
-/// The names that an expression is for; `None` if it cannot be read.
+/// Returns the names that an expression matches, or `None` if it cannot be parsed.
 pub(super) fn names_of(text: &str) -> Option<Names> {
     let begins = |at: usize| text[at + 1..].starts_with(|c: char| c.is_ascii_alphabetic());
     let is_template = text.match_indices('{').any(|(at, _)| begins(at));
@@ -34,7 +34,7 @@ pub(super) fn names_of(text: &str) -> Option<Names> {
         false => text.to_owned(),
     };
     let pattern = whole_name(&regex);
-    // Within the same bounds as all others.
+    // Apply the same limits as to every other regular expression.
     http_regex(&pattern)?;
     let parsed = bare(&regex_syntax::parse(&regex).ok()?);
     let hosts = |scope| {
@@ -53,20 +53,20 @@ pub(super) fn names_of(text: &str) -> Option<Names> {
     })
 }
 
-/// An expression that matches a whole name, whatever its letters' case.
+/// Anchors an expression to match a whole name, case-insensitively.
 pub(super) fn whole_name(regex: &str) -> String {
     format!("^(?i:{regex})$")
 }
 
-/// Whether hosts have to be for the names of an expression alone.
+/// Whether the hosts must match exactly the names of an expression, or may match more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
     Exact,
     Wider,
 }
 
-/// Traefik 2 writes `{name:[a-z]+}.example.org`, with plain text outside of the braces. `any` is what a name alone
-/// stands for.
+/// Converts a Traefik 2 template such as `{name:[a-z]+}.example.org`, in which text outside the braces is literal.
+/// `any` is the pattern for a placeholder that has only a name.
 pub(super) fn of_template(text: &str, any: &str) -> Option<String> {
     let (mut regex, mut rest) = (String::new(), text);
     while let Some((plain, inner)) = rest.split_once('{') {
@@ -83,7 +83,7 @@ pub(super) fn of_template(text: &str, any: &str) -> Option<String> {
     Some(regex)
 }
 
-/// The expression without groups and without its ends, which mean nothing here: it is for whole names.
+/// Strips capture groups and anchors, which are irrelevant because the expression always matches whole names.
 fn bare(hir: &Hir) -> Hir {
     match hir.kind() {
         HirKind::Look(_) => Hir::empty(),
@@ -108,7 +108,7 @@ fn hosts(hir: &Hir, scope: Scope, left: &mut usize) -> Option<Vec<String>> {
         HirKind::Concat(parts) => parts.as_slice(),
         _ => slice::from_ref(hir),
     };
-    // `(.+\.)?example\.org` is for `example.org`, and for what is below it.
+    // `(.+\.)?example\.org` matches `example.org` and its subdomains.
     for (at, part) in parts.iter().enumerate() {
         let ways = match part.kind() {
             HirKind::Alternation(ways) => ways.clone(),
@@ -148,7 +148,7 @@ fn hosts(hir: &Hir, scope: Scope, left: &mut usize) -> Option<Vec<String>> {
         .filter(|_| fits(["shop", "mail", "administration"]))
 }
 
-/// The domain one label below which names are that begin so and end with `rest`.
+/// Returns the parent domain of the names that begin with `first` and end with `rest`, if they are one label below it.
 fn below<'r>(first: &Hir, rest: &'r str) -> Option<&'r str> {
     let (label, domain) = rest.split_once('.')?;
     (label.is_empty() || !may_have_dot(first)).then_some(domain)
@@ -177,7 +177,7 @@ fn any_of(ways: &[Hir], scope: Scope, left: &mut usize) -> Option<Vec<String>> {
     (all.len() <= MAX_NAMES).then_some(all)
 }
 
-/// All texts that fit, in lower case, if they are few.
+/// All strings that match, in lower case, if there are only a few.
 fn texts(hir: &Hir, left: &mut usize) -> Option<Vec<String>> {
     *left = left.checked_sub(1)?;
     let mut all = match hir.kind() {
@@ -185,7 +185,7 @@ fn texts(hir: &Hir, left: &mut usize) -> Option<Vec<String>> {
         HirKind::Literal(text) => vec![str::from_utf8(&text.0).ok()?.to_ascii_lowercase()],
         HirKind::Class(Class::Unicode(class)) => {
             let chars = class.iter().flat_map(|range| range.start()..=range.end());
-            // Browsers send nothing else.
+            // Browsers send only ASCII host names.
             let chars = chars.take_while(char::is_ascii).take(2 * MAX_NAMES + 1);
             chars.map(|c| c.to_ascii_lowercase().to_string()).collect()
         }

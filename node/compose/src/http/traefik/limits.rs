@@ -1,10 +1,10 @@
-//! What of a router's labels may keep people out.
+//! Detects router labels that may restrict access.
 //!
-//! A router that is private in a way that has no meaning here must not become public: it is left out.
+//! A router that is private in an unsupported way must not become public, so it is left out.
 
 use super::{Options, list};
 
-/// Options of a router that are read, or that change nothing for its clients.
+/// Router options that are supported, or that have no effect on clients.
 const KNOWN: [&str; 7] = [
     "rule",
     "rulesyntax",
@@ -15,8 +15,8 @@ const KNOWN: [&str; 7] = [
     "tls",
 ];
 
-/// Parts of names that people give to entry points for everybody, the longest first. All others may be ports that the
-/// internet does not reach.
+/// Common parts of the names of public entry points, longest first. Any other entry point may be a port that is not
+/// reachable from the internet.
 const PUBLIC: [&str; 18] = [
     "entrypoint",
     "external",
@@ -38,7 +38,7 @@ const PUBLIC: [&str; 18] = [
     "_",
 ];
 
-/// Go's words for yes and no.
+/// Parses a boolean as Go does.
 pub(super) fn flag(word: &str) -> Option<bool> {
     match word.trim() {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
@@ -47,10 +47,10 @@ pub(super) fn flag(word: &str) -> Option<bool> {
     }
 }
 
-/// Whether a router has options that are not understood.
+/// Checks that all options of a router are understood.
 ///
 /// # Errors
-/// The first one.
+/// Names the first option that is not.
 pub(super) fn check(router: &Options) -> Result<(), String> {
     let kind = |key: &str| key.split(['.', '[']).next().unwrap_or_default().to_owned();
     let mut unknown = router.keys().filter(|key| {
@@ -71,7 +71,7 @@ pub(super) fn check(router: &Options) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether everybody may ask at the ports of a router, as far as their names show.
+/// Checks that the entry points of a router are public, judging by their names.
 ///
 /// # Errors
 /// If none of them is known to be public.

@@ -1,4 +1,4 @@
-//! What Traefik's middlewares mean here.
+//! Translates Traefik's middlewares into steps of the HTTP proxy.
 
 mod headers;
 
@@ -16,24 +16,24 @@ const MAX_CHAIN: usize = 8;
 pub(super) enum Meaning {
     /// The HTTP proxy has an equivalent step.
     Step(HttpStep),
-    /// Requests are sent to HTTPS, which the door does by itself.
+    /// Redirects requests to HTTPS, which the HTTP proxy does anyway.
     ToHttps,
-    /// Answers are made smaller.
+    /// Compresses responses.
     Compress,
     /// Ignored without harm; the text is a note for the user.
     Nothing(String),
 }
 
-/// The middlewares of all services of a file, by name: each may be used by any of them.
+/// The middlewares of all services of a file, by name. Any service may use any of them.
 #[derive(Debug, Default)]
 pub(in super::super) struct Middlewares {
     known: BTreeMap<String, Options>,
-    /// Where the services of the labels are asked: `http://NAME:PORT`.
+    /// The address of each service that the labels define: `http://NAME:PORT`.
     services: BTreeMap<String, String>,
 }
 
 impl Middlewares {
-    /// Those that these services define.
+    /// Collects the middlewares that these services define.
     pub(in super::super) fn of<'s>(
         services: impl Iterator<Item = (&'s ServiceKey, &'s ServiceSpec)>,
     ) -> Self {
@@ -51,8 +51,8 @@ impl Middlewares {
         all
     }
 
-    /// Adds those that services of other projects define and these do not. Returns whose each is. A name that several
-    /// namespaces have is nobody's: one of them may let everybody in.
+    /// Adds the middlewares that only services of other projects define. Returns the service that defines each. A name
+    /// that several namespaces define is not borrowed, because one of the definitions may allow all clients.
     pub(in super::super) fn borrow<'s>(
         &mut self,
         others: impl Iterator<Item = (&'s ServiceKey, &'s ServiceSpec)>,
@@ -80,7 +80,7 @@ impl Middlewares {
         owners
     }
 
-    /// What one means; an error when it may keep people out, and cannot here.
+    /// Translates a middleware. Fails if it is unsupported and may restrict access.
     pub(super) fn meaning(&self, name: &str) -> Result<Vec<Meaning>, String> {
         self.follow(name, 0)
     }
@@ -122,7 +122,7 @@ impl Middlewares {
         Ok(all)
     }
 
-    /// One of a kind with its options.
+    /// Translates one middleware of the given kind with its options.
     fn read(&self, name: &str, kind: &str, options: &Options) -> Result<Vec<Meaning>, String> {
         let text = |option: &str| options.get(option).cloned().unwrap_or_default();
         let is_true = |option: &str| {
@@ -168,8 +168,8 @@ impl Middlewares {
             "compress" if flag(&text("")) == Some(false) => return Ok(Vec::new()),
             "compress" => return Ok(vec![Meaning::Compress]),
             "ratelimit" | "inflightreq" | "buffering" => return limit(name, kind, options),
-            // The door does these by itself: it sends what can be sent again to another replica, and leaves replicas
-            // alone that fail.
+            // The HTTP proxy does these anyway: it retries on another replica the requests that can be resent, and
+            // avoids replicas that fail.
             "retry" | "circuitbreaker" | "contenttype" => return Ok(Vec::new()),
             "grpcweb" | "redirectscheme" => {
                 let text = format!("the middleware '{name}' ({kind}) was ignored");
@@ -264,7 +264,7 @@ fn limit(name: &str, kind: &str, options: &Options) -> Result<Vec<Meaning>, Stri
                 period_ms: duration_ms(period).or_else(|_| duration_ms(&format!("{period}s")))?,
                 burst: small(number("burst")?).max(1),
             };
-            // Traefik has no limit then.
+            // For Traefik, an average of 0 means no limit.
             if number("average")? > 0 {
                 all.push(Meaning::Step(step));
             }
@@ -296,7 +296,7 @@ fn limit(name: &str, kind: &str, options: &Options) -> Result<Vec<Meaning>, Stri
     Ok(all)
 }
 
-/// The address of a service as other namespaces write it.
+/// Qualifies the address of a service with its namespace, for use from other namespaces.
 fn in_namespace(address: &str, namespace: &str) -> String {
     match HttpAddress::parse(address) {
         Some(parsed) if !parsed.host.contains('.') => {

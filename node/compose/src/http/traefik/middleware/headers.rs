@@ -7,7 +7,7 @@ use dunlin_state::model::HttpStep;
 use super::super::{Options, flag, list};
 use super::Meaning;
 
-/// Headers that are set, and those that options with names of their own stand for.
+/// Translates custom headers, and the named options that set specific headers.
 pub(super) fn headers(name: &str, options: &Options) -> Vec<Meaning> {
     let (mut request, mut response) = (BTreeMap::new(), BTreeMap::new());
     let mut notes = Vec::new();
@@ -42,7 +42,7 @@ pub(super) fn headers(name: &str, options: &Options) -> Vec<Meaning> {
                     sts.push_str("; preload");
                     None
                 }
-                // The door does this by itself.
+                // The HTTP proxy does this anyway.
                 "forcestsheader" | "sslredirect" | "sslforcehost" => None,
                 _ if flag(value) == Some(false) => None,
                 other => {
@@ -68,7 +68,7 @@ pub(super) fn headers(name: &str, options: &Options) -> Vec<Meaning> {
     notes
 }
 
-/// The step that shows browsers which other sites may ask, if there is one.
+/// The CORS step, if the options configure one.
 fn cors(options: &Options) -> Option<HttpStep> {
     let (mut preflight, mut response) = (BTreeMap::new(), BTreeMap::new());
     let joined =
