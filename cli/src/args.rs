@@ -1,4 +1,4 @@
-//! The words of the command line. Each command's own words stand with the command.
+//! The top-level command line. Each command's arguments are defined in that command's module.
 
 use clap::{Args, Parser, Subcommand};
 
@@ -40,15 +40,15 @@ this folder; a node by its name, its id, or a unique beginning of its id.";
     propagate_version = false
 )]
 pub struct Cli {
-    /// What all commands understand.
+    /// Options that all commands accept.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What all commands understand.
+/// Options that all commands accept.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
@@ -61,13 +61,13 @@ pub struct Global {
         value_name = "URL"
     )]
     pub host: Option<String>,
-    /// The cluster to ask, by the name that `dunlin context add` gave it
+    /// The cluster to use, by the name given in `dunlin context add`
     #[arg(long, global = true, env = "DUNLIN_CONTEXT", value_name = "NAME")]
     pub context: Option<String>,
-    /// Answer in JSON
+    /// Print JSON
     #[arg(long, global = true)]
     pub json: bool,
-    /// Only this namespace; a project has one of its own name
+    /// Only this namespace; by default a project has a namespace of the same name
     #[arg(
         short,
         long,
@@ -79,8 +79,8 @@ pub struct Global {
 }
 
 impl Global {
-    /// The daemon to talk to, if one was named. An empty word names none: that is how a shell
-    /// unsets a variable for one command.
+    /// The daemon to talk to, if one was named. An empty value counts as none: that is how a shell unsets a variable
+    /// for one command.
     pub fn host(&self) -> Option<&str> {
         self.host.as_deref().filter(|host| !host.is_empty())
     }
@@ -89,7 +89,7 @@ impl Global {
         self.context.as_deref().filter(|name| !name.is_empty())
     }
 
-    /// The namespace of services that name none, if one was given.
+    /// The default namespace for unqualified service names, if one was given.
     pub fn namespace(&self) -> Option<&str> {
         self.namespace
             .as_deref()
@@ -97,27 +97,27 @@ impl Global {
     }
 }
 
-/// What to do.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the daemon of this host in the foreground
     Up(Box<up::UpArgs>),
     /// Add other hosts to the cluster over ssh: install the program there, start it, and join
     Add(add::AddArgs),
-    /// Have this host's daemon, which runs nothing yet, join a cluster
+    /// Join this host's daemon to a cluster; it must not run any services yet
     Join(join::JoinArgs),
-    /// Print a ticket with which another host can join
+    /// Print a ticket that lets another host join
     Ticket(ticket::TicketArgs),
     /// List the nodes
     #[command(visible_alias = "node")]
     Nodes(nodes::NodesArgs),
-    /// Create or change the services of a Compose file
+    /// Create or update the services of a Compose file
     Deploy(deploy::DeployArgs),
     /// Remove a project: its services, secrets and configs, and with --volumes its data
     Down(down::DownArgs),
-    /// Show what a deploy would change and where replicas would go, and do nothing
+    /// Show what a deploy would change and where replicas would go, without deploying
     Plan(plan::PlanArgs),
-    /// Show namespaces, and bound what the services of one may reserve
+    /// Show namespaces and limit the resources that their services may reserve
     #[command(visible_alias = "namespaces")]
     Namespace(namespace::NamespaceArgs),
     /// Create one service without a file
@@ -131,15 +131,15 @@ pub enum Command {
     Inspect(inspect::InspectArgs),
     /// Change how many replicas services have
     Scale(scale::ScaleArgs),
-    /// Stop services and keep them
+    /// Stop services without removing them
     Stop(stop::StopArgs),
     /// Start stopped services
     Start(start::StartArgs),
-    /// Restart services, one replica after the other, with the newest images of their tags
+    /// Restart services one replica at a time, with the newest images of their tags
     Restart(restart::RestartArgs),
     /// Remove services
     Rm(rm::RmArgs),
-    /// Manage secrets: sealed to the nodes that need them, and files in memory there
+    /// Manage secrets: encrypted for the nodes that need them, and mounted there from memory
     #[command(visible_alias = "secrets")]
     Secret(item::ItemArgs),
     /// Manage configs: files that every member may read
@@ -147,84 +147,84 @@ pub enum Command {
     Config(item::ItemArgs),
     /// Log in to a registry, so that nodes can fetch private images
     Login(login::LoginArgs),
-    /// Remove the login to a registry
+    /// Remove a registry login
     Logout(logout::LogoutArgs),
-    /// Run jobs, list their runs, show what they write, cancel them
+    /// Run jobs, list their runs, show their logs, cancel them
     #[command(visible_alias = "jobs")]
     Job(job::JobArgs),
-    /// Show what replicas write
+    /// Show the logs of replicas
     Logs(logs::LogsArgs),
     /// Notify people when something is wrong: by webhook, mail, ntfy, Slack, Discord, Telegram or Gotify
     #[command(visible_alias = "alerts")]
     Alert(alert::AlertArgs),
     /// Send logs to syslog, Loki or OpenTelemetry
     Ship(ship::ShipArgs),
-    /// Show what replicas use
+    /// Show the resource usage of replicas
     Stats(stats::StatsArgs),
-    /// Run a command beside a replica, wherever that runs
+    /// Run a command in a replica, on any node
     Exec(exec::ExecArgs),
     /// Copy files between this host and replicas
     Cp(cp::CpArgs),
-    /// List and remove images on the disks of nodes, and push some without a registry
+    /// List and remove images on nodes, and push images without a registry
     Image(image::ImageArgs),
-    /// Update services when their images were pushed, by a call of a forge or a script
+    /// Let a Git forge or a script update services after pushing their images
     Webhook(webhook::WebhookArgs),
-    /// List, inspect and remove volumes, and bring their data elsewhere
+    /// List, inspect and remove volumes, and move their data
     Volume(volume::VolumeArgs),
-    /// Save volumes and restore them, also when all nodes are lost
+    /// Back up and restore volumes, even after all nodes are lost
     #[command(visible_alias = "backups")]
     Backup(backup::BackupArgs),
-    /// Save all services, secrets and configs in a sealed file, and take them over from one
+    /// Save all services, secrets and configs to an encrypted file, or restore them from one
     State(state::StateArgs),
     /// Explain a service's state and why each node can or cannot run it
     Explain(explain::ExplainArgs),
-    /// Show who changed what about a service, also edits that lost
+    /// Show a service's change history with authors, including edits that lost a conflict
     History(history::HistoryArgs),
-    /// Show what differs between two specifications of a service
+    /// Show the differences between two revisions of a service
     Diff(diff::DiffArgs),
-    /// Show how far an update is, pause it, resume it, promote or abort it
+    /// Show a rollout's progress, or pause, resume, promote or abort it
     Rollout(rollout::RolloutArgs),
-    /// Go back to an earlier specification of a service, or bring back what was removed
+    /// Return a service to an earlier revision, or bring back a removed service
     Rollback(rollout::RollbackArgs),
-    /// Show where this node's proxies and DNS lead now, and which replicas they do not use and why
+    /// Show where this node's proxies and DNS send traffic, and which replicas they skip and why
     Routes(routes::RoutesArgs),
-    /// Print what this node counts, as Prometheus reads it
+    /// Print this node's metrics in Prometheus format
     Metrics(metrics::MetricsArgs),
-    /// Show what the node saw happen
+    /// Show the events that the node has recorded
     Events(events::EventsArgs),
-    /// Open the panel in a browser: the cluster in pages, with the rights that you have
+    /// Open the cluster's web panel in a browser, with your permissions
     Panel(panel::PanelArgs),
-    /// Hand a node's replicas to others and give it no new ones
+    /// Move a node's replicas to other nodes and place no new ones on it
     Drain(drain::DrainArgs),
-    /// Give a node no new replicas; it keeps what it has
+    /// Place no new replicas on a node; its running replicas stay
     Cordon(cordon::CordonArgs),
     /// Let a cordoned or drained node take replicas again
     Uncordon(cordon::UncordonArgs),
     /// Schedule maintenance windows: nodes are drained for them and come back by themselves
     Maintenance(maintenance::MaintenanceArgs),
-    /// Move replicas that run so that nodes are evenly used, or show what would move
+    /// Move running replicas to even out the load on nodes, or show what would move
     Rebalance(rebalance::RebalanceArgs),
-    /// Change the labels that the cluster gives a node
+    /// Change the labels that the cluster assigns to a node
     Label(label::LabelArgs),
-    /// Remove a node from the cluster for good: its key is refused from then on
+    /// Remove a node from the cluster permanently: its key is refused from then on
     Remove(remove::RemoveArgs),
-    /// Show who changed what, with which key
+    /// Show the audit log: each change with its author and signing key
     Audit(audit::AuditArgs),
     /// Move the cluster's root key to a safe place and back
     Root(root::RootArgs),
-    /// Take this node out of its cluster for good and end its daemon
+    /// Take this node out of its cluster permanently and stop its daemon
     Leave(leave::LeaveArgs),
-    /// Ask a node's DNS server, or have this host ask it
+    /// Query a node's DNS server, or configure this host to use it
     Dns(dns::DnsArgs),
-    /// Check how well this node is set up
+    /// Check this node's setup for problems
     Doctor(doctor::DoctorArgs),
-    /// Show a cluster at work on this host, with a crash, and clean up
+    /// Run a demo cluster on this host, show it recover from a crash, and clean up
     Demo(DemoArgs),
     /// Serve HTTP and say which replica answers; a workload for demos and tests
     Whoami(WhoamiArgs),
-    /// Manage the clusters that are asked from this host
+    /// Manage the clusters that this host can connect to
     Context(context::ContextArgs),
-    /// Have this host start the daemon at boot: program, systemd unit, manual pages, completions
+    /// Install the daemon to start at boot: program, systemd unit, manual pages, completions
     Install(install::InstallArgs),
     /// Write the manual pages
     Man(man::ManArgs),
@@ -236,15 +236,15 @@ pub enum Command {
     Images(images::ImagesArgs),
     /// Show where a service's ports are published
     Port(port::PortArgs),
-    /// Manage the project of a Compose file, in the words of `docker compose`
+    /// Manage the project of a Compose file with the syntax of `docker compose`
     Compose(compose::ComposeArgs),
-    /// Manage projects, in the words of `docker stack`
+    /// Manage projects with the syntax of `docker stack`
     Stack(stack::StackArgs),
-    /// Manage services, in the words of `docker service`
+    /// Manage services with the syntax of `docker service`
     Service(Box<service::ServiceArgs>),
-    /// Manage the cluster, in the words of `docker swarm`
+    /// Manage the cluster with the syntax of `docker swarm`
     Swarm(swarm::SwarmArgs),
-    /// What the systemd unit runs when the daemon starts and stops
+    /// Hooks that the systemd unit runs when the daemon starts and stops
     #[command(hide = true)]
     Systemd(systemd::SystemdArgs),
 }

@@ -78,7 +78,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 pub(crate) use show::unique;
 
-/// Runs a command that needs a daemon, as the command line has it.
+/// Runs a parsed command that needs a daemon.
 pub async fn run(command: Command, context: &mut Context) -> Result<Exit, Failure> {
     match dispatch(command, context).await {
         Err(failure) => Err(context.with_near_names(failure).await),
@@ -86,7 +86,7 @@ pub async fn run(command: Command, context: &mut Context) -> Result<Exit, Failur
     }
 }
 
-/// A command's future is large, and commands of Docker run others: made here, it leaves the stack.
+/// Boxes the command's future to keep it off the stack: it is large, and Docker-style commands run other commands.
 fn dispatch(
     command: Command,
     context: &mut Context,

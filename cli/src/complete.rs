@@ -1,8 +1,8 @@
-//! What a shell offers when Tab is pressed: commands, flags and their values, and the names of services,
-//! nodes, volumes and the like, as the daemon knows them at that moment.
+//! Tab completion for shells: commands, flags and their values, and the current names of services, nodes, volumes and
+//! the like from the daemon.
 //!
-//! The shells' scripts (`scripts/`) call this program with the words so far. What may stand next is decided by
-//! the definition of the command line alone, so that a new command or flag is offered without a word here.
+//! The shell scripts (`scripts/`) call this program with the words typed so far. Completions come from the command-line
+//! definition alone, so a new command or flag needs no change here.
 
 mod names;
 #[cfg(test)]
@@ -30,10 +30,10 @@ enum Next {
     File,
 }
 
-/// Prints what may stand in the place of the last word, one a line, each with what it means after a tab.
+/// Prints the completions of the last word, one per line, each followed by a tab and its description.
 pub(crate) fn run(words: &[String], out: &mut Output) -> Result<(), Failure> {
     let mut command = Cli::command();
-    // Hands the global options down.
+    // Propagates the global options.
     command.build();
     let (before, last) = match words.split_last() {
         Some((last, before)) => (before, last.as_str()),
@@ -65,7 +65,7 @@ fn next(root: &Command, before: &[String], last: &str) -> Next {
     let mut path: Vec<&str> = Vec::new();
     let mut waits: Option<&Arg> = None;
     let (mut position, mut only_positions) = (0, false);
-    // Bash takes `--flag=value` apart.
+    // Bash splits `--flag=value` at the `=`.
     for word in before.iter().filter(|word| *word != "=") {
         if waits.take().is_some() {
             continue;
@@ -99,7 +99,7 @@ fn next(root: &Command, before: &[String], last: &str) -> Next {
     }
     let mut positions: Vec<&Arg> = command.get_positionals().collect();
     positions.sort_by_key(|arg| arg.get_index());
-    // The last one may be given many times.
+    // The last positional argument may repeat.
     let arg = positions.get(position).or_else(|| {
         let last = positions.last();
         last.filter(|arg| {
@@ -117,7 +117,7 @@ fn takes_value(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::Set | ArgAction::Append)
 }
 
-/// The flag of a word: its last letter where several stand together.
+/// The flag that a word names; of combined short flags, the last.
 fn flag<'c>(command: &'c Command, word: &str) -> Option<&'c Arg> {
     let name = word.split('=').next().unwrap_or(word);
     let mut all = command.get_arguments();

@@ -1,4 +1,4 @@
-//! What every command works with: the node to ask, the namespace, the output.
+//! The state that every command uses: the client, the namespace and the output.
 
 pub(crate) mod names;
 
@@ -12,23 +12,22 @@ use crate::environment::variable;
 use crate::output::Output;
 
 pub struct Context {
-    /// The node to ask.
+    /// The client for the connected node.
     pub client: Client,
-    /// Whether answers are for programs.
+    /// Whether to print JSON.
     pub json: bool,
-    /// The namespace of names that name none, if one was given.
+    /// The namespace for unqualified names, if one was given.
     pub namespace: Option<String>,
-    /// Services that the command line names, and how.
+    /// The services named on the command line, each with the text that the user typed.
     pub named: Vec<(ServiceKey, String)>,
-    /// Namespaces whose services this command calls by their plain names.
+    /// The namespaces that this command leaves out when it prints service names.
     pub plain: BTreeSet<String>,
-    /// Where words go.
+    /// Standard output and standard error.
     pub out: Output,
 }
 
-/// Where the daemon of this user listens when nobody says otherwise: `/run/dunlin/api.sock` for
-/// root, `dunlin/api.sock` in the user's runtime directory, or in their data directory where there
-/// is none (cron, containers).
+/// The default socket of this user's daemon: `/run/dunlin/api.sock` for root, else `dunlin/api.sock` in the user's
+/// runtime directory, or in the data directory if there is no runtime directory (cron, containers).
 pub fn default_socket() -> PathBuf {
     let root = rustix::process::geteuid().is_root();
     socket_for(
@@ -38,7 +37,7 @@ pub fn default_socket() -> PathBuf {
     )
 }
 
-/// Where the daemon of this user keeps its state when nobody says otherwise.
+/// The default data directory of this user's daemon.
 pub fn default_data_dir() -> PathBuf {
     let root = rustix::process::geteuid().is_root();
     data_dir_for(

@@ -1,5 +1,5 @@
-//! Clusters that this user deals with from afar, as Docker's contexts: a name for an address, a
-//! key, and the certificate that the cluster gave to it.
+//! The remote clusters of this user, like Docker's contexts: a name for an address, a key, and the certificate that the
+//! cluster issued for that key.
 //!
 //! ```text
 //! $XDG_CONFIG_HOME/dunlin/          0700
@@ -7,7 +7,7 @@
 //!   contexts/NAME.json              0600, because it holds the key
 //! ```
 //!
-//! A file is written next to its place, synced and renamed, so that a crash leaves the old one.
+//! Each file is written under a temporary name, synced and renamed, so that a crash leaves the old file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -53,7 +53,7 @@ pub enum ContextError {
 
 #[derive(Debug, Clone)]
 pub struct Remote {
-    /// One of its nodes.
+    /// One of the cluster's nodes.
     pub host: Host,
     /// The user's key in that cluster.
     pub key: SecretKey,
@@ -79,8 +79,7 @@ pub struct Contexts {
 }
 
 impl Contexts {
-    /// Those in the user's configuration directory: `$XDG_CONFIG_HOME/dunlin`, else
-    /// `~/.config/dunlin`.
+    /// The contexts in the user's configuration directory: `$XDG_CONFIG_HOME/dunlin`, else `~/.config/dunlin`.
     pub fn of_user() -> Self {
         let config = variable("XDG_CONFIG_HOME").map(PathBuf::from);
         let config = config.filter(|directory| directory.is_absolute());
@@ -95,7 +94,7 @@ impl Contexts {
         Self { directory }
     }
 
-    /// The names, in order, without the local one.
+    /// The sorted context names, without the local context.
     pub fn names(&self) -> Result<Vec<String>, ContextError> {
         let directory = self.directory.join("contexts");
         let entries = match fs::read_dir(&directory) {
@@ -180,7 +179,7 @@ impl Contexts {
         write(&path, &text)
     }
 
-    /// Removes one. If it was in use, the local daemon is from now on.
+    /// Removes a context. If it was current, the local daemon becomes current.
     pub fn remove(&self, name: &str) -> Result<(), ContextError> {
         let path = self.path(name)?;
         match fs::remove_file(&path) {
@@ -196,7 +195,7 @@ impl Contexts {
         Ok(())
     }
 
-    /// The file of a name; names are checked before they become a path.
+    /// The path of a context's file. The name is validated first.
     fn path(&self, name: &str) -> Result<PathBuf, ContextError> {
         if name == LOCAL {
             return Err(ContextError::Local);

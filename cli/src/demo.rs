@@ -1,25 +1,24 @@
-//! `dunlin demo`: a cluster on this host, shown at work and cleaned up again.
+//! `dunlin demo`: runs a cluster on this host, shows it at work, and cleans up.
 //!
-//! It starts daemons of this very program on loopback addresses of their own, deploys
-//! `examples/hello/compose.yaml`, calls each replica, kills a daemon together with its workloads as
-//! a power cut would, measures how soon the others notice and replace what was lost, and scales up.
-//! After each step it asks every living daemon for the service's name and calls its published port.
-//! It needs no root and no Docker, and speaks to the daemons only as anyone else would: through
-//! their command line and the typed client.
+//! The demo starts daemons of this program on separate loopback addresses, deploys `examples/hello/compose.yaml`, calls
+//! each replica, kills a daemon together with its workloads as a power cut would, measures how soon the other daemons
+//! notice and replace the lost replicas, and scales up. After each step it resolves the service's name at every
+//! surviving daemon and calls its published port. It needs neither root nor Docker, and uses only the daemons' public
+//! interfaces: their command line and the typed client.
 //!
-//! - `layout`: where everything is: directories, addresses, command lines (pure).
-//! - `daemons`: starts the daemons, kills one, ends them all.
-//! - `processes`: finds and ends every process of a directory, also those whose parent is gone.
-//! - `plan`: what is deployed, and whom to kill (pure).
-//! - `story`: the steps and what they measure; `story/reach` asks and calls through each daemon.
+//! - `layout`: directories, addresses and command lines (pure).
+//! - `daemons`: starts the daemons, kills one, stops them all.
+//! - `processes`: finds and kills every process of a directory, including orphans.
+//! - `plan`: the service to deploy and the daemon to kill (pure).
+//! - `story`: the steps and their measurements; `story/reach` resolves and calls through each daemon.
 //! - `call`: one HTTP request to a replica, or through a published port.
-//! - `resolve`: one question to a daemon's DNS server.
-//! - `report`: what a person or a program gets to read.
-//! - `watch`: a process that cleans up should the demo itself be killed.
+//! - `resolve`: one query to a daemon's DNS server.
+//! - `report`: the output, as text or JSON.
+//! - `watch`: a process that cleans up if the demo itself is killed.
 //!
-//! Cleaning up does not depend on how the story ended. Whatever happens, also on Ctrl-C, SIGTERM,
-//! SIGHUP or a panic, [`daemons::Daemons`] is dropped, and that ends all processes of its directory and
-//! removes it. After SIGKILL the watch does the same.
+//! Cleanup does not depend on how the demo ended. In every case, including Ctrl-C, SIGTERM, SIGHUP and a panic,
+//! [`daemons::Daemons`] is dropped, which kills all processes of its directory and removes the directory. After SIGKILL
+//! the watch process does the same.
 
 mod call;
 mod containers;
@@ -59,7 +58,7 @@ const MAX_NODES: i64 = 50;
 /// Most replicas. Each is a process or two.
 const MAX_REPLICAS: i64 = 500;
 
-/// Words of `dunlin demo`.
+/// Arguments of `dunlin demo`.
 #[derive(Debug, Clone, Args)]
 pub struct DemoArgs {
     /// How many daemons to start
@@ -68,19 +67,19 @@ pub struct DemoArgs {
     /// How many replicas to deploy
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=MAX_REPLICAS))]
     pub replicas: u32,
-    /// What starts the replicas: process, docker or auto
+    /// The runtime that starts the replicas: process, docker or auto
     #[arg(long, default_value = "process", value_parser = runtime)]
     pub runtime: RuntimeKind,
     /// The image for --runtime docker; this program is mounted into it
     #[arg(long, default_value = "debian:stable-slim", value_name = "IMAGE")]
     pub image: String,
-    /// Leave the cluster running and say where it is
+    /// Leave the cluster running and print where it is
     #[arg(long)]
     pub keep: bool,
-    /// End a cluster that --keep left running in this directory
+    /// Stop a cluster that --keep left running in this directory
     #[arg(long, value_name = "DIR", exclusive = true)]
     pub end: Option<PathBuf>,
-    /// The same as soon as standard input ends: how a demo is cleaned up that was killed
+    /// Like --end, but once standard input closes; cleans up after a demo that was killed
     #[arg(long, value_name = "DIR", exclusive = true, hide = true)]
     pub end_after: Option<PathBuf>,
 }
@@ -121,7 +120,7 @@ enum DemoError {
     Example(String),
     #[error("docker: {0}")]
     Docker(String),
-    /// A published port did not do its duty, though everything was in place.
+    /// Calls through a published port failed although the service was ready.
     #[error("{failed} of {calls} calls through the published port failed")]
     FailedCalls { failed: u32, calls: u32 },
     #[error("cannot write the output: {0}")]
@@ -133,7 +132,7 @@ enum Ending {
     Interrupted,
 }
 
-/// Shows it all. The exit code is 0 when everything happened as it should.
+/// Runs the demo. The exit code is 0 if every step succeeded.
 pub fn run(args: &DemoArgs, json: bool, output: &mut Output) -> Result<Exit, Failure> {
     if let Some(directory) = &args.end {
         return end(directory, output);
@@ -165,9 +164,9 @@ pub fn run(args: &DemoArgs, json: bool, output: &mut Output) -> Result<Exit, Fai
         }
         Err(error) => (Ending::Finished(Err(error)), None),
     };
-    // The daemons has been dropped: whatever it started is gone.
+    // `Daemons` has been dropped, so every process that it started is gone.
     if let Ending::Finished(Err(DemoError::Output(error))) = ending {
-        // There is no reader for a report.
+        // The output is broken, so no report can be printed.
         return Err(error.into());
     }
     reporter.finish(&ending, kept.as_ref())?;
@@ -178,7 +177,7 @@ pub fn run(args: &DemoArgs, json: bool, output: &mut Output) -> Result<Exit, Fai
     })
 }
 
-/// Resolves when a person or a service manager wants it to end.
+/// Resolves on SIGINT, SIGTERM or SIGHUP.
 fn interruption() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut interrupt = signal(SignalKind::interrupt())?;

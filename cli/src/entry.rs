@@ -1,4 +1,4 @@
-//! From the process's arguments to its exit code.
+//! The entry point: parses the process's arguments, runs the command and returns the exit code.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -41,7 +41,7 @@ pub fn main() -> ExitCode {
             .iter()
             .map(|w| w.to_string_lossy().into_owned())
             .collect();
-        // Whoever presses Tab is shown no errors.
+        // Tab completion shows no errors.
         let _shown = complete::run(&line, &mut Output::of_process());
         return ExitCode::SUCCESS;
     }
@@ -49,8 +49,7 @@ pub fn main() -> ExitCode {
     let cli = match parse(&words) {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version go to standard output and are a success; a reader that is gone is
-            // no reason to fail.
+            // Help and version go to standard output and are a success; a closed pipe is no reason to fail.
             let _ = match instead(&error, &words) {
                 Some(answer) => Output::of_process().note(answer),
                 None => error.print(),
@@ -83,7 +82,7 @@ fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
     Cli::from_arg_matches(&matches)
 }
 
-/// `up -d` is what Docker Compose does; the daemon, which `up` runs, has no such flag.
+/// Turns `up -d` into `compose up -d`: plain `up` runs the daemon and has no such flag.
 fn as_meant(mut words: Vec<OsString>) -> Vec<OsString> {
     let is_up = words.get(1).is_some_and(|word| word == "up");
     let detaches = |word: &OsString| word == "-d" || word == "--detach";
@@ -93,7 +92,7 @@ fn as_meant(mut words: Vec<OsString>) -> Vec<OsString> {
     words
 }
 
-/// What does the same as a command of Docker that does not exist here.
+/// Suggests the replacement for a Docker command that Dunlin does not have.
 fn instead(error: &clap::Error, words: &[OsString]) -> Option<String> {
     let kind = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
@@ -161,8 +160,8 @@ fn context(global: &Global, out: Output) -> Result<Context, Failure> {
     })
 }
 
-/// The daemon that the words and the user's contexts name. A host of its own comes first; over TCP
-/// it is spoken to with the key of a context, so that any node of a cluster can be asked.
+/// Creates the client for the daemon that the options and the user's contexts name. An explicit host takes precedence.
+/// Over TCP it uses a context's key, so that any node of that cluster can be reached.
 pub(crate) fn client(global: &Global, contexts: &Contexts) -> Result<Client, Failure> {
     let host: Option<Host> = global.host().map(str::parse).transpose()?;
     match host {
@@ -185,10 +184,10 @@ pub(crate) fn client(global: &Global, contexts: &Contexts) -> Result<Client, Fai
     }
 }
 
-/// The socket of this user's daemon, or of root's where that is the only one: it may be open to this user, and
-/// if not, the refusal says what to do.
+/// The socket of this user's daemon, or root's if only that exists: this user may have access to it, and otherwise the
+/// error says what to do.
 fn nearest(own: PathBuf, of_root: &Path) -> PathBuf {
-    // What may not be looked at is there.
+    // A path that this user may not inspect is assumed to exist.
     let is_there = |path: &Path| path.try_exists().unwrap_or(true);
     match !is_there(&own) && is_there(of_root) {
         true => of_root.to_owned(),
@@ -196,7 +195,7 @@ fn nearest(own: PathBuf, of_root: &Path) -> PathBuf {
     }
 }
 
-/// No context is in use; if one is for this very host, its key is meant.
+/// With no context in use, takes the key of a context for exactly this host, if there is one.
 fn with_key_for(host: Host, contexts: &Contexts) -> Result<Client, Failure> {
     for name in contexts.names()? {
         if let Ok(remote) = contexts.get(&name)
@@ -205,7 +204,7 @@ fn with_key_for(host: Host, contexts: &Contexts) -> Result<Client, Failure> {
             return Ok(Client::new(host).with_credentials(remote.credentials()?));
         }
     }
-    // Says that a key is missing, and how to get one.
+    // This client's first request reports that a key is missing, and how to get one.
     Ok(Client::new(host))
 }
 

@@ -1,7 +1,7 @@
-//! Variables that say where a user's files are.
+//! Environment variables that locate a user's files.
 //!
-//! Whatever reads such files asks here, so that unit tests have no home: they read and change nothing of the
-//! person who runs them.
+//! All code that reads such files gets the variables here. Unit tests see none of them, so they never read or change
+//! the files of the user who runs them.
 
 use std::ffi::OsString;
 

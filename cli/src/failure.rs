@@ -9,44 +9,44 @@ use thiserror::Error;
 
 use crate::contexts::ContextError;
 
-/// Why a command failed. Whether anything changed is up to the command; a usage error means that
-/// the node was not asked.
+/// Why a command failed. Whether anything changed depends on the command; after a usage error no request was sent to
+/// the node.
 #[derive(Debug, Error)]
 pub enum Failure {
-    /// The words on the command line, or the file they name, make no sense.
+    /// Invalid arguments or an invalid file.
     #[error("{message}")]
     Usage {
-        /// What is wrong.
+        /// The problem.
         message: String,
-        /// What would be right.
+        /// How to correct it.
         hint: Option<String>,
     },
-    /// The node could not be asked, or said no.
+    /// The node was unreachable or refused the request.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// Refused here, before anything changed.
+    /// Refused by the client, before anything changed.
     #[error("{message}")]
     Refused {
-        /// Why.
+        /// The reason.
         message: String,
-        /// What to do.
+        /// How to proceed.
         hint: Option<String>,
     },
-    /// The contexts of this user.
+    /// Reading or changing the user's contexts failed.
     #[error(transparent)]
     Context(#[from] ContextError),
-    /// The answer could not be shown.
+    /// Writing the output failed.
     #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
-    /// Something of this host failed.
+    /// An operation on this host failed.
     #[error("{message}: {source}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         message: String,
-        /// The system's word.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The daemon, or another part that runs in this process, ended badly and says why.
+    /// The daemon, or another component in this process, failed with this message.
     #[error("{0}")]
     Ended(String),
 }
@@ -82,7 +82,7 @@ impl Failure {
                 ContextError::Exists(_) | ContextError::Open { .. } => Exit::Refused,
                 ContextError::Damaged { .. } | ContextError::Io { .. } => Exit::Failed,
             },
-            // Whoever read the output has seen enough: `dunlin ps | head -1` is no failure.
+            // The reader closed the pipe: `dunlin ps | head -1` is no failure.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
             Self::Output(_) | Self::System { .. } | Self::Ended(_) => Exit::Failed,
         }
@@ -92,7 +92,7 @@ impl Failure {
         self.exit() == Exit::Ok
     }
 
-    /// The failure as the API writes failures, for `--json`.
+    /// The failure in the API's error format, for `--json`.
     pub fn body(&self) -> ErrorBody {
         let code = match self {
             Self::Usage { .. } => ErrorCode::BadRequest,

@@ -1,8 +1,8 @@
-//! `dunlin --help`: commands in groups, those of a first day on top.
+//! `dunlin --help`: lists commands in groups, starting with those that a new user needs.
 
 use clap::Command;
 
-/// Each command is in one of them, in the order in which one meets it.
+/// Each command is in exactly one group, in the order in which a user needs them.
 const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Commands of the first day",
@@ -68,7 +68,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
 /// Shows the subcommands of the help text in groups.
 pub(crate) fn grouped(command: Command) -> Command {
     let groups = text(&command);
-    // The list without groups would come once more with the options.
+    // Hide clap's own ungrouped list, which would be printed again with the options.
     command
         .mut_subcommands(|one| one.hide(true))
         .help_template(format!(
@@ -86,7 +86,7 @@ fn text(command: &Command) -> String {
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about);
             let about = about.map(ToString::to_string);
-            // Clap adds this one when it parses.
+            // Clap adds the `help` command only when it parses.
             let about = about.unwrap_or_else(|| "Show the help of a command".to_owned());
             text.push_str(&format!("  {name:widest$}  {about}\n"));
         }

@@ -1,7 +1,7 @@
-//! Standard input, read while other things happen, and the terminal that it may be.
+//! Reads standard input in the background, and controls the terminal if standard input is one.
 //!
-//! Reading it blocks, so a thread does it; one that waits for a key could not be ended, so the
-//! thread waits for either the key or the end of a pipe that this side holds.
+//! Reads block, so a thread does them. A thread blocked in a read could not be stopped, so it polls both standard input
+//! and a pipe that [`Keyboard`] closes on drop.
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 
 /// Bytes read at once.
 const PIECE: usize = 16 * 1024;
-/// Most pieces that wait to be sent.
+/// The most chunks that wait to be sent.
 const WAITING: usize = 4;
 
-/// Standard input. Dropping it ends the reading.
+/// Standard input. Dropping this stops the reader thread.
 pub(crate) struct Keyboard {
     pieces: Option<mpsc::Receiver<Bytes>>,
     wake: Option<OwnedFd>,
@@ -38,7 +38,7 @@ impl Keyboard {
         })
     }
 
-    /// What was typed or piped; `None` at the end.
+    /// The next chunk of input; `None` at the end.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         self.pieces.as_mut()?.recv().await
     }
@@ -46,11 +46,11 @@ impl Keyboard {
 
 impl Drop for Keyboard {
     fn drop(&mut self) {
-        // In this order: neither a full queue nor a missing key may hold the thread.
+        // Close both before joining, so that the thread blocks neither on a full queue nor on input.
         self.pieces = None;
         self.wake = None;
         if let Some(thread) = self.thread.take() {
-            // It has no result.
+            // The thread has no result.
             let _ended = thread.join();
         }
     }
@@ -86,7 +86,7 @@ fn read(asleep: &OwnedFd, to: &mpsc::Sender<Bytes>) {
     }
 }
 
-/// The terminal hands on every key as it is, as long as this lives.
+/// Keeps the terminal in raw mode while this value lives.
 pub(crate) struct Raw(Termios);
 
 impl Raw {
@@ -102,7 +102,7 @@ impl Raw {
 
 impl Drop for Raw {
     fn drop(&mut self) {
-        // A terminal that has gone needs nothing.
+        // Fails only if the terminal is gone.
         let _gone = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
     }
 }

@@ -1,10 +1,8 @@
-//! What the `dunlin` binary is made of, as a library so that tests reach it: `main.rs` only calls
-//! [`main`].
+//! The code of the `dunlin` binary, as a library so that tests can use it: `main.rs` only calls [`main`].
 //!
-//! A command line becomes [`args::Cli`]; each command, in a file of its own under [`commands`],
-//! turns its words into calls of the typed client and the answers into a table or JSON. What they
-//! all need is in [`context::Context`]; how they fail is in [`failure`], with the exit codes of the
-//! API's contract.
+//! A command line is parsed into [`args::Cli`]. Each command has its own file under [`commands`], and turns its
+//! arguments into calls of the typed client and the responses into a table or JSON. [`context::Context`] holds the
+//! state that all commands share; [`failure`] defines their errors, with the exit codes of the API's contract.
 
 pub mod args;
 pub mod commands;

@@ -1,8 +1,7 @@
-//! Where a command's words go: plain text for pipes, tables that fit and colours for terminals.
+//! Command output: plain text for pipes, fitted tables and colours for terminals.
 //!
-//! A command never asks what it writes to. It fills a [`Table`] or prints lines, and here is
-//! decided how that looks. Both streams and the clock are passed in, so that tests read what people
-//! would see.
+//! A command never checks what it writes to. It fills a [`Table`] or prints lines, and this module decides the
+//! formatting. Both streams and the clock are passed in, so that tests can read what a user would see.
 
 mod human;
 mod safe;
@@ -29,13 +28,13 @@ pub struct Output {
 /// Capabilities of the output streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Look {
-    /// Columns of the terminal on standard output; `None` when it is no terminal.
+    /// The width of the terminal on standard output; `None` if it is not a terminal.
     pub width: Option<u16>,
-    /// Whether standard output is a terminal, which does what it reads.
+    /// Whether standard output is a terminal, which interprets control sequences.
     pub terminal: bool,
     /// Whether standard output takes colours (a terminal, and no `NO_COLOR`).
     pub colour: bool,
-    /// Whether standard error is a terminal, so that progress may move.
+    /// Whether standard error is a terminal, so that progress can be animated.
     pub live: bool,
 }
 
@@ -57,7 +56,7 @@ impl Output {
         Self::new(Box::new(stdout), Box::new(io::stderr()), look, wall_clock)
     }
 
-    /// Other streams and another clock, which gives milliseconds since the Unix epoch.
+    /// Creates an output with the given streams and clock. The clock returns milliseconds since the Unix epoch.
     pub fn new(
         out: Box<dyn Write + Send>,
         err: Box<dyn Write + Send>,
@@ -81,13 +80,13 @@ impl Output {
         (self.clock)()
     }
 
-    /// How long ago an instant of the cluster was, for people.
+    /// Formats how long ago a cluster timestamp was.
     pub fn age(&self, at: u64) -> String {
         age(self.now().saturating_sub(at))
     }
 
-    /// Prints a line of the result to standard output. Much of it was written by programs that run in the cluster: of
-    /// their control characters a terminal gets colours alone.
+    /// Prints a line of the result to standard output. Much of the text comes from programs in the cluster, so on a
+    /// terminal all control sequences except colours are replaced.
     pub fn line(&mut self, text: impl AsRef<str>) -> io::Result<()> {
         match self.look.terminal {
             true => writeln!(self.out, "{}", safe(text.as_ref())),
@@ -108,15 +107,15 @@ impl Output {
         }
     }
 
-    /// The answer as indented JSON.
+    /// Prints a value as indented JSON.
     pub fn json<T: Serialize + ?Sized>(&mut self, value: &T) -> io::Result<()> {
         serde_json::to_writer_pretty(&mut self.out, value)?;
         writeln!(self.out)
     }
 
-    /// One JSON object on one line, for streams.
+    /// Prints a value as JSON on one line, for streams.
     pub fn json_line<T: Serialize + ?Sized>(&mut self, value: &T) -> io::Result<()> {
-        // In one write, and by the serializer that requests are made with.
+        // Uses a single write, and the same serializer as requests.
         let mut line = serde_json::to_vec(value)?;
         line.push(b'\n');
         self.out.write_all(&line)?;

@@ -1,8 +1,7 @@
-//! Waiting until services are up to date, and reporting how far they are.
+//! Waits until services are up to date, and reports their progress.
 //!
-//! On a terminal each service has a line that moves; elsewhere a line is printed whenever something
-//! changed. A service that takes long gets its reason beside it. Nothing that happens here changes
-//! the cluster: whoever stops waiting leaves the work going on.
+//! On a terminal each service has a line that is updated in place; otherwise a line is printed for each change. A slow
+//! service also shows the reason. Nothing here changes the cluster: if the user stops waiting, the rollout continues.
 
 mod crashes;
 mod display;
@@ -26,37 +25,36 @@ use crate::failure::Failure;
 use crate::output::duration;
 use crate::words;
 
-/// Time between two questions at first: a person sees no shorter steps.
+/// The initial polling interval; a user would not notice a shorter one.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// Time between two questions once it is slow: an hour of waiting must not load a small host.
+/// The polling interval of a long wait: an hour of waiting must not load a small host.
 const ASK_EVERY_SLOWLY: Duration = Duration::from_millis(500);
 
-/// After so long a service that is not there gets its reason shown. Shorter waits are normal, and
-/// their reasons would only flicker.
+/// After this time, a service that is not ready shows its reason. Shorter waits are normal, and their reasons would
+/// only flicker.
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 
-/// A daemon that was there may be away for so long, as in a restart, before the waiting ends.
+/// How long a daemon that answered before may be unreachable, as in a restart, before the wait fails.
 const AWAY_FOR: Duration = Duration::from_secs(10);
 
-/// A service that was changed may be missing from answers for so long; later it has been removed.
+/// How long a changed service may be missing from responses before it counts as removed.
 const MISSING_FOR: Duration = Duration::from_secs(2);
 
-/// What is up to date has to stay so for this long before it counts: a program that ends at once runs
-/// for a moment too. Longer would only be felt; what fails later is shown by `dunlin ps`.
+/// How long services must stay up to date before the wait succeeds: a program that exits at once also runs for a
+/// moment. A longer time would only delay the user; `dunlin ps` shows later failures.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// A published port that no node can open is waited for so long: the listener of the service that had
-/// it before may just be closing.
+/// How long to wait for a published port that no node can open: the previous service's listener may just be closing.
 const PORT_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Words of commands that wait.
+/// Arguments of commands that wait.
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {
-    /// Do not wait until the change is carried out
+    /// Do not wait until the change has taken effect
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting after this time, with exit code 4; 0 waits for ever
+    /// Give up waiting after this time, with exit code 4; 0 waits forever
     #[arg(long, default_value = "10m", value_parser = words::duration, value_name = "DURATION")]
     pub timeout: Duration,
 }
@@ -80,7 +78,7 @@ impl Target {
         }
     }
 
-    /// This specification, so that an answer from before the change does not count.
+    /// Waits for this revision, so that older answers do not count.
     #[must_use]
     pub(crate) fn of_revision(mut self, revision: String) -> Self {
         self.revision = Some(revision);
@@ -101,8 +99,9 @@ impl Target {
         self
     }
 
-    /// Why what is waited for does not come. The fate of a rollout belongs to a deploy, and not to a start
-    /// or a change of the scale. Who has undone a rollout waits for what was there before.
+    /// Why the target will not be reached, if that is known. A halted or undone rollout matters to a deploy, but not to
+    /// a start or a scale change. After a rollback the target is the earlier revision, so the undone rollout is no
+    /// failure.
     fn why_in_vain<'p>(&self, progress: &'p ServiceProgress) -> Option<&'p String> {
         if self.revision.is_none() {
             return progress.stuck.as_ref().filter(|_| self.is_about(progress));
@@ -113,7 +112,7 @@ impl Target {
     }
 
     fn is_reached(&self, progress: &ServiceProgress) -> bool {
-        // Hooks belong to a deploy, and not to a start or a change of the scale.
+        // Only a deploy waits for hooks; a start or a scale change does not.
         let there = match self.revision {
             Some(_) => progress.converged && self.why_in_vain(progress).is_none(),
             None => progress.settled,
@@ -121,7 +120,7 @@ impl Target {
         there && self.is_about(progress)
     }
 
-    /// Whether all replicas are there, and a published port is what keeps callers away.
+    /// Whether all replicas are ready, but no node can open one of the published ports.
     fn lacks_port(&self, progress: &ServiceProgress) -> bool {
         let runs = progress.ready >= progress.wanted && progress.updated >= progress.wanted;
         runs && self.is_about(progress) && progress.closed_ports.iter().any(|p| p.everywhere)
@@ -172,8 +171,7 @@ pub(crate) async fn wait(
     }
 }
 
-/// Waits without a word until all is up to date, but not for longer than this. A daemon that does not answer
-/// is reported elsewhere.
+/// Waits silently until all targets are up to date, or until the timeout. An unreachable daemon is reported elsewhere.
 pub(crate) async fn reached(targets: &[Target], timeout: Duration, client: &Client) {
     let (began, query) = (Instant::now(), query(targets));
     while began.elapsed() < timeout {
@@ -213,9 +211,9 @@ struct Watch<'t> {
     newest: BTreeMap<ServiceKey, ServiceProgress>,
     display: Display,
     away_since: Option<Instant>,
-    /// Since when everything has been up to date, if it is.
+    /// Since when all targets have been up to date, if they are.
     reached: Option<Instant>,
-    /// Since when only published ports are in the way, if they are.
+    /// Since when published ports have been the only obstacle, if they are.
     closed: Option<Instant>,
     crashes: Crashes,
 }
@@ -305,14 +303,14 @@ impl<'t> Watch<'t> {
         known.any(|t| self.newest.get(&t.service).is_some_and(|p| p.wanted > 0))
     }
 
-    /// Whether all replicas have been ready for as long as their update policies want to see.
+    /// Whether all replicas have been ready for as long as their update policies require.
     fn is_proven(&self) -> bool {
         let mut known = self.targets.iter();
         known.all(|t| self.newest.get(&t.service).is_none_or(|p| p.proven))
     }
 
-    /// What will not come unless a person changes something is not waited for. Returns whether there is
-    /// any, and says why.
+    /// Reports a service that will not become ready unless the user acts. Returns whether there is one, which ends the
+    /// wait.
     fn check_halted(&self, context: &mut Context) -> Result<bool, Failure> {
         for target in self.targets {
             let progress = self.newest.get(&target.service);
@@ -334,7 +332,7 @@ impl<'t> Watch<'t> {
         Ok(false)
     }
 
-    /// The same of a service that runs and that nobody can reach: its port belongs to another program.
+    /// Like `check_halted`, for a running service that is unreachable because another program holds its port.
     fn check_ports(&mut self, context: &mut Context) -> Result<bool, Failure> {
         let lacking: Vec<(&Target, &ServiceProgress)> = self
             .targets
@@ -362,7 +360,7 @@ impl<'t> Watch<'t> {
         Ok(true)
     }
 
-    /// The same of programs that end as soon as they have started, and of updates that cannot begin.
+    /// Like `check_halted`, for programs that exit right after starting and for updates that cannot start.
     async fn check_crashes(&mut self, context: &mut Context) -> Result<bool, Failure> {
         if self.away_since.is_some() {
             return Ok(false);
@@ -446,7 +444,7 @@ impl<'t> Watch<'t> {
             return Ok(());
         }
         if exit != Exit::TimedOut {
-            // Why was said when it was found.
+            // The check that ended the wait has already printed the reason.
             return Ok(());
         }
         let after = duration(elapsed);
@@ -466,7 +464,7 @@ impl<'t> Watch<'t> {
         Ok(())
     }
 
-    /// What a person should know of services that are up to date.
+    /// Prints the notes about services that are up to date.
     fn report_notes(&self, context: &mut Context) -> Result<(), Failure> {
         for target in self.targets {
             let progress = self.newest.get(&target.service);
@@ -503,7 +501,7 @@ fn line(target: &Target, progress: &ServiceProgress, slow: bool) -> Line {
     }
 }
 
-/// The narrowest question that covers all targets.
+/// The narrowest query that covers all targets.
 fn query(targets: &[Target]) -> ConvergenceQuery {
     if let [one] = targets {
         return ConvergenceQuery {

@@ -1,4 +1,4 @@
-//! Questions on the terminal.
+//! Prompts on the terminal.
 
 use std::io::{self, BufRead as _, IsTerminal as _};
 
@@ -6,7 +6,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::failure::Failure;
 
-/// Asks without showing what is typed. `otherwise` says what to do where there is no terminal.
+/// Prompts without echoing the input. `otherwise` says what to do if there is no terminal.
 pub(crate) fn hidden(prompt: &str, otherwise: &str) -> Result<String, Failure> {
     let stdin = terminal(otherwise)?;
     let before = tcgetattr(&stdin).map_err(|e| failed(e.into()))?;

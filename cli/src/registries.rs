@@ -1,5 +1,5 @@
-//! The logins to registries that this user gave to Docker: `docker login` keeps them in `~/.docker/config.json`, or
-//! has a program of the system keep them.
+//! Reads this user's Docker registry logins. `docker login` stores them in `~/.docker/config.json`, or with a
+//! credential helper.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,16 +14,16 @@ use tokio::process::Command;
 
 use crate::environment::variable;
 
-/// Docker's own registry, as Docker writes it in its files and asks its programs for it.
+/// Docker Hub, as Docker names it in its files and to credential helpers.
 const DEFAULT_SERVER: &str = "https://index.docker.io/v1/";
 
-/// Time for a program that keeps logins: some ask the user to unlock a keyring.
+/// Timeout of a credential helper: some ask the user to unlock a keyring.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Bytes of the file, and of the answer of such a program, that are read.
+/// The most bytes read from the file or from a credential helper.
 const MOST: u64 = 1024 * 1024;
 
-/// What such a program calls the user when the secret is an identity token.
+/// The user name that a credential helper returns when the secret is an identity token.
 const TOKEN_USER: &str = "<token>";
 
 #[derive(Debug, Default, Deserialize)]
@@ -92,7 +92,8 @@ impl DockerLogins {
             };
             return ask(helper, server).await;
         }
-        // The file lists what a common program keeps, by the names that it knows.
+        // The file also lists the servers that the default credential helper stores, under the names that the helper
+        // uses.
         let mut listed = self.auths.iter();
         let Some((server, entry)) = listed.find(|(server, _)| is_wanted(server)) else {
             return Ok(None);
@@ -128,10 +129,10 @@ fn path() -> Option<PathBuf> {
     Some(folder.or_else(usual)?.join("config.json"))
 }
 
-/// Asks the program that keeps logins for the one to this server.
+/// Asks a credential helper for the login to this server.
 async fn ask(helper: &str, server: &str) -> Result<Option<RegistryLogin>, String> {
     let program = format!("docker-credential-{helper}");
-    // A name, never a path: the file says which of the user's programs, not what to run.
+    // Only a name, never a path: the file may choose among the user's helpers, but not run an arbitrary program.
     if helper.contains('/') {
         return Err(format!("'{program}' names no program"));
     }
@@ -151,7 +152,7 @@ async fn run(program: &str, server: &str) -> io::Result<Vec<u8>> {
         .kill_on_drop(true)
         .spawn()?;
     if let Some(mut input) = child.stdin.take() {
-        // One that knows at once that it has none does not read.
+        // A helper that has no logins may exit without reading.
         let _closed = input.write_all(server.as_bytes()).await;
     }
     let mut answer = Vec::new();
@@ -166,7 +167,7 @@ fn read(answer: &[u8]) -> Result<Option<RegistryLogin>, String> {
     let Ok(kept) = serde_json::from_slice::<Kept>(answer) else {
         let text = String::from_utf8_lossy(answer);
         let text = text.trim();
-        // It says so in words, which all such programs share.
+        // All credential helpers report a missing login with the same text.
         return match text.is_empty() || text.contains("credentials not found") {
             true => Ok(None),
             false => Err(text.chars().take(200).collect()),

@@ -1,4 +1,4 @@
-//! Files that open with a passphrase.
+//! Files that are encrypted with a passphrase.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -10,10 +10,10 @@ use dunlin_trust::SealedFile;
 use crate::failure::Failure;
 use crate::prompt;
 
-/// Fewer characters are guessed in no time, whatever the key derivation costs.
+/// The minimum passphrase length. Shorter ones are guessed quickly, however costly the key derivation.
 const SHORTEST: usize = 8;
 
-/// The passphrase for a file: from another file, the environment or the terminal. For a new one it is asked twice.
+/// Gets a file's passphrase from another file, the environment or the terminal. For a new file the prompt asks twice.
 pub(crate) fn passphrase(file: Option<&Path>, is_new: bool) -> Result<String, Failure> {
     let phrase = if let Some(file) = file {
         let text = fs::read_to_string(file);
@@ -42,7 +42,7 @@ fn ask(question: &str) -> Result<String, Failure> {
     prompt::hidden(question, otherwise)
 }
 
-/// Seals content into a new file, and reads it back.
+/// Encrypts content into a new file, and reads it back to verify it.
 pub(crate) fn write(path: &Path, passphrase: &str, content: &[u8]) -> Result<(), Failure> {
     let mut random = [0; 40];
     let source = fs::File::open("/dev/urandom")
@@ -67,7 +67,7 @@ pub(crate) fn write(path: &Path, passphrase: &str, content: &[u8]) -> Result<(),
     }
 }
 
-/// Opens a sealed file.
+/// Decrypts a file.
 pub(crate) fn read(path: &Path, passphrase: &str) -> Result<Vec<u8>, Failure> {
     let text = fs::read_to_string(path);
     let text = text.map_err(system(&format!("cannot read {}", path.display())))?;

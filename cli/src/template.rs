@@ -1,17 +1,17 @@
-//! `--format`: the templates of Go that people give Docker's commands, as far as these need them.
+//! `--format`: the subset of Go templates that users commonly pass to Docker's commands.
 //!
-//! `{{.Names}}` and `{{.State.Status}}` are values, `{{json .}}` is one as JSON. `table` before the template adds a
-//! head, and `json` alone prints each whole object.
+//! `{{.Names}}` and `{{.State.Status}}` print values, and `{{json .}}` prints a value as JSON. `table` before the
+//! template adds a header, and `json` alone prints each whole object.
 
 use serde_json::Value;
 
-/// The depth of names that no real object has.
+/// The maximum depth of a field path; no real object is this deep.
 const MAX_DEPTH: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template {
     parts: Vec<Part>,
-    /// Whether the rows have a head, and stand below each other.
+    /// Whether the rows get a header and aligned columns.
     pub(crate) table: bool,
 }
 
@@ -77,7 +77,7 @@ fn value(action: &str) -> Result<Part, String> {
 }
 
 impl Template {
-    /// One object as the template wants it; an error names the fields that there are.
+    /// Formats one object; an error lists the available fields.
     pub(crate) fn fill(&self, object: &Value) -> Result<String, String> {
         let mut out = String::new();
         for part in &self.parts {
@@ -96,7 +96,7 @@ impl Template {
         Ok(out)
     }
 
-    /// Objects line by line; those of a table under a head, in columns.
+    /// Formats objects one per line; a table gets a header and aligned columns.
     pub(crate) fn lines(&self, objects: &[Value]) -> Result<Vec<String>, String> {
         let rows = objects.iter().map(|object| self.fill(object));
         let mut lines: Vec<String> = rows.collect::<Result<_, _>>()?;
@@ -116,7 +116,7 @@ impl Template {
     }
 }
 
-/// Names are found in any case: Docker writes `.Names`, and this program's JSON `names`.
+/// Finds a field, ignoring case: Docker writes `.Names`, and this program's JSON has `names`.
 fn find<'v>(object: &'v Value, path: &[String]) -> Result<&'v Value, String> {
     let mut found = object;
     for name in path {
@@ -139,7 +139,7 @@ fn find<'v>(object: &'v Value, path: &[String]) -> Result<&'v Value, String> {
     Ok(found)
 }
 
-/// Fills the columns, which tabs part, with spaces.
+/// Pads tab-separated columns with spaces.
 fn align(lines: &mut [String]) {
     const GAP: usize = 3;
     let mut widths: Vec<usize> = Vec::new();

@@ -25,7 +25,7 @@ pub(crate) struct Ran {
     pub(crate) err: String,
 }
 
-/// A stream that keeps what is written.
+/// A stream that records its output.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Kept(Arc<Mutex<Vec<u8>>>);
 
@@ -92,7 +92,7 @@ pub(crate) async fn dunlin_with(
     }
 }
 
-/// The command line, which takes nothing from the variables of the person who runs the tests.
+/// The command-line definition without environment variables, so that the user's settings do not affect tests.
 fn without_environment(command: clap::Command) -> clap::Command {
     let command = command.mut_args(|arg| arg.env(Resettable::<OsStr>::Reset));
     command.mut_subcommands(without_environment)

@@ -1,12 +1,11 @@
-//! `dunlin whoami`: a tiny HTTP workload that says who it is.
+//! `dunlin whoami`: a tiny HTTP workload that reports its identity.
 //!
-//! Demos, tests and labs need a service that is small, needs no image and shows which replica
-//! answered. Every path answers with the replica's identity and an echo of the request as JSON;
-//! `/health` answers with 200 and little else.
+//! Demos, tests and labs need a service that is small, needs no image and shows which replica answered. Every path
+//! answers with the replica's identity and an echo of the request as JSON; `/health` answers with 200 and little else.
 //!
-//! It stands on hyper with one thread, and everything a client can hold is bounded: connections,
-//! header bytes, the time to send a header, the age of a connection. On SIGTERM it stops
-//! listening, finishes the requests it has, and exits with 0.
+//! It runs hyper on one thread, and bounds every resource that a client can hold: connections, header bytes, the time
+//! to send a header, the age of a connection. On SIGTERM it stops listening, finishes its current requests, and exits
+//! with 0.
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +31,7 @@ use serde::Serialize;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// What may be taken from the process. Others wait in the kernel's queue.
+/// The resource limits. Further connections wait in the kernel's accept queue.
 const LIMITS: Limits = Limits {
     connections: 256,
     header_bytes: 16 * 1024,
@@ -56,7 +55,7 @@ pub struct WhoamiArgs {
     /// Port to listen on.
     #[arg(long, env = "PORT", default_value_t = 8080)]
     pub port: u16,
-    /// Address to listen on; that of HOST if it is one, else all.
+    /// Address to listen on; by default HOST if that is an IP address, else all addresses.
     #[arg(long, value_name = "ADDRESS")]
     pub bind: Option<IpAddr>,
 }
@@ -92,8 +91,8 @@ fn failed(message: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// `HOST` is how the process runtime says where peers reach the node; some shells set it to a
-/// name, which is no address to listen on.
+/// The process runtime sets `HOST` to the address at which peers reach the node. Some shells set it to a host name,
+/// which is ignored.
 fn bind_address(given: Option<IpAddr>, host: Option<&str>) -> IpAddr {
     given
         .or_else(|| host?.parse().ok())
@@ -125,7 +124,7 @@ struct Limits {
     drain: Duration,
 }
 
-/// Who this replica is, from what every runtime puts into its environment.
+/// This replica's identity, from the variables that every runtime sets.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct Identity {
     service: Option<String>,
@@ -138,7 +137,7 @@ struct Identity {
 
 impl Identity {
     fn of(variable: impl Fn(&str) -> Option<String>) -> Self {
-        // A replica's slot is a number, a daemon service's the node.
+        // A replicated service's slot is a number; a global service's slot is the node.
         let slot = variable("DUNLIN_SLOT").map(|slot| match slot.parse::<u32>() {
             Ok(number) => number.into(),
             Err(_) => slot.into(),
@@ -165,12 +164,12 @@ struct Answer<'a> {
 struct Echo<'a> {
     method: &'a str,
     path: &'a str,
-    /// Who connected: a client, or the proxy of a node.
+    /// The remote address: a client, or a node's proxy.
     peer: SocketAddr,
     headers: BTreeMap<&'a str, String>,
 }
 
-/// Accepts until `stop` resolves, then finishes what is under way.
+/// Accepts connections until `stop` resolves, then finishes the requests in progress.
 async fn serve(
     listener: TcpListener,
     identity: Identity,
@@ -196,13 +195,13 @@ async fn serve(
         });
     }
     drop(listener);
-    // Nobody listens when there is no connection.
+    // With no open connection there is no receiver.
     let _ = stopping.send(true);
     let all = u32::try_from(limits.connections).unwrap_or(u32::MAX);
     let _ = tokio::time::timeout(limits.drain, places.acquire_many(all)).await;
 }
 
-/// The next connection, once there is a place for it. `None` is never seen: places are not closed.
+/// Accepts the next connection once a permit is free. Never returns `None`, since the semaphore is never closed.
 async fn accept(
     listener: &TcpListener,
     places: &Arc<Semaphore>,
@@ -228,7 +227,7 @@ async fn connection(
     let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
         let answer = answer(&identity, peer, &request);
         async move {
-            // Who still sends when the connection closes may lose the answer.
+            // Drain the body: a client that is still sending when the connection closes may lose the response.
             while let Some(Ok(_piece)) = request.body_mut().frame().await {}
             Ok::<_, Infallible>(answer)
         }
@@ -242,7 +241,7 @@ async fn connection(
         .serve_connection(TokioIo::new(stream), service);
     let mut serving = pin!(serving);
     tokio::select! {
-        // The client's faults are the client's: there is nothing to report.
+        // Client errors are not worth reporting.
         _ = serving.as_mut() => return,
         _ = stopped.wait_for(|stopped| *stopped) => {}
         () = tokio::time::sleep(limits.age) => {}

@@ -1,4 +1,4 @@
-//! Small words of the command line: durations, instants, `KEY=VALUE`.
+//! Parsers for argument values: durations, instants, `KEY=VALUE`.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Reads a span before now (`10m`), a time (`2026-12-22T15:00:00Z`), or an instant in seconds since the Unix epoch
+/// A time given as an age (`10m`), a timestamp (`2026-12-22T15:00:00Z`), or seconds since the Unix epoch
 /// (`1700000000`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Since {
-    /// So many milliseconds ago.
+    /// This many milliseconds ago.
     Ago(u64),
     /// Milliseconds since the Unix epoch.
     At(u64),
@@ -51,7 +51,7 @@ pub(crate) fn since(text: &str) -> Result<Since, String> {
     }
 }
 
-/// Reads a day, or a time of one as in RFC 3339, which is in UTC unless it names another offset.
+/// Parses a date, or a date and time as in RFC 3339; UTC unless it names another offset.
 fn time(text: &str) -> Option<u64> {
     let (day, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
     let end = time.find(['Z', 'z', '+', '-']).unwrap_or(time.len());

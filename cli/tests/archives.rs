@@ -1,4 +1,4 @@
-//! Deploys of archives that `tar` has packed and `curl` sends: they mean what `dunlin deploy` means.
+//! Deploys of archives packed by `tar` and sent by `curl`: they must have the same effect as `dunlin deploy`.
 
 use std::fs;
 use std::path::Path;
@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use crate::daemon::{Daemon, program, until};
 
-/// Images by their content: no registry is asked. No node runs containers here, so that nothing starts.
+/// The image is pinned by digest, so no registry is asked. No node here runs containers, so nothing starts.
 const IMAGE: &str =
     "shop/app@sha256:1111111111111111111111111111111111111111111111111111111111111111";
 
-/// Three projects with what people's files have: variables, secrets, included files, small files that are mounted.
+/// Three projects with the features of real files: variables, secrets, included files, small mounted files.
 fn projects() -> [(&'static str, Vec<(&'static str, String)>); 3] {
     let blog = format!(
         "services:
@@ -79,7 +79,7 @@ fn write(folder: &Path, files: &[(&str, String)]) {
     }
 }
 
-/// Sends what is in a folder as a person would.
+/// The command that sends a folder's content, as a user would.
 fn sending(daemon: &Daemon, folder: &Path, query: &str) -> Command {
     let at = daemon.directory.display();
     let line = format!(
@@ -91,7 +91,7 @@ fn sending(daemon: &Daemon, folder: &Path, query: &str) -> Command {
     shell
 }
 
-/// Sends it, and reads the answer.
+/// Sends a folder and parses the response.
 fn send(daemon: &Daemon, folder: &Path, query: &str) -> Value {
     let output = sending(daemon, folder, query).output().expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout);
@@ -183,7 +183,7 @@ volumes: {{data: {{}}}}
     file("old");
     send(&node, &folder, "project_name=shop");
     until("the first one runs", || shows(&["ps"], "ready"));
-    // The other one goes on with its data, so it ends before.
+    // The new service takes over the old one's data, so the old one is stopped first.
     file("new");
     let mut caller = sending(&node, &folder, "project_name=shop")
         .spawn()

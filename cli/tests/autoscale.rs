@@ -1,5 +1,5 @@
-//! Services that follow their load, with two daemons and real processes: connections,
-//! requests and CPU time bring replicas, silence takes them away, and the first connection brings one back.
+//! Autoscaling with two daemons and real processes: connections, requests and CPU time add replicas, idleness removes
+//! them, and the first connection brings one back.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -65,7 +65,7 @@ fn connect(address: &str) -> Option<TcpStream> {
     TcpStream::connect((address, port())).ok()
 }
 
-/// One request after the other on the same connection; how many were answered.
+/// Sends requests in sequence on one connection, and returns how many were answered.
 fn talk(stream: &mut TcpStream, times: usize) -> usize {
     let request = b"GET / HTTP/1.1\r\nhost: chat\r\n\r\n";
     let mut answer = [0; 4_096];
@@ -76,7 +76,7 @@ fn talk(stream: &mut TcpStream, times: usize) -> usize {
     (0..times).map_while(|_| answered()).count()
 }
 
-/// What is answered at an address; it may take as long as a service takes to wake.
+/// The response at an address; it may take as long as the service needs to wake.
 fn ask(address: &str) -> Option<String> {
     let mut stream = connect(address)?;
     let request = b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n";
@@ -124,7 +124,7 @@ fn replicas_follow_the_load_and_the_first_connection_wakes_a_service() {
         },
     );
 
-    // Three on each node: neither sees all of them.
+    // Three connections on each node, so that neither node sees all of them.
     let held: Vec<TcpStream> = (0..6)
         .filter_map(|n| connect(&places[n % places.len()]))
         .collect();

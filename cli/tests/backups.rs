@@ -1,4 +1,4 @@
-//! What is lost or removed comes back: from a backup, from what is kept for a day, and in a new cluster.
+//! Restores lost or removed data: from a backup, from the one-day retention, and in a new cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -87,7 +87,7 @@ fn what_was_lost_comes_back() {
     recovered(&one, &address, &phrase);
 }
 
-/// A new cluster takes up where the old one has ended.
+/// A new cluster recovers the old one's state.
 fn recovered(one: &Daemon, address: &str, phrase: &str) {
     let sealed = one.directory.join("state").display().to_string();
     let secret = one.directory.join("phrase").display().to_string();

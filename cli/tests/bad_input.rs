@@ -1,5 +1,5 @@
-//! What a person gets wrong, and what hosts do wrong, against real daemons: every mistake is
-//! reported with its cause and a way out, ends with the promised exit code, and costs nothing.
+//! User mistakes and host failures, against real daemons: each is reported with its cause and a remedy, ends with the
+//! documented exit code, and does no damage.
 
 mod commands;
 mod hosts;

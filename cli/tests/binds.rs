@@ -1,4 +1,5 @@
-//! Bind mounts with real daemons: a service stays with its files, whoever is asked and whoever dies.
+//! Bind mounts with real daemons: a service stays with its files, whichever node gets the deploy and whichever node
+//! dies.
 
 use std::fs;
 
@@ -31,7 +32,7 @@ fn a_service_stays_with_its_files() {
     deploy(&two).expect(0, &["db stays on n2", "data"]);
     assert!(folder.path().join("data").is_dir(), "it is made");
     assert!(runs_on(&two, "n2"));
-    // Asked through another node it stays, and nothing has changed.
+    // Deployed through another node, the service stays where it is and nothing changes.
     let again: Said = deploy(&one).expect(0, &[]);
     assert!(!again.text.contains("stays on"), "{}", again.text);
     assert!(runs_on(&one, "n2"));
@@ -53,7 +54,7 @@ fn a_service_stays_with_its_files() {
     until("its return", || runs_on(&one, "n2"));
 }
 
-/// Two boards from one image have one name, and a host may get another one.
+/// Two boards flashed from one image have the same host name, and a host may be renamed.
 #[test]
 fn a_service_stays_with_its_files_whatever_their_host_is_called() {
     let mut one = Daemon::start("pi", &[]);
@@ -80,7 +81,7 @@ fn a_service_stays_with_its_files_whatever_their_host_is_called() {
         let said = two.ask(&["ps", "--node", "ATTIC"]).text;
         said.contains("db.0") && said.contains("ready")
     });
-    // The file names the other host by now, which has none of the files.
+    // The file's constraint now matches the other host, which has none of the files.
     two.ask(&["deploy", "--timeout", "60s", &file])
         .expect(6, &["are on attic (", "nothing was changed"]);
 }

@@ -33,7 +33,7 @@ fn files_are_copied_as_docker_does() {
     let at = |name: &str| folder.join(name).display().to_string();
     let there = |name: &str| format!("web:{}", at(name));
     let copy = |from: &str, to: &str| daemon.ask(&["cp", from, to]);
-    // More than all buffers on the way.
+    // Larger than all buffers along the way.
     let large: Vec<u8> = (0..3_000_000_u32).map(|n| (n / 7) as u8).collect();
     fs::create_dir_all(folder.join("site/below")).expect("it is made");
     write(&folder.join("site/page"), &large, 0o640);
@@ -97,7 +97,7 @@ fn passes_archives_on(daemon: &Daemon, from: &str, to: &str) {
     assert!(child.wait().expect("it ends").success());
 }
 
-/// Writes one number after the other into two files, before and after a large one that takes time to read.
+/// Writes a counter into two files, which sort before and after a large file that takes time to read.
 const IN_STEP: &str = "
 services:
   db:
@@ -112,10 +112,10 @@ services:
 volumes: {data: {}}
 ";
 
-/// The two numbers in an archive, which may differ by the one that is being written.
+/// Whether the two counters in an archive agree; they may differ by the one write in progress.
 fn is_of_one_moment(archive: &Path) -> bool {
     let file = fs::File::open(archive).expect("the archive");
-    // In the order of their names.
+    // The entries are in name order.
     let mut numbers = Vec::new();
     let mut archive = tar::Archive::new(file);
     for entry in archive.entries().expect("an archive") {

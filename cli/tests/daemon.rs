@@ -1,4 +1,4 @@
-//! Daemons of the built binary on loopback addresses, and what commands answer.
+//! Test support: runs daemons of the built binary on loopback addresses, and checks the output of commands.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 /// Longest wait for something that should take a few seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// After this a command is ended: a daemon that should have refused to start would run on for ever.
+/// Timeout of a command: a daemon that should have refused to start would otherwise run forever.
 const ENDLESS: Duration = Duration::from_secs(180);
 
 /// Longest wait for workloads to end before their daemon is killed.
@@ -49,7 +49,7 @@ pub(crate) fn base(words: &[&str]) -> Command {
     command
 }
 
-/// A program that finds nothing of the person who runs the tests: no logins, contexts, sockets or settings.
+/// A command that is isolated from the user who runs the tests: no logins, contexts, sockets or settings.
 pub(crate) fn program(path: impl AsRef<OsStr>) -> Command {
     let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join("home");
     fs::create_dir_all(&home).expect("a home");
@@ -94,7 +94,7 @@ fn pid(child: &Child) -> Pid {
     id.and_then(Pid::from_raw).expect("a number")
 }
 
-/// Repeats until it holds; every look is a whole process, so that this does not spin.
+/// Polls until the condition holds. Each check runs a whole process, so this does not spin.
 #[track_caller]
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
@@ -104,13 +104,13 @@ pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A port of this test process: several of them may run on one host.
+/// A port specific to this test process, since several may run on one host.
 fn port() -> u16 {
     40_000 + u16::try_from(std::process::id() % 10_000).expect("small") * 2
 }
 
-/// An address that no other daemon of this process has, nor one of a test process beside it: the
-/// ports of two daemons may overlap. Nodes take virtual addresses from 127.64 to 127.191.
+/// An address that no other daemon of this or a concurrent test process has, since the ports of two daemons may
+/// overlap. Nodes take virtual addresses from 127.64 to 127.191.
 pub(crate) fn address() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let process = std::process::id();
@@ -165,7 +165,7 @@ impl Daemon {
         Self::start_in(directory, Some(home), name, &address(), more)
     }
 
-    /// The same, with changes to its command: its environment or standard input.
+    /// Like `start`, but lets the caller change the command's environment or standard input.
     pub(crate) fn start_with(
         name: &str,
         more: &[&str],
@@ -216,21 +216,21 @@ impl Daemon {
         self.wait_until_it_answers();
     }
 
-    /// Asks it to stop, and starts it again in the same place, as an upgrade does.
+    /// Stops the daemon gracefully and starts it again in place, as an upgrade does.
     pub(crate) fn upgrade(&mut self, more: &[&str]) {
         self.stop();
         self.child = spawn(&self.directory, &self.name, &self.address, more);
         self.wait_until_it_answers();
     }
 
-    /// Asks it to stop, and waits until it has.
+    /// Stops the daemon gracefully and waits for it to exit.
     pub(crate) fn stop(&mut self) {
         kill_process(pid(&self.child), Signal::TERM).expect("it runs");
         let ended = self.child.wait().expect("it ends");
         assert!(ended.success(), "{ended:?}: {}", self.log());
     }
 
-    /// Ends the daemon as a crash would; its workloads go on.
+    /// Kills the daemon as a crash would; its workloads keep running.
     pub(crate) fn end(&mut self) {
         let _ = self.child.kill();
         self.child.wait().expect("it ends");
@@ -264,7 +264,7 @@ impl Daemon {
     }
 
     pub(crate) fn ticket(&self) -> String {
-        // Any of them is asked to change things.
+        // Tests may send changes to any daemon, so all need the operator role.
         let said = self
             .ask(&["ticket", "--role", "operator"])
             .expect(0, &["dunlin2-"]);
@@ -299,8 +299,8 @@ impl Drop for Daemon {
     }
 }
 
-/// A daemon that a test has killed cannot be asked to remove its services: ends the supervisors that
-/// it leaves, which take their replicas along.
+/// Kills the supervisors that a daemon left behind, which also ends their replicas. A daemon that a test has killed
+/// cannot remove its services itself.
 pub(crate) fn end_supervisors(directory: &Path) {
     let directory = directory.display().to_string();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {

@@ -1,4 +1,4 @@
-//! `dunlin demo` and `dunlin whoami` as a person runs them: real daemons, real signals.
+//! `dunlin demo` and `dunlin whoami` as a user runs them: real daemons, real signals.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Lines, Read};
@@ -90,7 +90,7 @@ fn the_demo_shows_a_cluster_that_heals() {
     nothing_is_left(temporary.path());
 }
 
-/// A demo that has daemons and replicas by now, and what it prints from then on.
+/// Starts a demo and waits until it has daemons and replicas. Also returns its remaining output.
 fn running_demo(temporary: &Path) -> (Child, Lines<BufReader<ChildStdout>>) {
     let mut demo = dunlin(&["demo"], temporary).spawn().expect("it runs");
     let mut lines = BufReader::new(demo.stdout.take().expect("a pipe")).lines();
@@ -137,7 +137,7 @@ fn whoami_ends_well_when_it_is_asked_to() {
     signal(&whoami, Signal::TERM);
     assert!(whoami.wait().expect("it ends").success());
     let mut bytes = Vec::new();
-    // A reset is an end too.
+    // A reset also counts as closed.
     let _ = idle.read_to_end(&mut bytes);
     assert!(bytes.is_empty());
 }

@@ -1,11 +1,10 @@
-//! The commands that README, quickstart and operations show, run as they stand there. Those of the
-//! protocols' pages, of security and testing are only checked against the command line's grammar.
+//! Runs the commands in the README, quickstart and operations pages exactly as written. Commands in the protocol,
+//! security and testing pages are only checked against the command line's grammar.
 //!
-//! A fenced block says after `sh` what becomes of it: `sh on a` is run on the node `a`, which the
-//! page starts itself with `dunlin up`; `sh shown` needs what a test has not (root, Docker, systemd),
-//! so its words are only checked against the command line's grammar, as are commands within
-//! sentences. A block that says neither fails the test. A small script stands before the real
-//! program and adds what daemons on one machine need: names, addresses and folders of their own.
+//! The words after `sh` in a fenced block say how it is treated. `sh on a` is run on the node `a`, which the page
+//! itself starts with `dunlin up`. `sh shown` needs something that tests lack (root, Docker, systemd), so it is only
+//! checked against the grammar, as are commands within sentences. A block with neither fails the test. A small wrapper
+//! script around the real program gives each daemon on this machine its own name, address and folder.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,8 +17,8 @@ use crate::daemon::{base, program};
 /// Longest wait for something that should take a few seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The program as pages see it. Daemons write into a log: a test waits for the end of all that holds
-/// its pipes.
+/// The wrapper script that pages run as `dunlin`. Daemons write to a log file, because a test waits for every process
+/// that holds its pipes.
 const STAND_IN: &str = r#"#!/bin/sh
 if [ "$1" = up ]; then
   shift
@@ -39,7 +38,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// A fenced block: the node it is run on, or none where it is only shown.
+/// A fenced block, with the node that it runs on; no node if it is only shown.
 #[derive(Debug, PartialEq, Eq)]
 struct Block {
     on: Option<String>,
@@ -82,7 +81,7 @@ fn check_words(words: &[&str]) {
         .iter()
         .position(|word| *word == "--")
         .unwrap_or(words.len());
-    // `help` is itself what the flag would ask for.
+    // The `help` command needs no `--help` flag.
     let help = if words.first() == Some(&"help") {
         &[][..]
     } else {
@@ -97,7 +96,7 @@ fn check_words(words: &[&str]) {
     );
 }
 
-/// A line's words, as a shell takes them apart: within single quotes, spaces belong to a word.
+/// Splits a line into words as a shell does: spaces within single quotes belong to the word.
 fn words_of(line: &str) -> Vec<&str> {
     let mut quoted = false;
     let words = line.split(|c: char| {
@@ -108,7 +107,7 @@ fn words_of(line: &str) -> Vec<&str> {
     bare.filter(|word| !word.is_empty()).collect()
 }
 
-/// The commands that a notation stands for: with all that may be left out, and one for each of `a|b`.
+/// Expands usage notation into commands: optional parts are included, and `a|b` gives one command each.
 fn spelled_out(line: &str) -> Vec<String> {
     let mut all = vec![String::new()];
     for word in line.replace(['[', ']'], "").split_whitespace() {
@@ -121,10 +120,10 @@ fn spelled_out(line: &str) -> Vec<String> {
     all
 }
 
-/// The lines of `dunlin` in all fenced blocks, also in those for no shell.
+/// The `dunlin` lines in all fenced blocks, including non-shell blocks.
 fn lines_of_dunlin(page: &str) -> Vec<String> {
     let fenced = page.split("```").skip(1).step_by(2);
-    // The first line says what the block is.
+    // The first line is the block's info string.
     let lines = fenced.flat_map(|block| block.lines().skip(1));
     let commands = lines.filter(|line| line.starts_with("dunlin "));
     commands.map(str::to_owned).collect()
@@ -161,7 +160,7 @@ fn check_line(line: &str) {
     }
 }
 
-/// A page that is being followed; its daemons and replicas end with it.
+/// A page under test; dropping it stops its daemons and replicas.
 struct Page {
     folder: tempfile::TempDir,
     nodes: Vec<String>,
@@ -224,7 +223,7 @@ impl Page {
         );
     }
 
-    /// Waits until a node sees all others and their services, as a person would before going on.
+    /// Waits until a node sees all others and their services, as a user would before continuing.
     fn wait_until_all_agree(&self, node: &str) {
         let first = self.nodes.first().expect("there is one");
         let start = Instant::now();
@@ -258,7 +257,7 @@ impl Page {
             .position(|known| known == node)
             .unwrap_or(0)
             + 1;
-        // Of this process and page alone: test processes run at the same time.
+        // The address is unique to this process and page, since test processes run concurrently.
         let process = std::process::id();
         let address = format!(
             "127.{}.{}.{}",
@@ -315,7 +314,7 @@ impl Drop for Page {
         self.clean();
         let pids = fs::read_to_string(self.folder.path().join("pids")).unwrap_or_default();
         for pid in pids.lines() {
-            // It may have ended by itself.
+            // The daemon may have exited already.
             let _ = Command::new("kill").args(["-9", pid]).output();
         }
     }
@@ -373,7 +372,7 @@ fn commands_of_the_other_pages_are_understood() {
         let page = page(&name);
         let mut commands = lines_of_dunlin(&page);
         commands.extend(within_sentences(&page));
-        // With an ellipsis it is a form, and no command.
+        // Text with an ellipsis is a pattern, not a command.
         commands.retain(|command| !command.contains('…'));
         for command in commands.iter().flat_map(|command| spelled_out(command)) {
             check_line(&command);

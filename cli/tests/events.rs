@@ -1,10 +1,10 @@
-//! Other nodes report what one node sees happen.
+//! Events recorded on one node can be read through other nodes.
 
 use std::fs::{self, File};
 
 use crate::daemon::{Daemon, base, until};
 
-/// Runs on the first node, and ends at once.
+/// A service that runs on the first node and exits at once.
 const BRIEF: &str = "
 services:
   brief:

@@ -1,5 +1,4 @@
-//! Commands beside replicas of the process runtime, through the node that runs them and through
-//! another one.
+//! Runs commands in replicas of the process runtime, through the node that runs them and through another node.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::Path;
@@ -23,7 +22,7 @@ services:
       runtime: process
 ";
 
-/// What a command said on both streams, and its exit code.
+/// A command's output on both streams, and its exit code.
 struct Ended {
     code: Option<i32>,
     out: Vec<u8>,
@@ -51,7 +50,7 @@ fn exec(daemon: &Daemon, words: &[&str], input: &[u8]) -> Ended {
     let input = input.to_vec();
     let feeding = std::thread::spawn(move || stdin.write_all(&input));
     let output = child.wait_with_output().expect("it ends");
-    // One that reads nothing ends before all is written.
+    // A command that reads nothing exits before all input is written.
     let _written = feeding.join().expect("no panic");
     Ended {
         code: output.status.code(),
@@ -109,13 +108,13 @@ fn passes_everything_on(daemon: &Daemon, slot: &str) {
     assert_eq!(ended.text(), format!("hello {slot} more\nline\n"));
     assert_eq!(ended.err, "oops\n");
 
-    // Far more than all buffers on the way, in both directions.
+    // Far larger than all buffers along the way, in both directions.
     let large: Vec<u8> = (0..3_000_000_u32).map(|n| (n / 7) as u8).collect();
     let ended = exec(daemon, &["-i", slot, "cat"], &large);
     assert_eq!(ended.code, Some(0), "{}", ended.err);
     assert!(ended.out == large, "{} bytes came back", ended.out.len());
 
-    // Without -i nothing is read, and what it has started ends with it.
+    // Without -i no input is read, and the command's children end with it.
     let ended = exec(
         daemon,
         &[slot, "sh", "-c", "cat; sleep 1000 & echo $!"],
@@ -127,7 +126,7 @@ fn passes_everything_on(daemon: &Daemon, slot: &str) {
         !is_alive(left)
     });
 
-    // Its limits are those of the replica.
+    // The command has the replica's limits.
     let beside = exec(daemon, &[slot, "cat", "/proc/self/cgroup"], b"");
     assert_eq!(
         beside.text(),
@@ -155,7 +154,7 @@ fn cgroup_of_replica(daemon: &Daemon, slot: &str) -> String {
 
 fn ends_with_its_client(daemon: &Daemon, slot: &str) {
     let script = "sleep 1000 & echo $$ $!; sleep 1000";
-    // One that reads its input, and one that does not although some waits.
+    // One command without input, and one that leaves its pending input unread.
     for (words, input) in [
         (&[slot, "sh", "-c", script][..], 0),
         (&["-i", slot, "sh", "-c", script][..], 3_000_000),
@@ -180,7 +179,7 @@ fn ends_with_its_client(daemon: &Daemon, slot: &str) {
     }
 }
 
-/// With a terminal of its own, whose size follows that of the client.
+/// The command gets its own terminal, which follows the size of the client's.
 fn has_a_terminal(daemon: &Daemon, service: &str, slot: &str) {
     let ended = exec(
         daemon,
@@ -247,7 +246,7 @@ async fn printed(output: &mut ExecOutput, expected: &str) {
 fn names_a_node_instead_of_a_slot(daemon: &Daemon) {
     let ended = exec(daemon, &["web.n2", "sh", "-c", "echo $DUNLIN_NODE"], b"");
     assert_eq!(ended.text(), "n2\n", "{}", ended.err);
-    // Any replica will do, rather one of the node that is asked.
+    // Any replica will do, but one on the connected node is preferred.
     let ended = exec(daemon, &["web", "sh", "-c", "echo $DUNLIN_NODE"], b"");
     assert_eq!(ended.text(), "n1\n", "{}", ended.err);
 }
@@ -270,7 +269,7 @@ fn refuses_what_is_not_there(daemon: &Daemon) {
     assert!(ended.err.contains("no terminal"), "{}", ended.err);
 }
 
-/// A node that may not change services has no shell on others by this way either.
+/// A node that may not change services cannot get a shell on other nodes this way either.
 fn a_mere_node_may_not_ask_others(one: &Daemon, slot: &str) {
     let said = one.ask(&["ticket"]).expect(0, &["dunlin2-"]);
     let ticket = said

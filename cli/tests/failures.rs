@@ -1,4 +1,4 @@
-//! Programs that end: what a deploy says of those that fail, how people go on, and where the last words are.
+//! Programs that exit: how a deploy reports failures, how the user continues, and where the last output is shown.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,4 @@
-//! The words of Docker, against a real daemon.
+//! Docker-style commands against a real daemon.
 
 use std::fs;
 use std::process::Command;
@@ -77,7 +77,7 @@ fn a_plain_name_means_the_project_of_the_folder() {
         until("the project's own lines", || {
             at(folder, &daemon, "logs db").text.contains(&own)
         });
-        // Without a name those of all its services.
+        // Without a name, the logs of all the project's services are shown.
         at(folder, &daemon, "logs").expect(0, &[&own, "from web"]);
         at(folder, &daemon, "compose config --services").expect(0, &["db\nweb\n"]);
     }
@@ -100,7 +100,7 @@ fn a_plain_name_means_the_project_of_the_folder() {
     at(&elsewhere, &daemon, "stop shop").expect(0, &["shop/db", "shop/web"]);
 }
 
-/// A program that saves its work when it is asked to end, which takes a moment.
+/// A program that takes a moment to save its work when it is asked to stop.
 const SAVES: &str = "
 services:
   db:
@@ -133,7 +133,7 @@ fn what_stops_a_service_returns_when_its_program_has_ended() {
         let files = archive(&daemon, &folder, &at.to_string());
         assert!(files.contains("last"), "{words:?}: {files}");
     }
-    // Nobody uses its volume any more.
+    // No service uses the volume any more.
     daemon
         .ask(&["volume", "prune", "--force"])
         .expect(0, &["no volume is unused", "--all"]);
@@ -175,7 +175,7 @@ services:
         .expect(3, &["n2 does not answer: web.0 may still run there"]);
 }
 
-/// A database whose replicas would share its data.
+/// A database service; several replicas of it would share one volume.
 fn database(more: &str) -> String {
     format!(
         "
@@ -217,7 +217,7 @@ fn a_second_replica_on_the_data_of_the_first_needs_a_word() {
     run("deploy -p shop").expect(6, &[why]);
     run("-n shop explain db").expect(0, &["no", "two replicas would write to shop_data"]);
     run("-n shop scale --yes db=2").expect(0, &[]);
-    // It has run so before.
+    // The service has run with two replicas before, so no new confirmation is needed.
     run("-n shop scale db=1").expect(0, &[]);
     run("-n shop scale db=2").expect(0, &[]);
 }

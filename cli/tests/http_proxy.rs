@@ -1,5 +1,5 @@
-//! The HTTP proxy of two daemons: any of them leads requests to a service by the host that they ask for, and has
-//! its certificate, whoever made it.
+//! The HTTP proxy of two daemons: each routes requests to a service by the requested host, and has that host's
+//! certificate, whichever node created it.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -21,7 +21,7 @@ services:
       http: HOSTS
 ";
 
-/// Ports of the doors, the same on each address: others for each test process.
+/// The HTTP proxy's first port: the same on each address, but different for each test process.
 fn port() -> u16 {
     12_000 + u16::try_from(std::process::id() % 3_000).expect("small") * 2
 }
@@ -80,7 +80,7 @@ fn every_node_leads_requests_by_host() {
         });
         let unknown = ask(daemon, "other.lan", "/").expect("an answer");
         assert!(unknown.contains(" 404 Not Found"), "{unknown}");
-        // Of the cluster's own authority, which both have.
+        // The certificate comes from the cluster's own authority, which both daemons have.
         until("a certificate", || {
             host(daemon, "shop.lan").is_some_and(|route| route.certificate.is_some())
         });
@@ -94,7 +94,7 @@ fn every_node_leads_requests_by_host() {
     until("a closed door", || ask(&two, "shop.lan", "/").is_none());
 }
 
-/// An authority that forgets everything, with the faults that real ones have.
+/// Pebble, a test ACME authority without persistent state that imitates the faults of real ones.
 struct Pebble {
     child: Child,
     home: TempDir,
@@ -108,11 +108,11 @@ impl Drop for Pebble {
     }
 }
 
-/// What binds accounts to a customer of the authority.
+/// The MAC key for external account binding.
 const MAC_KEY: &str = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
 
 impl Pebble {
-    /// One on loopback that looks for every name at this address. `None` where it is not installed.
+    /// Starts an authority on loopback that resolves every name to this address. `None` if Pebble is not installed.
     fn start(of_all_names: &str) -> Option<(Self, Self)> {
         let home = tempfile::tempdir().expect("a directory");
         let at = address();
@@ -167,7 +167,7 @@ impl Pebble {
                 &format!("{at}:8053"),
             ])
             .env("PEBBLE_VA_NOSLEEP", "1")
-            // It has faults of its own: it rejects some of all nonces.
+            // Makes the authority reject a share of all nonces.
             .env("PEBBLE_WFE_NONCEREJECT", "20")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -231,7 +231,7 @@ fn one_node_orders_a_certificate_and_all_have_it() {
     }
 }
 
-/// Where nobody answers HTTP, the authority checks a name by TLS (`tls-alpn-01`).
+/// Without an HTTP listener, the authority validates a name by TLS (`tls-alpn-01`).
 #[test]
 fn a_name_is_checked_by_tls_where_only_that_is_served() {
     let at = address();
@@ -257,7 +257,7 @@ fn a_name_is_checked_by_tls_where_only_that_is_served() {
     });
 }
 
-/// Another service decides who may come in, and is found by its name as in any Compose file.
+/// Another service authorises requests, and is addressed by its name as in any Compose file.
 #[test]
 fn a_service_guards_others() {
     let home = tempfile::tempdir().expect("a directory");
@@ -289,7 +289,7 @@ fn a_service_guards_others() {
     });
 }
 
-/// Names that a record in DNS vouches for, which the owner's own program makes.
+/// Names are validated by a DNS record that the owner's own program creates.
 #[test]
 fn all_names_below_one_are_checked_in_dns() {
     let at = address();
@@ -303,7 +303,7 @@ fn all_names_below_one_are_checked_in_dns() {
     let program = home.path().join("records");
     let server = pebble.directory.trim_start_matches("https://");
     let (server, _) = server.split_once(':').expect("a port");
-    // Says it to the authority's own server of names.
+    // The script sets the record in the authority's own DNS server.
     let text = format!(
         r#"#!/bin/bash
 [ "$1" = set ] && path=set-txt || path=clear-txt

@@ -1,4 +1,4 @@
-//! Jobs with real daemons and processes: their outputs, for services that wait for them.
+//! Jobs with real daemons and processes: their outputs reach the services that wait for them.
 
 use std::fs;
 use std::path::Path;
@@ -35,7 +35,7 @@ fn dependents_get_the_outputs_of_jobs_also_when_their_node_is_gone() {
         .expect(0, &["succeeded", "3/3", "Outputs of rev-", "PART_2=21"]);
     two.ask(&["job", "ls", "add"]).expect(0, &["TOTAL=33"]);
     one.ask(&["inspect", "add"]).expect(0, &["TOTAL=33"]);
-    // Two of three are gone, and with them the claims of parts that they ran.
+    // Two of three nodes go down, and with them the claims of the parts that they ran.
     three.end();
     two.end();
     one.ask(&["scale", "web=3"]).expect(0, &[]);
@@ -59,8 +59,8 @@ services:
         .expect(0, &["failed", "line 1"]);
 }
 
-/// The host of a part loses its power: others hold the slot and wait, and when the host is back and does not
-/// know how far it had come, the run has failed. Nothing is begun a second time.
+/// The host of a part loses power. The other nodes leave the slot alone and wait. When the host is back and does not
+/// know how far the part got, the run fails. Nothing is started a second time.
 #[test]
 fn a_part_that_must_not_be_begun_twice_is_not_when_its_host_dies() {
     let mut daemons = cluster();

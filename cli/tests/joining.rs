@@ -1,4 +1,4 @@
-//! Running daemons that go over to another cluster, and what members may do there.
+//! Running daemons that join another cluster, and the roles of members there.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn a_running_daemon_joins_unless_it_would_lose_something() {
         .expect(0, &["n2 has joined", "with n1"]);
     until("both see each other", || a.sees(2) && b.sees(2));
     b.ask(&["join", &ticket]).expect(0, &["is already in"]);
-    // Whoever has company leaves it first.
+    // A node with peers must leave its cluster first.
     let other = Daemon::start("n3", &[]);
     b.ask(&["join", &other.ticket()])
         .expect(6, &["in a cluster with n1", "dunlin leave"]);
@@ -30,13 +30,13 @@ fn a_running_daemon_joins_unless_it_would_lose_something() {
 fn a_daemon_that_is_not_let_in_is_what_it_was_before() {
     let (a, b) = (Daemon::start("n1", &[]), Daemon::start("n2", &[]));
     let mut c = Daemon::start("n3", &[]);
-    // Good for one.
+    // The ticket is valid for one use.
     let ticket = a.ticket();
     b.ask(&["join", &ticket]).expect(0, &[]);
     let before = c.ticket();
     c.ask(&["join", &ticket])
         .expect(6, &["not joined", "has been used", "goes on as before"]);
-    // A ticket starts with its cluster.
+    // A ticket starts with its cluster's id.
     assert_eq!(c.ticket()[..30], before[..30]);
     assert!(c.sees(1));
     c.deploy(ONE, &[]).expect(0, &[]);
@@ -49,7 +49,7 @@ fn ticket(daemon: &Daemon, role: &str) -> String {
     answer.text.trim().to_owned()
 }
 
-/// Members as `dunlin add` makes them: they join, and get a role by the word of the first.
+/// Creates members as `dunlin add` does: they join, and then the first node sets their role.
 fn equals(names: &[&str]) -> Vec<Daemon> {
     let mut all = vec![Daemon::start(names[0], &[])];
     let ticket = ticket(&all[0], "node");
@@ -111,13 +111,13 @@ fn three_hosts_go_on_without_the_first() {
         let knows = |daemon: &Daemon| !daemon.ask(&["nodes"]).text.contains("n1");
         knows(n2) && knows(n3) && knows(&fourth)
     });
-    // The stolen disk opens nothing.
+    // The stolen disk gives no access.
     let thief = Daemon::start_in(stolen.path().join("d"), None, "n1", &address(), &[]);
     until("it is turned away", || {
         thief.log().contains("was removed from cluster")
     });
     drop(thief);
-    // Both administer, also after a restart, and let others in with the new keys.
+    // Both nodes remain admins, even after a restart, and admit new nodes with the new keys.
     n2.ask(&["scale", "one=2"]).expect(0, &[]);
     n3.upgrade(&[]);
     n3.deploy(TWO, &[]).expect(0, &[]);
@@ -125,7 +125,7 @@ fn three_hosts_go_on_without_the_first() {
     until("the fifth is let in", || n3.sees(4) && fifth.sees(4));
     n3.ask(&["node", "promote", "n4"])
         .expect(0, &["n4 may administer"]);
-    // And so on, when the one goes that has let the next one in.
+    // The same holds each time a node is removed that had admitted the next one.
     n3.ask(&["remove", "n2"]).expect(0, &[]);
     n2.end();
     until("they are three", || fourth.sees(3) && n3.sees(3));
@@ -150,7 +150,7 @@ fn a_role_is_changed_without_joining_again() {
     ];
     all[3].deploy(ONE, &[]).expect(7, &refusal);
     all[1].deploy(ONE, &[]).expect(0, &[]);
-    // One that is away learns it when it returns.
+    // A node that is down learns of its new role when it returns.
     all[2].end();
     until("it is missed", || all[0].sees(3));
     all[0]
@@ -172,7 +172,7 @@ fn a_role_is_changed_without_joining_again() {
             .ask(&words)
             .expect(7, &["may not make tickets for the role 'admin'"]);
     }
-    // With its root key the first is an admin's for ever; without it, it is the only one.
+    // The first node cannot be demoted while it has the root key, nor afterwards while it is the only admin.
     all[0]
         .ask(&["node", "demote", "n1"])
         .expect(6, &["dunlin root export"]);

@@ -1,4 +1,4 @@
-//! The commands against real daemons. One program, since each one links the whole product.
+//! Tests of the commands against real daemons. They form one binary, since each binary links the whole product.
 
 mod archives;
 mod autoscale;

@@ -69,7 +69,7 @@ fn a_service_moves_with_its_data_and_back() {
     assert!(!left.contains("n2"), "nothing writes to the old data");
     assert_eq!(copies(&one), [("n2".into(), true), ("n1".into(), false)]);
 
-    // The old data is no hindrance, and only what differs travels.
+    // The old copy does not block the move, and only the differences are sent.
     to("n1").expect(0, &["moved to n1", "runs on n1"]);
     until("all words", || {
         log(&one).contains("n2") && log(&one).ends_with("n1\n")

@@ -1,5 +1,5 @@
-//! Whole daemons: who gives way to whom, what is moved to a node that joins, what a node does that is
-//! cut off, and nodes that are worked on.
+//! Placement with real daemons: eviction by priority, rebalancing to a new node, a node that is cut off, and
+//! maintenance windows.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -37,7 +37,7 @@ fn nodes(daemon: &Daemon) -> Vec<Node> {
     serde_json::from_str(&said.text).expect("a list of nodes")
 }
 
-/// A service of which one replica takes more than half of a node's memory.
+/// A service with replicas that each take more than half of a node's memory.
 fn large(name: &str, priority: i32, replicas: u32, memory: u64) -> String {
     format!(
         "services:\n  {name}:\n    {BODY}\n    deploy:\n      replicas: {replicas}\n      resources: \
@@ -99,7 +99,7 @@ fn a_node_that_joins_is_given_work_on_request() {
     works_on_a_node(&one);
 }
 
-/// A window that has opened empties the node, and it takes work again when the window is removed.
+/// An open window drains the node, which takes replicas again when the window is removed.
 fn works_on_a_node(daemon: &Daemon) {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = u64::try_from(since.expect("after 1970").as_millis()).expect("small");
@@ -147,7 +147,7 @@ fn a_node_that_is_cut_off_stops_what_should_not_go_on() {
         service("stubborn", "keep")
     );
     one.deploy(&compose, &["--timeout", "60s"]).expect(0, &[]);
-    // Of three nodes one alone is fewer than half.
+    // One node of three is a minority.
     two.end();
     three.end();
     until("what it stops", || served_on(&one, "careful", "n1") == 0);

@@ -25,7 +25,7 @@ impl Folders {
     }
 }
 
-/// A service that writes its project's name, and goes on with its volume.
+/// A service that prints the rows in its volume and appends one with its own name.
 fn file(service: &str, more: &str) -> String {
     format!(
         "services:
@@ -46,7 +46,7 @@ fn logs(daemon: &Daemon, service: &str) -> String {
 #[test]
 fn projects_live_side_by_side_and_go_one_by_one() {
     let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
-    // Equal files are one project, unless they have names.
+    // Identical files are the same project unless they have different names.
     let text = |project: &str| format!("name: {project}\n{}", file("web", ""));
     for project in ["blog", "my_app"] {
         folders
@@ -59,12 +59,12 @@ fn projects_live_side_by_side_and_go_one_by_one() {
         2,
         "{listed}"
     );
-    // A name of both is refused with the full names, and each of these is one.
+    // A name that both projects have is refused with a list of the full names, and each of those works.
     node.ask(&["logs", "web"])
         .expect(6, &["'blog/web'", "'my-app-"]);
     node.ask(&["logs", "my_app/web"]).expect(0, &[]);
     node.ask(&["-n", "blog", "stop", "web"]).expect(0, &[]);
-    // What was stopped runs again, as after `docker compose up`.
+    // A deploy starts stopped services again, as `docker compose up` does.
     folders
         .deploy(&node, "blog", &text("blog"), &[])
         .expect(0, &["web is up to date"]);
@@ -74,7 +74,7 @@ fn projects_live_side_by_side_and_go_one_by_one() {
     node.ask(&["down", "blog"])
         .expect(0, &["removed service blog/web"]);
     node.ask(&["volume", "ls"]).expect(0, &["blog/blog_data"]);
-    // Its data was kept, and goes with the word for it.
+    // The data was kept; only `--volumes` removes it.
     folders
         .deploy(&node, "blog", &text("blog"), &[])
         .expect(0, &[]);
@@ -85,7 +85,7 @@ fn projects_live_side_by_side_and_go_one_by_one() {
         .expect(0, &["removed volume blog/blog_data"]);
     node.ask(&["down", "blog"])
         .expect(5, &["'blog'", "dunlin ls"]);
-    // The other one is as it was, and found by its plain name now.
+    // The other project is unchanged, and its service is now found by its plain name.
     node.ask(&["ps", "web"]).expect(0, &["my_app", "ready"]);
 }
 
@@ -113,7 +113,7 @@ fn dependent_services_end_before_their_dependencies() {
             .deploy(&node, "shop", &text.concat(), &[])
             .expect(0, &["up to date"]);
         node.ask(words).expect(0, &["front"]);
-        // All have ended when the command does.
+        // All services have stopped by the time the command returns.
         let ended = fs::read_to_string(&ends).expect("something has ended");
         assert_eq!(ended, "front\nweb\ndb\n", "{words:?}");
         fs::remove_file(&ends).expect("it is there");
@@ -146,7 +146,7 @@ fn another_folder_does_not_cost_the_data() {
         .expect(0, &["release-1/release-1_data"])
         .text;
     assert!(volumes.contains("release-2/release-2_data"), "{volumes}");
-    // Folders in any script are projects of their own.
+    // Folders with names in any writing system are separate projects.
     for folder in ["项目", "商店"] {
         folders
             .deploy(&node, folder, &file("db", ""), &["-p", folder])
@@ -163,7 +163,7 @@ fn another_folder_does_not_cost_the_data() {
 #[test]
 fn a_renamed_service_hands_on_its_port_and_its_data() {
     let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
-    // Nobody listens on the port, so it is not waited for.
+    // Nothing listens on the port, so the deploy does not wait.
     let port = "    ports: ['18082:80']";
     folders
         .deploy(&node, "shop", &file("old", port), &["-d"])
@@ -201,7 +201,7 @@ fn a_renamed_service_hands_on_its_port_and_its_data() {
     assert_eq!(listed.trim(), "third");
 }
 
-/// Puts what a file means into `default` without a word of its project, as releases without projects did.
+/// Deploys a file into `default` without a project name, as releases without projects did.
 async fn deploy_as_before(daemon: &Daemon, folders: &Folders, folder: &str, text: &str) {
     let meant = folders.deploy(daemon, folder, text, &["--dry-run", "-n", "default"]);
     let meant = meant.expect(0, &[]).text;
@@ -228,7 +228,7 @@ async fn what_an_earlier_release_made_is_updated_where_it_is() {
             .exists()
     });
     let before = node.ask(&["ps", "--json", "db"]).text;
-    // Another program may be another project's.
+    // A service with another command may belong to another project.
     let other = text.replace("row-of-db", "row-of-blog");
     folders
         .deploy(&node, "blog", &other, &[])
@@ -236,7 +236,7 @@ async fn what_an_earlier_release_made_is_updated_where_it_is() {
     folders
         .deploy(&node, "shop", &text, &[])
         .expect(0, &["stays in the namespace 'default'"]);
-    // Nothing has changed but whose it is, so it goes on.
+    // Only the service's project has changed, so its replica keeps running.
     assert_eq!(
         started(&node.ask(&["ps", "--json", "db"]).text),
         started(&before)
@@ -247,7 +247,7 @@ async fn what_an_earlier_release_made_is_updated_where_it_is() {
     until("the rows of before", || {
         logs(&node, "db").contains("row-of-db")
     });
-    // The other project has a service of that name beside it.
+    // The other project gets its own service of the same name.
     folders
         .deploy(&node, "blog", &other, &["-p", "blog"])
         .expect(0, &[]);

@@ -1,4 +1,4 @@
-//! A member that has lost what it knew, and not its data.
+//! A member that has lost its state but not its volumes.
 
 use std::fs;
 
@@ -32,7 +32,7 @@ fn rows(daemon: &Daemon) -> usize {
     fs::read_to_string(path).unwrap_or_default().lines().count()
 }
 
-/// The data is known, and the service waits for it rather than to begin anew.
+/// Asserts that the volume is known, and that the service waits for it instead of starting empty.
 #[track_caller]
 fn assert_known(one: &Daemon, two: &Daemon) {
     until("where the data is", || {
@@ -58,7 +58,7 @@ fn a_member_that_joins_again_still_has_its_volumes() {
     let ticket = said.split_whitespace().find(|w| w.starts_with("dunlin2-"));
     two.upgrade(&["--join", ticket.expect("a ticket")]);
     assert_known(&one, &two);
-    // It came as an operator and is an admin now.
+    // The node joined as an operator and is now an admin.
     until("its new role", || {
         two.ask(&["ticket", "--role", "admin"]).code == Some(0)
     });

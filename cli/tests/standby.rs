@@ -1,4 +1,4 @@
-//! A volume has a copy on another node, and a service goes on with it when its own node is lost.
+//! A volume has a standby copy on another node, and the service continues with that copy when its own node is lost.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What replicas use and write, asked of one of two nodes, before and after the other one is killed.
+//! The usage and logs of replicas, read through one of two nodes, before and after the other is killed.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use dunlin_api::StatsRecord;
 
 use crate::daemon::{Daemon, until};
 
-/// Two lines, then busy for a part of the time.
+/// A service that prints two lines and is then busy part of the time.
 const COMPOSE: &str = "
 services:
   web:
@@ -67,7 +67,7 @@ fn any_node_reports_what_replicas_use_and_write() {
         });
         let tail = daemon.ask(&["logs", "--tail", "1", "web.0"]).expect(0, &[]);
         assert_eq!(tail.text, "turn\n");
-        // There is always more of it, and yet an end of what there was.
+        // The service keeps writing, but without --follow the command still ends.
         daemon.ask(&["logs", "chatty"]).expect(0, &["more"]);
     }
     one.ask(&["stats", "--no-stream"])

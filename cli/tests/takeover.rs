@@ -1,5 +1,5 @@
-//! A project of Docker Compose moves to a real daemon. The `docker` command is a script of the test's own: it
-//! says what the test wants, and keeps a record of what it was asked.
+//! Moves a Docker Compose project to a real daemon. The `docker` command is a script that gives the answers that the
+//! test sets up, and records its calls.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -72,7 +72,7 @@ impl Engine {
         fs::write(self.at(name), text).expect("it is written");
     }
 
-    /// Commands that it received since the last call.
+    /// The commands that the engine received since the last call.
     fn asked(&self) -> Vec<String> {
         let asked = fs::read_to_string(self.at("asked")).unwrap_or_default();
         self.write("asked", "");
@@ -143,7 +143,7 @@ fn a_project_moves_in_with_every_row() {
     until("the rows in the service's log", || {
         daemon.ask(&["logs", "p/db"]).text.contains("one two three")
     });
-    // Now the project is the cluster's, and nobody asks the engine.
+    // The cluster now owns the project, so the deploy does not call the engine.
     engine.deploy(&daemon, &[]).expect(0, &[]);
     assert_eq!(engine.asked(), [""; 0]);
 }
@@ -166,7 +166,7 @@ fn what_fails_half_way_is_given_back() {
     assert!(!rows(&daemon).exists());
     daemon.ask(&["ls", "-n", "p"]).expect(0, &[]);
     assert!(!daemon.ask(&["ls", "-n", "p"]).text.contains("db"));
-    // The next one begins from the start.
+    // The next deploy starts over.
     fs::remove_file(engine.at("broken")).expect("it is there");
     engine.deploy(&daemon, &["--take-over"]).expect(0, &[]);
     assert!(rows(&daemon).exists());

@@ -1,5 +1,4 @@
-//! What two daemons say of the connections through them: routes and metrics, before and after one
-//! of them is killed.
+//! The routes and metrics that two daemons report for their connections, before and after one daemon is killed.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -26,8 +25,8 @@ services:
       balance: round-robin
 ";
 
-/// The same with one replica on each node, and not just better so: a node that has not reported yet
-/// takes none.
+/// Turns the spread preference into a hard limit of one replica per node: a node that has not reported yet takes no
+/// replicas.
 fn apart(text: &str) -> String {
     text.replace(
         "preferences: [{spread: node.id}]",
@@ -45,7 +44,7 @@ fn routes(daemon: &Daemon) -> RouteList {
     serde_json::from_str(&said.text).expect("routes")
 }
 
-/// Nodes whose replicas receive connections.
+/// The nodes with replicas that receive connections.
 fn used(daemon: &Daemon) -> Vec<String> {
     let web = routes(daemon).services.remove(0);
     let replicas = web.replicas.into_iter();
@@ -63,7 +62,7 @@ fn value(daemon: &Daemon, name: &str, label: Option<(&str, &str)>) -> f64 {
     of.next().map_or(0.0, |sample| sample.value)
 }
 
-/// Asks the published port of a daemon; whether a replica answered.
+/// Calls a daemon's published port, and returns whether a replica answered.
 fn call(daemon: &Daemon) -> bool {
     ask(&daemon.address).is_some()
 }
@@ -77,7 +76,7 @@ fn ask(address: &str) -> Option<String> {
     answer.contains("200 OK").then_some(answer)
 }
 
-/// Whether the names of each replica lead from this daemon to that replica alone, wherever it runs.
+/// Whether each replica's DNS names lead from this daemon to that replica alone, wherever it runs.
 fn names_lead(daemon: &Daemon) -> bool {
     let leads = |replica: &ReplicaRoute| {
         let (slot, address) = (replica.slot, replica.addresses.first()?.to_string());
@@ -122,7 +121,7 @@ fn routes_and_metrics_show_what_happens() {
     let service = ("service", "web");
     let before = value(&one, "dunlin_proxy_connections_total", Some(service));
     let mut calls = 0.0;
-    // Every second one goes to the other node.
+    // Every second call goes to the other node.
     until("a call that n1 brings to n2", || {
         assert!(call(&one), "{}", one.log());
         calls += 1.0;
@@ -147,8 +146,8 @@ fn routes_and_metrics_show_what_happens() {
     assert!(call(&one), "{}", one.log());
 }
 
-/// Calls an address over and over until `stop` is set, and takes so long for each request; what was
-/// answered, and what went wrong.
+/// Calls an address repeatedly until `stop` is set, stretching each request to `takes`. Returns the number of responses
+/// and the errors.
 fn keep_calling(address: &str, takes: Duration, stop: &AtomicBool) -> (u64, Vec<String>) {
     let (mut answered, mut failed) = (0, Vec::new());
     while !stop.load(Ordering::Relaxed) {
@@ -180,7 +179,7 @@ fn name_server(daemon: &Daemon) -> SocketAddr {
     address.parse().expect("an address")
 }
 
-/// Asks a daemon's DNS server for a service over and over; how often it answered, and what went wrong.
+/// Queries a daemon's DNS server for a service repeatedly. Returns the number of answers and the errors.
 fn keep_resolving(server: SocketAddr, stop: &AtomicBool) -> (u64, Vec<String>) {
     let mut query = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in ["web", "default", "dunlin", "internal", ""] {
@@ -196,7 +195,7 @@ fn keep_resolving(server: SocketAddr, stop: &AtomicBool) -> (u64, Vec<String>) {
     while !stop.load(Ordering::Relaxed) {
         let mut answer = [0; 512];
         let asked = socket.send(&query).and_then(|_| socket.recv(&mut answer));
-        // The code of the answer, and how many records it has.
+        // The response code and the number of answer records.
         match asked.map(|_| (answer[3] & 0xf, answer[7])) {
             Ok((0, 1)) => answered += 1,
             other => failed.push(format!("{other:?}")),
@@ -215,7 +214,7 @@ fn a_daemon_is_replaced_without_refusing_clients() {
     let text = COMPOSE
         .replace("PROGRAM", env!("CARGO_BIN_EXE_dunlin"))
         .replace("PORT", &port().to_string())
-        // Surely one on each, and not just better so.
+        // A hard limit, not a preference, so that each node is sure to get one replica.
         .replace(
             "preferences: [{spread: node.id}]",
             "max_replicas_per_node: 1",
@@ -267,7 +266,7 @@ fn a_daemon_is_replaced_without_refusing_clients() {
             failed.len()
         );
         let refused = failed.iter().any(|error| error.contains("refused"));
-        // Of those that were open, one that took longer than its daemon's last three seconds.
+        // A call may fail only if it was open and outlasted the last three seconds of its daemon.
         let fine = *answered > 0 && !refused && failed.len() <= 3;
         assert!(fine, "{failed:?}\n{}", one.log());
     }
@@ -278,7 +277,7 @@ fn a_daemon_is_replaced_without_refusing_clients() {
     assert!(one.log().contains("taken over"), "{}", one.log());
 }
 
-/// It serves until a signal comes, and ends in the middle of whatever it does.
+/// A command that serves until it gets a signal, and then exits at once, even in the middle of a request.
 const ABRUPT: &str = "[sh, -c, 'PROGRAM whoami & trap \"kill -9 $$!; exit\" TERM; wait']";
 
 #[test]
@@ -299,7 +298,7 @@ fn requests_that_take_three_seconds_outlive_an_update() {
     let stop = AtomicBool::new(false);
     let counts = std::thread::scope(|scope| {
         let (stop, takes) = (&stop, Duration::from_secs(3));
-        // Two each: every proxy has one open to its own replica and one to the other.
+        // Two clients per node, so that each proxy has one connection to its own replica and one to the other.
         let places = [&one, &two, &one, &two].map(|daemon| daemon.address.as_str());
         let calls = places.map(|place| scope.spawn(move || keep_calling(place, takes, stop)));
         let service = Some(("service", "web"));
@@ -340,7 +339,7 @@ fn an_unclaimed_listener_is_closed_in_the_end() {
     until("a holder that has ended", || !left.exists());
 }
 
-/// A database and two programs that keep asking it at its virtual address.
+/// A database, and two programs that keep calling it at its virtual address.
 const APART: &str = "
 services:
   db:
@@ -375,7 +374,7 @@ fn services_that_share_no_network_are_kept_apart() {
     daemon.deploy(&db, &["--timeout", "60s"]).expect(0, &[]);
     let said = daemon.ask(&["--json", "routes", "db"]).expect(0, &[]);
     let routes: RouteList = serde_json::from_str(&said.text).expect("routes");
-    // Where a replica can have a resolv.conf of its own, it knows the short name with no user action.
+    // If a replica can have its own resolv.conf, the short name resolves without any setup.
     let by_name = Path::new("/etc/resolv.conf").exists() && daemon.log().contains(":53] suffix");
     let address = match by_name && is_root() {
         true => "db".to_owned(),
@@ -403,7 +402,7 @@ fn services_that_share_no_network_are_kept_apart() {
     daemon
         .ask(&["explain", "insider"])
         .expect(0, &["networks: default/back, default/front"]);
-    // One that is in the network from now on is let in.
+    // A service that joins the network gets access.
     let text = text.replace("networks: [front], x-dunlin", "networks: [back], x-dunlin");
     daemon.deploy(&text, &["--timeout", "60s"]).expect(0, &[]);
     until("an answer for the former outsider", || {

@@ -1,6 +1,7 @@
-//! Files that earlier releases have deployed: when they are deployed again, everything runs on.
+//! Files that earlier releases deployed: when they are deployed again, all replicas keep running.
 //!
-//! `unchanged/` has a file and what each release stored for it, with the revisions that it computed.
+//! `unchanged/` has a Compose file and the state that each release stored for it, with the revisions that the release
+//! computed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,7 +31,7 @@ const RELEASES: [Release; 2] = [
     },
 ];
 
-/// A daemon with what the release has stored, and the folder of the file.
+/// A daemon with the state that the release stored, and the folder of the Compose file.
 struct Cluster {
     node: Daemon,
     folder: tempfile::TempDir,
@@ -108,7 +109,7 @@ async fn what_earlier_releases_have_deployed_runs_on() {
                 .ask(&["plan", &path.display().to_string()])
                 .expect(0, &["0 services to create, 0 to change, 5 unchanged"]);
         }
-        // What people change still gets new replicas, and nothing else does.
+        // A changed service still gets new replicas, and no other service does.
         cluster
             .deploy(&FILE.replace("A: \"1\"", "A: \"2\""))
             .expect(0, &[]);
@@ -140,7 +141,7 @@ async fn settings_take_effect_without_new_replicas() {
     );
     cluster.deploy(&text).expect(0, &[]);
     assert_eq!(cluster.processes(), processes);
-    // It ends, and is not started again.
+    // The replica exits and is not restarted.
     let (db, id) = processes
         .iter()
         .find(|(name, _)| name.contains("/db"))
@@ -155,7 +156,7 @@ async fn settings_take_effect_without_new_replicas() {
     until("it is over", || {
         cluster.node.ask(&["ps"]).text.contains("failed")
     });
-    // With another policy it would have been.
+    // With another restart policy, the replica runs again.
     cluster
         .deploy(&text.replace("restart: \"no\"", "restart: always"))
         .expect(0, &[]);

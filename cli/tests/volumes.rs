@@ -1,5 +1,4 @@
-//! Volumes with real daemons and processes: replicas follow their data, and the data goes where a
-//! person brings it.
+//! Volumes with real daemons and processes: replicas follow their data, and the user can move the data.
 
 use std::fs;
 use std::path::Path;
@@ -26,7 +25,7 @@ fn volumes(daemon: &Daemon) -> Vec<Volume> {
     serde_json::from_str(&listed.text).expect("volumes")
 }
 
-/// The name of the node whose copy counts, as this one knows it.
+/// The name of the node with the current copy, as this daemon sees it.
 fn home(daemon: &Daemon) -> Option<String> {
     let volumes = volumes(daemon).into_iter();
     let copies = volumes.flat_map(|volume| volume.copies);
@@ -51,7 +50,7 @@ fn a_replica_follows_its_data() {
     until("a cluster of three", || {
         one.sees(3) && others.iter().all(|other| other.sees(3))
     });
-    // The one that is asked stays, so that the data is lost sight of and not the questions.
+    // Keep the data off the connected node, so that it can still answer when the data's node goes down.
     one.ask(&["cordon", "n1"]).expect(0, &[]);
     one.deploy(COMPOSE, &["--timeout", "60s"]).expect(0, &[]);
     until("word of the volume", || home(&one).is_some());
@@ -65,14 +64,14 @@ fn a_replica_follows_its_data() {
     is_kept_while_it_is_used(&one);
     let archive = tempfile::tempdir().expect("a directory");
     let file = archive.path().join("data.tar").display().to_string();
-    // The connection to the node that was away may only now be found to be lost, and is made anew.
+    // The connection to the node that was down may only now turn out to be dead, and is then reopened.
     one.ask(&["volume", "export", VOLUME, "-o", &file])
         .expect(0, &["default/p_data is in"]);
     comes_where_a_person_brings_it(&one, &others[1 - index], &elsewhere, &file);
     goes_when_unused(&one, &others);
 }
 
-/// The node with the data does not answer: no other node begins anew, and the reason is reported.
+/// While the node with the data is unreachable, no other node starts with an empty volume, and the reason is reported.
 fn waits_for_its_data(one: &Daemon, holder: &mut Daemon, at: &str) {
     holder.end();
     let why = format!("the data of volume default/p_data is on {at}");
@@ -103,7 +102,7 @@ fn comes_where_a_person_brings_it(one: &Daemon, other: &Daemon, name: &str, file
         one.ask(&["ps", "-q", "db"]).text.is_empty()
     });
     let import = ["volume", "import", "--force", "--node", name, VOLUME, "-i"];
-    // Nothing of a damaged archive is taken.
+    // No part of a damaged archive is imported.
     let damaged = format!("{file}.damaged");
     let mut bytes = fs::read(file).expect("the archive");
     bytes.truncate(700);
@@ -124,8 +123,8 @@ fn comes_where_a_person_brings_it(one: &Daemon, other: &Daemon, name: &str, file
     until("more words", || log_of(other).len() > brought.len());
 }
 
-/// A person chooses where it begins, also in place of data on a node that is gone for good; never
-/// where data may come back unless they insist.
+/// The user chooses the node for a new volume, also to replace data on a node that is gone permanently. If the old data
+/// may come back, that needs `--force`.
 #[test]
 fn a_person_begins_a_volume() {
     let one = Daemon::start("n1", &[]);
@@ -159,14 +158,14 @@ fn a_person_begins_a_volume() {
     assert_eq!(home(&one).as_deref(), Some("n1"));
     assert!(log_of(&two).starts_with("begun\n"), "it is kept");
     create(&["--node", "n2", "--force"]).expect(6, &["db.0 runs"]);
-    // What ran there when its daemon was killed has to end first.
+    // The replica that ran there when its daemon was killed must stop first.
     until("the end of the old copy", || {
         let said = one.ask(&["volume", "rm", "--node", "n2", VOLUME]);
         said.code == Some(0) && said.text.contains("removed from n2")
     });
 }
 
-/// Half an archive looks like a shorter one, and an archive that never came like an empty one.
+/// A truncated archive looks like a shorter one, and a missing archive like an empty one.
 #[test]
 fn only_a_whole_archive_replaces_data_or_a_backup() {
     let one = Daemon::start("n1", &[]);
@@ -184,7 +183,7 @@ fn only_a_whole_archive_replaces_data_or_a_backup() {
     let whole = fs::read(&backup).expect("the archive");
 
     let import = |from: &str| one.ask(&["volume", "import", "--force", VOLUME, "-i", from]);
-    // Nothing at all, as from `ssh` that fails.
+    // No input at all, as from a failed `ssh`.
     one.ask(&["volume", "import", "--force", VOLUME])
         .expect(6, &["nothing was changed", "no archive has come"]);
     let cut = at("cut.tar");
@@ -196,7 +195,7 @@ fn only_a_whole_archive_replaces_data_or_a_backup() {
     import(&backup).expect(0, &["imported"]);
     assert_eq!(log_of(&one), "begun\n");
 
-    // More directories below each other than an archive may have: it fails half-way.
+    // Directories nested deeper than an archive allows make the export fail half-way.
     let mut deep = one.directory.join("volumes/default/p_data/more");
     deep.extend(std::iter::repeat_n("d", 130));
     fs::create_dir_all(deep).expect("it is made");

@@ -1,7 +1,7 @@
-//! `dunlin add`: other hosts become members, by the system's `ssh`.
+//! `dunlin add`: adds other hosts to the cluster through the system's `ssh`.
 //!
-//! Here is decided what is asked of a host, and reported how it went. What changes the host is done there, by
-//! the program that is copied to it (`dunlin install --start`), which takes back what it did when it fails.
+//! This module decides what to run on each host and reports the result. The changes to a host are made by the program
+//! that is copied there (`dunlin install --start`), which undoes them if it fails.
 
 mod probe;
 mod roles;
@@ -30,18 +30,18 @@ use crate::context::{Context, default_data_dir, default_socket};
 use crate::failure::Failure;
 use crate::prompt;
 
-/// Hosts that get the program at the same time; it is tens of megabytes.
+/// The most hosts that receive the program concurrently; it is tens of megabytes.
 const AT_ONCE: usize = 8;
 
-/// How long a ticket is good. It travels at once, and is used after the program was copied.
+/// How long a ticket is valid. It is created first, but used only after the program has been copied.
 const TICKET_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
-/// How long a node that has joined may take to be known here with all that it offers.
+/// Timeout for a joined node to appear here with its full report.
 const SEEN_WITHIN: Duration = Duration::from_secs(20);
 
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Words of `dunlin add`.
+/// Arguments of `dunlin add`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each host gets this program and a systemd unit, and joins the cluster that is asked here. The user there is root,
@@ -55,13 +55,13 @@ Examples:
 
 From a machine with no daemon, such as a laptop, the first host founds the cluster, or lets the others into its own.")]
 pub struct AddArgs {
-    /// The hosts, as ssh knows them
+    /// The hosts, named as for ssh
     #[arg(value_name = "[USER@]HOST", required = true, value_parser = destination)]
     pub hosts: Vec<String>,
-    /// What the hosts may do, as in `dunlin ticket` [default: admin for the first three of the cluster, then node]
+    /// The role of the hosts, as in `dunlin ticket` [default: admin for the cluster's first three nodes, then node]
     #[arg(long, value_name = "ROLE", value_parser = role::parse)]
     pub role: Option<String>,
-    /// Install this program instead of the one that runs here: for hosts with other processors
+    /// Install this binary instead of the running one, for hosts with another architecture
     #[arg(long, value_name = "FILE")]
     pub binary: Option<PathBuf>,
     /// An option for ssh, such as Port=2222
@@ -97,14 +97,14 @@ enum Member {
     Reached(Reached),
 }
 
-/// Adds hosts, all at the same time once they have let us in.
+/// Adds hosts. Logins happen one at a time; the installations run concurrently.
 pub async fn run(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
     let program = program(args);
     let machine = probe::machine_of(&program)?;
     let ssh = Arc::new(Ssh::new(&args.ssh_option, std::io::stdin().is_terminal())?);
     let mut outcomes = Vec::new();
     let mut hosts = args.hosts.iter();
-    // Says, before any host is touched, whether this user may let hosts in with that role.
+    // Checks that the user may add hosts with that role, before any host is changed.
     let (member, giving) = match roles::ask(&context.client, args.role.as_deref()).await {
         Ok(giving) => (Member::Asked(context.client.clone()), giving),
         Err(Failure::Client(ClientError::NotRunning { .. })) if context.is_outside() => {
@@ -131,7 +131,7 @@ pub async fn run(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure>
     let room = Arc::new(Semaphore::new(AT_ONCE));
     let mut work = JoinSet::new();
     for host in hosts {
-        // One after the other, since ssh may ask for a password.
+        // One host at a time, since ssh may ask for a password.
         let reached = match reach(host, machine, &ssh).await {
             Ok(reached) => reached,
             Err(reason) => {
@@ -173,7 +173,7 @@ async fn finish(
         context.out.json(&outcomes)?;
     }
     let failed = outcomes.iter().any(|outcome| outcome.error.is_some());
-    // Those after a first member that failed were not tried.
+    // If the first member failed, the remaining hosts were not tried.
     let all = outcomes.len() == args.hosts.len();
     Ok(match failed || !all {
         false => Exit::Ok,
@@ -181,7 +181,7 @@ async fn finish(
     })
 }
 
-/// Connects with a host, and finds out whether it can be a member.
+/// Connects to a host and checks that it can be a member.
 async fn reach(host: &str, machine: &str, ssh: &Ssh) -> Result<Reached, String> {
     let met = ssh.meet(host).await?;
     met.check(machine)?;
@@ -197,7 +197,7 @@ async fn reach(host: &str, machine: &str, ssh: &Ssh) -> Result<Reached, String> 
     Ok(reached)
 }
 
-/// Starts a daemon that is a cluster of its own, or upgrades the member that is there.
+/// Starts a daemon as a new single-node cluster, or upgrades the member that already runs on the host.
 async fn begin(
     host: &str,
     machine: &str,
@@ -250,7 +250,7 @@ async fn give(reached: &Reached, gift: Gift, ssh: &Ssh) -> Result<Installed, Str
     }
 }
 
-/// Why an auction would pass over a node that has just joined. One that was cordoned stays so.
+/// Why an auction would skip a node that has just joined. A cordoned node stays cordoned, so that is not checked.
 fn missing(node: &Node) -> Option<&'static str> {
     if node.state != NodeState::Alive {
         Some("it does not answer here")
@@ -290,13 +290,13 @@ fn report(
 
 /// The program to copy to the hosts.
 fn program(args: &AddArgs) -> PathBuf {
-    // It may have been replaced since this process began.
+    // The file may have been replaced since this process started.
     let own = || Path::new("/proc/self/exe").to_owned();
     args.binary.clone().unwrap_or_else(own)
 }
 
 impl Context {
-    /// Whether this machine has no data of a daemon, and the command names no other daemon.
+    /// Whether this machine has no daemon data directory and the command names no other daemon.
     fn is_outside(&self) -> bool {
         let data = [default_data_dir(), PathBuf::from("/var/lib/dunlin")];
         let is_usual = *self.client.host() == Daemon::unix(default_socket());
@@ -304,7 +304,7 @@ impl Context {
     }
 }
 
-/// A ticket for one host, at which members can be found.
+/// Creates a single-use ticket, and checks that other hosts can reach one of its addresses.
 async fn ticket(role: &str, client: &Client) -> Result<Ticket, Failure> {
     let request = TicketRequest {
         ttl_ms: u64::try_from(TICKET_LIFETIME.as_millis()).ok(),
@@ -341,7 +341,7 @@ fn password(host: &str, met: &Host) -> Result<Option<String>, String> {
     answer.map(Some).map_err(|failure| failure.to_string())
 }
 
-/// Checks that ssh cannot take the host's name for an option.
+/// Checks that ssh cannot mistake the host name for an option.
 fn destination(text: &str) -> Result<String, String> {
     let is_plain = !text.is_empty() && !text.starts_with('-');
     match is_plain && !text.contains(|c: char| c.is_whitespace() || c.is_control()) {

@@ -15,18 +15,18 @@ use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone, timestamp};
 use crate::words;
 
-/// Words of `dunlin alert`.
+/// Arguments of `dunlin alert`.
 #[derive(Debug, Args)]
 pub struct AlertArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: AlertCommand,
 }
 
-/// What to do with receivers of alerts.
+/// Subcommands for alert receivers.
 #[derive(Debug, Subcommand)]
 pub enum AlertCommand {
-    /// Send alerts to an address; with -n NAMESPACE only those about its services
+    /// Send alerts to an address; with -n NAMESPACE only alerts about that namespace's services
     #[command(after_help = "Addresses:
   https://ntfy.sh/TOPIC                      ntfy; a server of your own: ntfy://HOST/TOPIC
   https://hooks.slack.com/services/…         Slack; Mattermost: slack+https://…
@@ -38,34 +38,34 @@ pub enum AlertCommand {
     Add {
         /// A name for the receiver
         name: String,
-        /// The address, or '-' for standard input, where other users of this host do not see it
+        /// The address, or '-' to read it from standard input, which hides it from other users of this host
         #[arg(value_name = "URL|-")]
         address: String,
     },
-    /// List receivers, and what is wrong now
+    /// List receivers and active alerts
     #[command(visible_alias = "list")]
     Ls,
     /// Remove receivers
     #[command(visible_alias = "remove")]
     Rm {
-        /// Which
+        /// The receivers
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
-    /// Send a message to a receiver, to see whether it arrives
+    /// Send a test message to a receiver
     Test {
-        /// Which
+        /// The receiver
         name: String,
     },
-    /// Send a receiver nothing for a while; what is still wrong afterwards is sent then
+    /// Silence a receiver for a while; alerts that are still active afterwards are sent then
     Silence {
-        /// Which
+        /// The receiver
         name: String,
-        /// For how long, such as 30m or 2h; 0 ends it
+        /// For how long, such as 30m or 2h; 0 ends the silence
         #[arg(long = "for", value_name = "TIME", value_parser = words::duration)]
         time: Duration,
     },
-    /// Manage rules of your own, over figures and lines of logs
+    /// Manage your own alert rules on metrics and log lines
     #[command(visible_alias = "rules")]
     Rule(rule::RuleArgs),
 }
@@ -94,7 +94,7 @@ pub async fn run(args: &AlertArgs, context: &mut Context) -> Result<Exit, Failur
     Ok(Exit::Ok)
 }
 
-/// The receiver of this name, in the namespace that was named if one was.
+/// Finds the receiver with this name, in the given namespace if there is one.
 async fn find(name: &str, context: &mut Context) -> Result<AlertReceiver, Failure> {
     let known = context.client.alerts().await?.receivers;
     let wanted = context.namespace.as_deref();
@@ -102,7 +102,7 @@ async fn find(name: &str, context: &mut Context) -> Result<AlertReceiver, Failur
         receiver.name == name && wanted.is_none_or(|n| receiver.namespace.as_deref() == Some(n))
     };
     let mut found: Vec<AlertReceiver> = known.into_iter().filter(is_meant).collect();
-    // Without a namespace, the one that hears of everything is meant.
+    // Without a namespace, the cluster-wide receiver wins.
     found.sort_by_key(|receiver| receiver.namespace.is_some());
     let is_clear = found.len() < 2 || found[0].namespace.is_none();
     match found.into_iter().next() {

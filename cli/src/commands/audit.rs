@@ -7,11 +7,11 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Words of `dunlin audit`.
+/// Arguments of `dunlin audit`.
 #[derive(Debug, Args)]
 pub struct AuditArgs {}
 
-/// Shows who changed what, with which key, newest first.
+/// Shows each change with its author and signing key, newest first.
 pub async fn run(_args: &AuditArgs, context: &mut Context) -> Result<Exit, Failure> {
     let audit = context.client.audit().await?;
     if context.json {

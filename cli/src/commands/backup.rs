@@ -19,21 +19,21 @@ use crate::failure::Failure;
 use crate::output::{Cell, Table, size, timestamp};
 use crate::words::{self, Since};
 
-/// Words of `dunlin backup`.
+/// Arguments of `dunlin backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: BackupCommand,
 }
 
-/// What to do with backups.
+/// Subcommands for backups.
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Manage the places where backups are
+    /// Manage backup targets, the places where backups are stored
     #[command(visible_alias = "targets")]
     Target(target::TargetArgs),
-    /// Save a volume as it is now, while its services run
+    /// Back up a volume now, while its services run
     Run(RunArgs),
     /// List backups
     Ls(LsArgs),
@@ -41,11 +41,11 @@ pub enum BackupCommand {
     Check(CheckArgs),
     /// Restore a volume, all volumes of a project, or a file or folder
     Restore(RestoreArgs),
-    /// Take up where a lost cluster has ended: secrets, configs, volumes and services
+    /// Recover a lost cluster from its backups: secrets, configs, volumes and services
     Recover(RecoverArgs),
 }
 
-/// Words of `dunlin backup recover`.
+/// Arguments of `dunlin backup recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
     /// The backup target; not needed if there is only one
@@ -53,7 +53,7 @@ pub struct RecoverArgs {
     pub target: Option<String>,
 }
 
-/// Words of `dunlin backup run`.
+/// Arguments of `dunlin backup run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
     /// The volume, or a project for all of its volumes
@@ -64,18 +64,18 @@ pub struct RunArgs {
     pub to: Option<String>,
 }
 
-/// Words of `dunlin backup ls`.
+/// Arguments of `dunlin backup ls`.
 #[derive(Debug, Args)]
 pub struct LsArgs {
     /// Only the backups of this volume or project
     #[arg(value_name = "VOLUME")]
     pub volume: Option<String>,
-    /// Only those in this backup target
+    /// Only the backups in this target
     #[arg(long, value_name = "TARGET")]
     pub from: Option<String>,
 }
 
-/// Words of `dunlin backup check`.
+/// Arguments of `dunlin backup check`.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
     /// The backup targets; all by default
@@ -86,23 +86,23 @@ pub struct CheckArgs {
     pub read_data: bool,
 }
 
-/// Words of `dunlin backup restore`.
+/// Arguments of `dunlin backup restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     /// The volume, or a project for all of its volumes
     #[arg(value_name = "VOLUME")]
     pub volume: String,
-    /// The backup with this ID, or the newest one at this time: a span such as 2h before now, or a time such as
+    /// The backup with this ID, or the newest one as of this time: an age such as 2h, or a timestamp such as
     /// 2026-12-22T15:00:00Z [default: the newest backup]
     #[arg(long, value_name = "TIME|ID")]
     pub at: Option<String>,
-    /// The node that gets the data; the one that has it now, if it answers, or else the one that is asked
+    /// The node to restore to; by default the node that has the volume if it is reachable, else the connected node
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
     /// Only this file or folder of the volume
     #[arg(long, value_name = "PATH")]
     pub path: Option<String>,
-    /// Restore as a new volume beside the present one
+    /// Restore into a new volume and keep the existing one
     #[arg(long = "as", value_name = "NEW")]
     pub new: Option<String>,
     /// The backup target; all are searched by default
@@ -121,7 +121,7 @@ pub async fn run(args: &BackupArgs, context: &mut Context) -> Result<Exit, Failu
     }
 }
 
-/// Shows notes until the answer comes.
+/// Prints progress notes until the result arrives.
 async fn answer<T: DeserializeOwned>(
     mut output: ExecOutput,
     context: &mut Context,
@@ -145,7 +145,7 @@ async fn answer<T: DeserializeOwned>(
     }
 }
 
-/// The volumes that a text names: one, or those of a project that its services use.
+/// Resolves a name to one volume, or to all volumes that a project's services use.
 pub(super) async fn named(
     text: &str,
     known: &BTreeSet<VolumeId>,
@@ -173,7 +173,7 @@ pub(super) async fn named(
     Ok(vec![found.unwrap_or(exact)])
 }
 
-/// The volumes of which there are backups, whether or not a node has data of them.
+/// The volumes that have backups, whether or not a node still has their data.
 async fn saved(context: &Context) -> Result<BTreeSet<VolumeId>, Failure> {
     let list = context.client.backups(&BackupQuery::default()).await?;
     Ok(list
@@ -214,7 +214,7 @@ async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// One result as it is, several as a list.
+/// Prints a single result as an object and several as an array.
 pub(super) fn show_json<T: Serialize>(all: &[T], context: &mut Context) -> Result<(), Failure> {
     match all {
         _ if !context.json => {}
@@ -301,7 +301,7 @@ async fn check(args: &CheckArgs, context: &mut Context) -> Result<Exit, Failure>
     Ok(if damaged { Exit::Failed } else { Exit::Ok })
 }
 
-/// Whether it is an id as `dunlin backup ls` and `restic` show them.
+/// Whether the text is a backup id as `dunlin backup ls` and `restic` show it.
 fn is_id(text: &str) -> bool {
     matches!(text.len(), 8 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
@@ -332,7 +332,7 @@ async fn restore(args: &RestoreArgs, context: &mut Context) -> Result<Exit, Fail
     }
     let mut all = Vec::new();
     for volume in volumes {
-        // It belongs to the same project unless it names another one.
+        // The new volume belongs to the same project unless its name says otherwise.
         let to = args.new.as_ref().map(|name| match name.contains('/') {
             true => name.clone(),
             false => format!("{}/{name}", volume.namespace()),

@@ -8,7 +8,7 @@ use crate::args::Cli;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Words of `dunlin completions`.
+/// Arguments of `dunlin completions`.
 #[derive(Debug, Args)]
 pub struct CompletionsArgs {
     /// The shell
@@ -23,7 +23,7 @@ pub fn run(args: &CompletionsArgs, out: &mut Output) -> Result<Exit, Failure> {
 }
 
 pub(super) fn script(shell: Shell) -> String {
-    // These ask this program at each Tab, and so know the names of services too.
+    // These scripts call this program on each Tab, so they also complete service names.
     match shell {
         Shell::Bash => return include_str!("../complete/scripts/dunlin.bash").to_owned(),
         Shell::Zsh => return include_str!("../complete/scripts/dunlin.zsh").to_owned(),

@@ -10,23 +10,23 @@ use crate::contexts::{ContextError, Contexts, LOCAL, Remote};
 use crate::failure::Failure;
 use crate::output::{Cell, Output, Table};
 
-/// Words of `dunlin context`.
+/// Arguments of `dunlin context`.
 #[derive(Debug, Args)]
 pub struct ContextArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: ContextCommand,
 }
 
-/// What to do with contexts.
+/// Subcommands for contexts.
 #[derive(Debug, Subcommand)]
 pub enum ContextCommand {
-    /// Turn a ticket of another cluster into a context
+    /// Create a context from a cluster's ticket
     #[command(visible_alias = "create")]
     Add(AddArgs),
-    /// Ask that cluster from now on ('default': the daemon of this host)
+    /// Use this context from now on ('default': the daemon of this host)
     Use {
-        /// Which
+        /// The context
         #[arg(value_name = "CONTEXT")]
         name: String,
     },
@@ -40,7 +40,7 @@ pub enum ContextCommand {
     /// Remove contexts with their keys
     #[command(visible_alias = "remove")]
     Rm {
-        /// Which
+        /// The contexts
         #[arg(value_name = "CONTEXT", required = true)]
         names: Vec<String>,
     },
@@ -48,10 +48,10 @@ pub enum ContextCommand {
     Show,
 }
 
-/// Words of `dunlin context add`.
+/// Arguments of `dunlin context add`.
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// What to call it
+    /// A name for the context
     #[arg(value_name = "CONTEXT")]
     pub name: String,
     /// A ticket for a viewer, an operator or an admin (`dunlin ticket --role ROLE`), or `-` to read
@@ -65,7 +65,7 @@ pub struct AddArgs {
     pub ticket: String,
 }
 
-/// Runs a command on contexts; only `add` speaks with a daemon.
+/// Runs a context subcommand; only `add` talks to a daemon.
 pub fn run(args: ContextArgs, global: &Global, out: &mut Output) -> Result<Exit, Failure> {
     let contexts = Contexts::of_user();
     match args.command {
@@ -204,7 +204,7 @@ pub(crate) fn chosen(global: &Global, contexts: &Contexts) -> Result<Option<Stri
 
 /// Reads a ticket from standard input.
 pub(super) fn io_ticket() -> Result<String, Failure> {
-    /// Longer than any ticket.
+    /// Bytes; more than any ticket has.
     const MAX_TICKET: u64 = 4 * 1024;
     let mut text = String::new();
     let mut input = std::io::Read::take(std::io::stdin(), MAX_TICKET);

@@ -7,14 +7,14 @@ use dunlin_state::model::Availability;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin cordon`.
+/// Arguments of `dunlin cordon`.
 #[derive(Debug, Args)]
 pub struct CordonArgs {
     /// The node
     pub node: String,
 }
 
-/// Words of `dunlin uncordon`.
+/// Arguments of `dunlin uncordon`.
 #[derive(Debug, Args)]
 pub struct UncordonArgs {
     /// The node

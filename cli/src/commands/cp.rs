@@ -25,13 +25,13 @@ use replica::Replica;
 /// Stands for a tar archive on standard input or output.
 const STREAM: &str = "-";
 
-/// Words of `dunlin cp`.
+/// Arguments of `dunlin cp`.
 #[derive(Debug, Args)]
 pub struct CpArgs {
-    /// What to copy: a file or directory, its content with `/.` at the end, or `-` for a tar archive
+    /// The source: a file or directory, only a directory's content if it ends in `/.`, or `-` for a tar archive
     #[arg(value_name = "[SERVICE[.SLOT]:]SOURCE")]
     pub source: String,
-    /// Where to: into a directory that is there, or under a new name
+    /// The destination: an existing directory, or a new name
     #[arg(value_name = "[SERVICE[.SLOT]:]TARGET")]
     pub target: String,
 }
@@ -70,7 +70,7 @@ pub async fn run(args: &CpArgs, context: &mut Context) -> Result<Exit, Failure> 
     Ok(Exit::Ok)
 }
 
-/// Reads `SERVICE[.SLOT]:PATH` as Docker does: what begins with a slash or a dot is a path of this host.
+/// Parses `SERVICE[.SLOT]:PATH` as Docker does: text that begins with a slash or a dot is a local path.
 fn split(text: &str) -> Option<(&str, &str)> {
     let (service, path) = text.split_once(':')?;
     let is_path = service.is_empty() || service.starts_with(['/', '.']);
@@ -107,7 +107,7 @@ impl End {
     }
 }
 
-/// How the entries of the source's archive are named, and the directory that gets them.
+/// Decides how the archive's entries are renamed, and which directory receives them.
 async fn plan(
     source: &End,
     to: &End,
@@ -146,8 +146,8 @@ async fn plan(
     Ok((Names { has_top, name }, directory))
 }
 
-/// Carries the archive from one end to the other, with a few pieces of it in memory. What breaks first is
-/// passed on, and ends the rest. Returns what the node says of the copy.
+/// Streams the archive from one end to the other, buffering a few chunks. The first error is passed on and stops the
+/// other steps. Returns the node's message about the copy.
 async fn copy(source: End, names: Names, to: End, place: &str) -> Result<String, Failure> {
     let (sender, archive) = pieces();
     match (source, to) {
@@ -191,7 +191,7 @@ async fn copy(source: End, names: Names, to: End, place: &str) -> Result<String,
             let checking = spawn_blocking(move || archive::check(archive, checked));
             let mut writing = std::pin::pin!(replica.write(place, rest));
             let written = tokio::select! {
-                // It ends first only when it fails.
+                // The writer finishes first only if it fails.
                 written = &mut writing => written,
                 () = archive::take(tokio::io::stdin(), sender) => writing.await,
             };

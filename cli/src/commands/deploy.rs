@@ -37,49 +37,48 @@ pub(crate) use file::namespace_here;
 pub(super) use file::{FileArgs, FileOptions, look};
 pub(super) use orphans::ended;
 
-/// Services that are sent at a time: few enough for one change of the document, unless they are very long.
+/// The most services in one request: few enough for one change of the document, unless they are very large.
 const MAX_PART: usize = 100;
 
-/// Words of `dunlin deploy`.
+/// Arguments of `dunlin deploy`.
 #[derive(Debug, Args)]
 pub struct DeployArgs {
-    /// The file.
+    /// The Compose file options.
     #[command(flatten)]
     pub file: FileArgs,
-    /// Give only so many slots of each service, the lowest, what is new, until `dunlin rollout
-    /// promote` or `abort`
+    /// Update only the first N replicas of each service until `dunlin rollout promote` or `abort`
     #[arg(long, value_name = "N")]
     pub canary: Option<u32>,
-    /// Deploy only this service and those that it needs; others stay as they are
+    /// Deploy only this service and its dependencies; other services stay as they are
     #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// With --only, leave out what the services need
+    /// With --only, leave out the dependencies
     #[arg(long, requires = "only")]
     pub no_deps: bool,
-    /// Remove services of the project that are not in the file any more
+    /// Remove services of the project that are no longer in the file
     #[arg(long)]
     pub remove_orphans: bool,
-    /// What is asked of registries.
+    /// The pull policy.
     #[command(flatten)]
     pub pull: images::PullArgs,
-    /// Show what the file means, in JSON, and change nothing
+    /// Print the parsed file as JSON and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// How a dry run shows it
+    /// The output format of --dry-run
     #[arg(long, value_enum, default_value_t = Format::Specs, requires = "dry_run")]
     pub format: Format,
-    /// Data.
+    /// Confirmation of shared volumes.
     #[command(flatten)]
     pub share: ShareArgs,
-    /// What Docker Compose has of the project.
+    /// Options for taking the project over from Docker Compose.
     #[command(flatten)]
     pub takeover: takeover::TakeoverArgs,
-    /// Waiting.
+    /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// How a dry run shows a file.
+/// The output formats of a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// The specifications that the cluster would get
@@ -88,7 +87,7 @@ pub enum Format {
     Compose,
 }
 
-/// Reads the file, sends what it asks for, and waits until it is there.
+/// Reads the file, deploys its services, and waits until they are ready.
 pub async fn run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
     if args.dry_run {
         return dry_run(args, context);
@@ -163,8 +162,8 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     })
 }
 
-/// Deploys in the place of what has left the file and of what Docker Compose runs of the project. Both run again should
-/// that fail.
+/// Deploys in place of the services that have left the file and of the project's Docker Compose containers. Both are
+/// started again if the deploy fails.
 async fn replace(
     deployment: &Deployment,
     docker: takeover::Takeover,
@@ -173,7 +172,7 @@ async fn replace(
 ) -> Result<Vec<DeployedService>, Failure> {
     let request = &deployment.request;
     if !deployment.stops.is_empty() || docker.is_any() {
-        // What would be refused must not cost a running service a stop.
+        // Plan first, so that no running service is stopped for a deploy that would be refused.
         context.client.plan(request).await?;
     }
     let writers = docker.services().to_vec();
@@ -260,7 +259,7 @@ pub(super) async fn send_all(
     context: &mut Context,
 ) -> Result<Vec<DeployedService>, Failure> {
     let parts = request.services.chunks(MAX_PART).rev();
-    // The last is the next.
+    // A stack: the last part is sent next.
     let mut left: Vec<&[DeployService]> = parts.collect();
     let mut deployed = Vec::new();
     while let Some(part) = left.pop() {

@@ -9,16 +9,16 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Words of `dunlin diff`.
+/// Arguments of `dunlin diff`.
 #[derive(Debug, Args)]
 pub struct DiffArgs {
     /// The service
     pub service: String,
-    /// The older revision, or a unique beginning of it; the one before the newer when absent
+    /// The older revision, or a unique prefix of it; by default the one before the newer revision
     pub from: Option<String>,
-    /// The newer one; what is wanted now when absent
+    /// The newer revision; by default the current one
     pub to: Option<String>,
-    /// List the revisions that are kept
+    /// List the stored revisions
     #[arg(long, conflicts_with_all = ["from", "to"])]
     pub list: bool,
 }

@@ -1,4 +1,4 @@
-//! `dunlin dns`: asking a node's DNS server, and having the host ask it.
+//! `dunlin dns`: queries a node's DNS server, and configures the host to use it.
 
 mod install;
 mod query;
@@ -9,21 +9,21 @@ use dunlin_api::{DnsStatus, Exit};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin dns`.
+/// Arguments of `dunlin dns`.
 #[derive(Debug, Args)]
 pub struct DnsArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub action: DnsAction,
 }
 
-/// What to do with names.
+/// Subcommands for DNS.
 #[derive(Debug, Subcommand)]
 pub enum DnsAction {
-    /// Ask this node's DNS server for a name, as a replica would
+    /// Look up a name at this node's DNS server, as a replica would
     Query(query::QueryArgs),
-    /// Have programs of this host find the cluster's names: a drop-in of systemd-resolved where that
-    /// runs, else /etc/resolv.conf
+    /// Let programs on this host resolve the cluster's names: through systemd-resolved if it runs, else through
+    /// /etc/resolv.conf
     Install(install::InstallArgs),
     /// Undo `dunlin dns install`
     Uninstall(install::InstallArgs),

@@ -1,7 +1,6 @@
-//! The words of `docker`, for hands that know them: each of these commands says which of Dunlin's it stands
-//! for, and runs that.
+//! Docker-style commands, for users who know `docker`. Each translates its arguments to Dunlin commands and runs those.
 //!
-//! What has no counterpart is not here: [`answers`] names the command that does what was wanted.
+//! For Docker commands that are not offered, [`answers`] suggests the Dunlin command to use instead.
 
 pub(crate) mod answers;
 pub mod compose;
@@ -26,7 +25,7 @@ use crate::failure::Failure;
 /// A command of Dunlin, without the program's name.
 pub(super) type Words = Vec<String>;
 
-/// Puts words together; those that are empty are left out.
+/// Builds an argument list, leaving out empty fixed arguments.
 pub(super) fn words<const N: usize>(fixed: [&str; N], rest: &[String]) -> Words {
     let fixed = fixed.into_iter().filter(|word| !word.is_empty());
     fixed
@@ -49,7 +48,7 @@ pub(super) async fn run_as(lines: Vec<Words>, context: &mut Context) -> Result<E
     Ok(exit)
 }
 
-/// Lists a project's services. Its namespace is that of this command from then on.
+/// Lists a project's services, and switches the context to the project's namespace.
 pub(super) async fn enter(
     project: &str,
     context: &mut Context,
@@ -63,13 +62,13 @@ pub(super) async fn enter(
     Ok(context.client.services(&query).await?)
 }
 
-/// The names of services, without jobs where these are meant that go on running.
+/// The names of the services; jobs are left out unless `with_jobs` is set.
 pub(super) fn names(services: &[ServiceSummary], with_jobs: bool) -> Vec<String> {
     let chosen = services.iter().filter(|service| with_jobs || !service.job);
     chosen.map(|s| s.service.name().to_owned()).collect()
 }
 
-/// The same for a command that needs at least one service.
+/// Like [`enter`], but fails if the project has no services.
 pub(super) async fn enter_existing(
     project: &str,
     context: &mut Context,

@@ -13,15 +13,15 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Words of `dunlin doctor`.
+/// Arguments of `dunlin doctor`.
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// Add the firewall rules that are missing on this host, and say which
+    /// Add the firewall rules that are missing on this host, and list them
     #[arg(long)]
     pub fix: bool,
 }
 
-/// Checks the node; a daemon that cannot be reached is a finding too. Fails when a check fails.
+/// Checks the node; an unreachable daemon is a finding too. Fails if any check fails.
 pub async fn run(args: &DoctorArgs, context: &mut Context) -> Result<Exit, Failure> {
     let host = context.client.host().to_string();
     if args.fix {
@@ -31,7 +31,7 @@ pub async fn run(args: &DoctorArgs, context: &mut Context) -> Result<Exit, Failu
         Ok(report) => {
             let mut checks = vec![reached(host, &report.name)];
             checks.extend(report.checks);
-            // What else is wrong has been reported.
+            // The other checks have already reported any error here.
             let found = firewall(&context.client).await.ok().flatten();
             checks.extend(found.map(|found| found.check()));
             let failed = checks.iter().any(|c| c.status == CheckStatus::Fail);
@@ -50,7 +50,7 @@ pub async fn run(args: &DoctorArgs, context: &mut Context) -> Result<Exit, Failu
     Ok(exit)
 }
 
-/// What the firewall of this host keeps from its daemon, if that can be said.
+/// Finds the traffic to the daemon that this host's firewall blocks, if that can be determined.
 async fn firewall(client: &Client) -> Result<Option<firewall::Findings>, ClientError> {
     match client.host() {
         Host::Unix(_) => {
@@ -58,7 +58,7 @@ async fn firewall(client: &Client) -> Result<Option<firewall::Findings>, ClientE
             let routes = client.routes(&RouteQuery::default()).await?;
             Ok(firewall::look(&status, &routes))
         }
-        // Another host's.
+        // The daemon, and so the firewall, is on another host.
         Host::Tcp(_) => Ok(None),
     }
 }

@@ -19,29 +19,29 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
 
-/// Words of `dunlin down`.
+/// Arguments of `dunlin down`.
 #[derive(Debug, Args)]
 pub struct DownArgs {
-    /// The project; by default that of the Compose file here
+    /// The project; by default that of the Compose file in this folder
     #[arg(value_name = "PROJECT", conflicts_with_all = ["file", "project_name", "env_file"])]
     pub project: Option<String>,
-    /// The file.
+    /// The Compose file options.
     #[command(flatten)]
     pub file: FileOptions,
-    /// Remove its volumes too, with their data
+    /// Also remove the project's volumes and their data
     #[arg(short, long)]
     pub volumes: bool,
-    /// Free the space of its volumes at once: data is kept for a day otherwise, and `dunlin rollback PROJECT` brings
-    /// all back
+    /// Free the volumes' space at once; otherwise the data is kept for a day, and `dunlin rollback PROJECT` brings
+    /// everything back
     #[arg(long, requires = "volumes")]
     pub now: bool,
     /// Do not ask before data is deleted
     #[arg(short, long)]
     pub yes: bool,
-    /// Has no effect: all services of the project go, also those that have left its file
+    /// Has no effect: all services of the project are removed, including those no longer in its file
     #[arg(long, hide = true)]
     pub remove_orphans: bool,
-    /// Waiting.
+    /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
@@ -52,12 +52,12 @@ struct ProjectItems {
     secrets: Vec<ItemKey>,
     configs: Vec<ItemKey>,
     volumes: Vec<VolumeId>,
-    /// Volumes that its services use and that have a name of their own: others may need them.
+    /// Volumes that the project's services use but that have their own name; other services may need them.
     #[serde(skip)]
     kept: Vec<VolumeId>,
 }
 
-/// Removes a project: its services, secrets and configs, and its data if that is wanted.
+/// Removes a project: its services, secrets and configs, and on request its data.
 pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure> {
     let (name, namespaces) = project(args, context)?;
     let listed = context.client.services(&ServiceQuery::default()).await?;
@@ -84,7 +84,7 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
     }
     let mut exit = end::report(&left, context)?;
     if !parts.volumes.is_empty() {
-        // Data goes when nobody writes to it any more.
+        // Volumes are removed only after their writers have stopped.
         deploy::ended(&parts.services, args.wait.timeout, context).await?;
         exit = remove_volumes(&parts.volumes, args.now, context).await?;
     }
@@ -106,7 +106,7 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
     Ok(exit)
 }
 
-/// The project's name and the namespaces that may have something of it.
+/// The project's name, and the namespaces that may hold parts of it.
 fn project(args: &DownArgs, context: &mut Context) -> Result<(String, Vec<String>), Failure> {
     let given = context.namespace.clone();
     let (name, own) = match &args.project {
@@ -123,7 +123,7 @@ fn project(args: &DownArgs, context: &mut Context) -> Result<(String, Vec<String
     };
     let namespaces = match own {
         Some(namespace) => vec![namespace],
-        // What earlier releases made stays where it is.
+        // Objects that earlier releases created stay in the default namespace.
         None => vec![
             ServiceKey::namespace_of(&name),
             ServiceKey::DEFAULT_NAMESPACE.to_owned(),
@@ -145,7 +145,7 @@ async fn find(
         let namespace = service.service.namespace();
         let is_made = match service.project.as_deref() {
             Some(project) => project == name,
-            // An earlier release has made it in a namespace that is the project's.
+            // An earlier release created the service in the project's own namespace.
             None => namespace == own && namespace != ServiceKey::DEFAULT_NAMESPACE,
         };
         is_made && is_here(namespace)
@@ -175,7 +175,7 @@ async fn find(
     Ok(parts)
 }
 
-/// Adds the volume to `volumes`, or to `kept` if others need it.
+/// Adds the volume to `volumes`, or to `kept` if other services need it.
 fn sort(name: &str, own: &str, volume: &Volume, parts: &mut ProjectItems) {
     let services: BTreeSet<&ServiceKey> = parts.services.iter().collect();
     let id = &volume.volume;
@@ -184,11 +184,11 @@ fn sort(name: &str, own: &str, volume: &Volume, parts: &mut ProjectItems) {
         .strip_prefix(name)
         .is_some_and(|rest| rest.starts_with('_'));
     let is_used = volume.used_by.iter().any(|key| services.contains(key));
-    // What has no name belongs to its service, and is left over when that is gone.
+    // An anonymous volume belongs to its service, and is left over once the service is gone.
     let is_left = id.namespace() == own && volume.used_by.is_empty();
     let of_service = id.is_anonymous() && (is_used || is_left);
     let is_free = volume.used_by.iter().all(|key| services.contains(key));
-    // In a namespace of many projects, `shop_x_data` may be that of `shop_x`.
+    // In a namespace with several projects, `shop_x_data` may belong to the project `shop_x`.
     let is_certain = is_used || id.namespace() == own;
     if is_free && (of_service || (of_project && is_certain)) {
         parts.volumes.push(id.clone());
@@ -240,7 +240,7 @@ async fn remove_items(
     for item in items {
         match context.client.remove_item(kind, item).await {
             Ok(_) => report_removed(kind.as_str(), std::slice::from_ref(item), context)?,
-            // A service of another project reads it.
+            // A service of another project uses the item.
             Err(ClientError::Answered(body)) if body.code == ErrorCode::Refused => {
                 context.out.note(format!("{kind} {item} is kept: {body}"))?;
             }

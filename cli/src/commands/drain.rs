@@ -13,23 +13,23 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::words;
 
-/// Milliseconds between two looks at the node: replicas move in hundreds of milliseconds.
+/// The interval of polling the node: replicas move within hundreds of milliseconds.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Words of `dunlin drain`.
+/// Arguments of `dunlin drain`.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
     /// The node
     pub node: String,
-    /// Do not wait until it holds no replicas
+    /// Do not wait until the node has no replicas
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting after this time, with exit code 4; 0 waits for ever
+    /// Give up waiting after this time, with exit code 4; 0 waits forever
     #[arg(long, default_value = "10m", value_parser = words::duration, value_name = "DURATION")]
     pub timeout: Duration,
 }
 
-/// Asks a node to hand over its replicas, and waits until the others have them.
+/// Drains a node and waits until other nodes run its replicas.
 pub async fn run(args: &DrainArgs, context: &mut Context) -> Result<Exit, Failure> {
     let exit = cordon::set(&args.node, Availability::Drained, "draining", context).await?;
     if args.detach {
@@ -55,7 +55,7 @@ async fn empty(
     let mut shown = BTreeSet::new();
     loop {
         let mut left = client.replicas(&query).await?.replicas;
-        // What has ended stays as the memory of what was done.
+        // Finished replicas stay listed only as a record.
         left.retain(|replica| !replica.phase.has_ended());
         if left.is_empty() {
             if !context.json {
@@ -68,7 +68,7 @@ async fn empty(
             let left = show::replicas(left.len());
             context.out.note(format!("{left} left"))?;
         }
-        // What cannot move, as its data is here, says so.
+        // A replica that cannot move, for example because its data is on this node, has a message that says so.
         for replica in &left {
             let name = show::slot_name(&context.display(&replica.service), replica.slot);
             if let Some(message) = &replica.message

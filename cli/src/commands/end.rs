@@ -1,5 +1,5 @@
-//! Stopping and removing services as Docker does: dependents end before what they depend on, and the command
-//! returns when the programs have ended.
+//! Stops and removes services as Docker does: dependents stop before their dependencies, and the command returns once
+//! the processes have exited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,18 +14,18 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
 
-/// Services that are removed at a time: few enough for one change of the document.
+/// The most services removed in one request: few enough for one change of the document.
 const MAX_PART: usize = 100;
 
 /// Interval between checks whether the replicas have stopped.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// How much longer than its `stop_grace_period` a program may take: its node hears of it, kills it, and asks
-/// the runtime a second time if that does not answer.
+/// Extra time beyond `stop_grace_period`: the node must learn of the stop, kill the process, and retry once if the
+/// runtime does not answer.
 const BEYOND_GRACE: Duration = Duration::from_secs(20);
 
-/// Stops services and waits until their programs have ended: as long as `timeout` says, or else as their
-/// `stop_grace_period` allows. Returns the replicas that are left then.
+/// Stops services and waits until their processes have exited, for `timeout` or else for as long as their
+/// `stop_grace_period` allows. Returns the remaining replicas.
 pub(super) async fn stop(
     keys: &[ServiceKey],
     timeout: Option<Duration>,
@@ -45,13 +45,12 @@ pub(super) async fn stop(
     Ok(left)
 }
 
-/// How long a program may take to end that has been asked to.
+/// How long a replica may take to exit after it was asked to stop.
 pub(super) fn limit(spec: &ServiceSpec) -> Duration {
     Duration::from_millis(spec.stop_grace_ms()) + BEYOND_GRACE
 }
 
-/// Removes services. Returns those that are gone in any case, and the replicas that are left when the
-/// time is over.
+/// Removes services. Returns the removed services, even after an error, and the replicas that remain at the timeout.
 pub(super) async fn remove(
     keys: &[ServiceKey],
     wait: &WaitArgs,
@@ -76,7 +75,7 @@ async fn remove_in_turn(
     let mut left = Vec::new();
     for turn in turns(needs(&details(keys, client).await?)) {
         remove_at_once(&turn, removed, client).await?;
-        // What does not end in time does not keep others from ending.
+        // A replica that does not stop in time must not keep later services from stopping.
         let rest = match timeout.is_zero() {
             true => timeout,
             false => timeout.saturating_sub(began.elapsed()).max(ASK_EVERY),
@@ -86,7 +85,7 @@ async fn remove_in_turn(
     Ok(left)
 }
 
-/// What is known of services; `None` of those that are gone.
+/// Fetches the details of services; `None` for those that no longer exist.
 async fn details(
     keys: &[ServiceKey],
     client: &Client,
@@ -95,7 +94,7 @@ async fn details(
     for key in keys {
         let detail = match client.inspect(key).await {
             Ok(detail) => Some(detail),
-            // The change itself will say so.
+            // The stop or removal itself will report the error.
             Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchService => None,
             Err(error) => return Err(error),
         };
@@ -104,7 +103,7 @@ async fn details(
     Ok(details)
 }
 
-/// Which of these services each of them depends on.
+/// Maps each service to its dependencies among these services.
 fn needs(
     details: &BTreeMap<ServiceKey, Option<ServiceDetail>>,
 ) -> BTreeMap<ServiceKey, BTreeSet<ServiceKey>> {
@@ -117,7 +116,7 @@ fn needs(
     needs.collect()
 }
 
-/// Which services end together, and in which order: first those that no other depends on.
+/// Groups services in stop order, starting with those that no other service depends on.
 fn turns(mut needs: BTreeMap<ServiceKey, BTreeSet<ServiceKey>>) -> Vec<Vec<ServiceKey>> {
     let mut turns = Vec::new();
     while !needs.is_empty() {
@@ -125,7 +124,7 @@ fn turns(mut needs: BTreeMap<ServiceKey, BTreeSet<ServiceKey>>) -> Vec<Vec<Servi
         let is_free = |key: &&ServiceKey| !needed.contains(*key);
         let mut turn: Vec<ServiceKey> = needs.keys().filter(is_free).cloned().collect();
         if turn.is_empty() {
-            // A circle; a deploy refuses them.
+            // A dependency cycle, which a deploy would have refused.
             turn = needs.keys().cloned().collect();
         }
         for key in &turn {
@@ -136,14 +135,14 @@ fn turns(mut needs: BTreeMap<ServiceKey, BTreeSet<ServiceKey>>) -> Vec<Vec<Servi
     turns
 }
 
-/// Removes services as one change, or as several where there are many.
+/// Removes services as one change, or as several if there are many.
 async fn remove_at_once(
     keys: &[ServiceKey],
     removed: &mut BTreeSet<ServiceKey>,
     client: &Client,
 ) -> Result<(), ClientError> {
     let parts = keys.chunks(MAX_PART).rev();
-    // The last is the next.
+    // A stack: the last part is removed next.
     let mut left: Vec<&[ServiceKey]> = parts.collect();
     while let Some(part) = left.pop() {
         match remove_part(part, client).await {
@@ -171,8 +170,8 @@ async fn remove_part(part: &[ServiceKey], client: &Client) -> Result<(), ClientE
     Ok(())
 }
 
-/// Waits until no replica of these services is left on nodes that answer. Returns those that are when the
-/// time is over; a timeout of 0 waits for ever.
+/// Waits until no replica of these services is left on reachable nodes. Returns those that remain at the timeout; a
+/// timeout of 0 waits forever.
 pub(super) async fn still_running(
     services: &[ServiceKey],
     timeout: Duration,
@@ -183,8 +182,8 @@ pub(super) async fn still_running(
     Ok(left)
 }
 
-/// The same with the replicas of nodes that do not answer, which are not waited for: these may run, and end
-/// when their nodes are back.
+/// Like [`still_running`], but also returns replicas on unreachable nodes, without waiting for them. They may still
+/// run, and stop when their nodes are back.
 pub(super) async fn remaining(
     services: &[ServiceKey],
     timeout: Duration,
@@ -201,7 +200,7 @@ pub(super) async fn remaining(
     }
 }
 
-/// Replicas beyond the new number that are on nodes which do not answer.
+/// The replicas beyond the new scale that are on unreachable nodes.
 pub(super) async fn unheard(
     service: &ServiceKey,
     replicas: u32,
@@ -215,7 +214,7 @@ pub(super) async fn unheard(
     Ok(left)
 }
 
-/// Replicas of these services, and of the runs of those that are jobs, whose programs may run.
+/// The replicas of these services, including those of job runs, that may still have a running process.
 async fn listed(services: &[ServiceKey], client: &Client) -> Result<Vec<Replica>, ClientError> {
     let spaces: BTreeSet<&str> = services.iter().map(ServiceKey::namespace).collect();
     let mut found = Vec::new();
@@ -224,7 +223,7 @@ async fn listed(services: &[ServiceKey], client: &Client) -> Result<Vec<Replica>
             namespace: Some(space.to_owned()),
             ..ReplicaQuery::default()
         };
-        // Of a service that is gone nothing can be asked by name.
+        // A removed service cannot be queried by name, so list its whole namespace.
         let replicas = client.replicas(&query).await?.replicas;
         found.extend(replicas.into_iter().filter(|replica| {
             let job = RunId::of_service(&replica.service).map(|(job, _)| job);
@@ -236,7 +235,7 @@ async fn listed(services: &[ServiceKey], client: &Client) -> Result<Vec<Replica>
     Ok(found)
 }
 
-/// Whether a node may still end something now. Others do it when they are back.
+/// Whether a node in this state can stop replicas now. Other nodes do so when they are back.
 fn answers(state: NodeState) -> bool {
     match state {
         NodeState::Alive | NodeState::Suspect => true,
@@ -244,7 +243,7 @@ fn answers(state: NodeState) -> bool {
     }
 }
 
-/// Reports replicas that are left after their services were to end.
+/// Reports replicas that remain after their services were stopped or removed.
 pub(super) fn report(left: &[Replica], context: &mut Context) -> Result<Exit, Failure> {
     let mut exit = Exit::Ok;
     for replica in left {

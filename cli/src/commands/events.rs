@@ -8,20 +8,20 @@ use crate::failure::Failure;
 use crate::output::to_the_second;
 use crate::words::{self, Since};
 
-/// Words of `dunlin events`.
+/// Arguments of `dunlin events`.
 #[derive(Debug, Args)]
 pub struct EventsArgs {
-    /// Go on with events as they happen
+    /// Keep printing new events
     #[arg(short, long)]
     pub follow: bool,
-    /// Only events since then: a span such as 10m, a time such as 2026-12-22T15:00:00Z or 2026-12-22, in UTC
-    /// unless it says otherwise, or seconds since 1970
+    /// Only events since this time: an age such as 10m, a timestamp such as 2026-12-22T15:00:00Z or 2026-12-22 (UTC by
+    /// default), or seconds since 1970
     #[arg(long, value_name = "TIME", value_parser = words::since)]
     pub since: Option<Since>,
 }
 
-/// Shows what the nodes saw happen, oldest first. Those that cannot be asked are named on standard
-/// error, and make the exit code 3, since events are missing.
+/// Shows the events of all nodes, oldest first. Unreachable nodes are named on standard error and make the exit code 3,
+/// since events are missing.
 pub async fn run(args: &EventsArgs, context: &mut Context) -> Result<Exit, Failure> {
     let query = EventQuery {
         since: args.since.map(|since| since.instant(context.out.now())),

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::keyboard::{Keyboard, Raw, terminal_size};
 use crate::words;
 
-/// The terminal that a command gets where this process has none: what terminals start with.
+/// The default terminal size, for a command when this process has no terminal.
 const PLAIN: TerminalSize = TerminalSize {
     rows: 24,
     columns: 80,
@@ -23,7 +23,7 @@ const PLAIN: TerminalSize = TerminalSize {
 
 const MAX_CODE: u8 = u8::MAX;
 
-/// Words of `dunlin exec`.
+/// Arguments of `dunlin exec`.
 #[derive(Debug, Args)]
 pub struct ExecArgs {
     /// Pass standard input on to the command
@@ -54,7 +54,7 @@ pub struct ExecArgs {
     pub command: Vec<String>,
 }
 
-/// Runs a command beside a replica, and ends with its exit code.
+/// Runs a command in a replica and exits with its exit code.
 pub async fn run(args: &ExecArgs, context: &mut Context) -> Result<Exit, Failure> {
     let (name, slot) = words::service_and_slot(&args.service);
     let key = context.service(name).await?;
@@ -65,7 +65,7 @@ pub async fn run(args: &ExecArgs, context: &mut Context) -> Result<Exit, Failure
         });
     }
     let start = start(args, slot);
-    // Both are installed before anything can happen, so that nothing is missed.
+    // Both handlers are installed before the command starts, so that no signal is missed.
     let mut ended = signal(SignalKind::terminate()).map_err(system)?;
     let resized = signal(SignalKind::window_change()).map_err(system)?;
     let (input, mut output) = context.client.exec(&key, start).await?;
@@ -90,8 +90,8 @@ pub async fn run(args: &ExecArgs, context: &mut Context) -> Result<Exit, Failure
     }
 }
 
-/// Prints what the command prints, to its end. Not by way of [`crate::output`]: a reader that is
-/// slow must not keep this process from showing the node that it is there.
+/// Prints the command's output until it exits. Bypasses [`crate::output`], so that a slow reader cannot block the pings
+/// to the node.
 async fn print(output: &mut ExecOutput) -> Result<Exit, Failure> {
     let (mut out, mut err) = (stdout(), stderr());
     let write = async |to: &mut (dyn AsyncWrite + Unpin), bytes: &[u8]| {

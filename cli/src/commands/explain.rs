@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Output, Table, Tone};
 
-/// Words of `dunlin explain`.
+/// Arguments of `dunlin explain`.
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
     /// The service
@@ -21,7 +21,7 @@ pub async fn run(args: &ExplainArgs, context: &mut Context) -> Result<Exit, Fail
     if context.json {
         context.out.json(&explanation)?;
     } else {
-        // What is beside the explanation must not cost it.
+        // The extra details are optional: failing to get them must not fail the explanation.
         let detail = context.client.inspect(&key).await.ok();
         let beside = Beside {
             files: detail.and_then(|detail| dunlin_deploy::files_of(&detail)),
@@ -33,7 +33,7 @@ pub async fn run(args: &ExplainArgs, context: &mut Context) -> Result<Exit, Fail
     Ok(Exit::Ok)
 }
 
-/// What other parts of the API say about the service.
+/// Extra details about the service from other API routes.
 struct Beside {
     files: Option<String>,
     http: Vec<String>,
@@ -93,13 +93,13 @@ fn slots(explanation: &Explanation) -> Table {
     table
 }
 
-/// Every reason has a row of its own, so that none is cut.
+/// Each reason gets its own row, so that none is truncated.
 fn nodes(explanation: &Explanation) -> Table {
     let mut table = Table::new(["NODE", "CAN RUN ANOTHER?", "REASON", "WHAT WOULD HELP"])
         .prose(&["REASON", "WHAT WOULD HELP"]);
     for node in &explanation.nodes {
         let verdict = match (node.verdict, node.score) {
-            // The score compares nodes for this service only; a person gains nothing from it.
+            // The score only ranks nodes for this service and would mean nothing to the user.
             (Verdict::Fits, _) => Cell::toned("yes", Tone::Good),
             (Verdict::Refused, _) => Cell::toned("no", Tone::Bad),
         };

@@ -8,14 +8,14 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Words of `dunlin history`.
+/// Arguments of `dunlin history`.
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
     /// The service
     pub service: String,
 }
 
-/// Shows who changed what, newest first.
+/// Shows each change with its author, newest first.
 pub async fn run(args: &HistoryArgs, context: &mut Context) -> Result<Exit, Failure> {
     let key = context.service(&args.service).await?;
     let history = context.client.history(&key).await?;

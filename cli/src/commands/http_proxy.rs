@@ -1,4 +1,4 @@
-//! The HTTP proxy: words of `dunlin up` about it, and where deployed services answer.
+//! The HTTP proxy: its options for `dunlin up`, and reports of where deployed services are served.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -20,46 +20,44 @@ use crate::failure::Failure;
 /// Default ACME server for public certificates.
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
-/// How often a deploy looks whether its sites answer, and the time between: the proxies learn of a new replica a
-/// moment after it is ready.
+/// How many times a deploy checks that its sites answer, and the interval: the proxies learn of a new replica a moment
+/// after it is ready.
 const LOOKS: u32 = 10;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 
 /// Ports of the HTTP proxy, and its certificates.
 #[derive(Debug, Args)]
 pub struct HttpProxyArgs {
-    /// Answer HTTP here once a service names a host (`x-dunlin.http`, `dunlin run --http`); `off` for
-    /// nowhere [default: 80]
+    /// Listen for HTTP here once a service names a host (`x-dunlin.http`, `dunlin run --http`); `off` disables it
+    /// [default: 80]
     #[arg(long, value_name = "[ADDR:]PORT", value_parser = place)]
     pub http: Option<ListenOn>,
-    /// Answer HTTPS here [default: 443]
+    /// Listen for HTTPS here [default: 443]
     #[arg(long, value_name = "[ADDR:]PORT", value_parser = place)]
     pub https: Option<ListenOn>,
-    /// Proxies and load balancers in front of this host, by address or network: they are believed when they say whom a
-    /// request is from, by `X-Forwarded-For` or the PROXY protocol
+    /// Proxies and load balancers in front of this host, by address or network; they are trusted to report the client's
+    /// address, by `X-Forwarded-For` or the PROXY protocol
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
     pub http_trusted_proxies: Vec<Cidr>,
-    /// Order public certificates from Let's Encrypt, which may write to this address. You accept its terms
-    /// with it
+    /// Order public certificates from Let's Encrypt, with this contact address. Using this option accepts its terms
     #[arg(long, value_name = "EMAIL")]
     pub acme_email: Option<String>,
-    /// Order them from another authority that speaks ACME
+    /// Order certificates from another ACME authority
     #[arg(long, value_name = "URL")]
     pub acme_directory: Option<String>,
-    /// A program that changes TXT records in DNS, so that names are checked there: for hosts that the internet cannot reach,
-    /// and for `*.example.org`. It is called with `set` or `unset`, the record's name and its value
+    /// A program that changes TXT records, for DNS validation: needed for hosts that the internet cannot reach, and for
+    /// `*.example.org`. It is called with `set` or `unset`, the record's name and its value
     #[arg(long, value_name = "PROGRAM")]
     pub acme_dns: Option<PathBuf>,
-    /// A file with the certificate that this authority's own server is to be known by
+    /// A file with the certificate for verifying the authority's own server
     #[arg(long, value_name = "FILE", requires = "acme_directory")]
     pub acme_root: Option<PathBuf>,
-    /// A file with the key ID and the MAC key that this authority has given you, for one that binds accounts to customers
-    /// (EAB)
+    /// A file with the key ID and MAC key from the authority, if it requires external account binding (EAB)
     #[arg(long, value_name = "FILE", requires = "acme_directory")]
     pub acme_binding: Option<PathBuf>,
 }
 
-/// Reads a key ID, and a key in base64 as authorities show it.
+/// Reads a key ID and a base64 key, in the forms that authorities show.
 fn binding(file: &Path) -> Result<AccountBinding, Failure> {
     let shown = file.display();
     let text = fs::read_to_string(file)
@@ -143,7 +141,7 @@ impl HttpProxyArgs {
     }
 }
 
-/// Reports at which addresses the deployed services answer, and what keeps the door shut.
+/// Reports the URLs of the deployed services, and any problem that keeps the HTTP proxy from serving them.
 pub(super) async fn report(request: &DeployRequest, context: &mut Context) -> Result<(), Failure> {
     let named = request
         .services
@@ -154,7 +152,7 @@ pub(super) async fn report(request: &DeployRequest, context: &mut Context) -> Re
         return Ok(());
     }
     let services: Vec<&ServiceKey> = named.iter().map(|service| &service.service).collect();
-    // This report is no part of the deploy: it has been made.
+    // The deploy has succeeded, so a failure of this report is no error.
     let Some(list) = routes(&services, context).await else {
         return Ok(());
     };
@@ -200,7 +198,7 @@ pub(super) async fn report(request: &DeployRequest, context: &mut Context) -> Re
     Ok(())
 }
 
-/// Where the node's proxies lead, as soon as these services answer by name, or after a moment as it is.
+/// Fetches the node's routes as soon as these services answer by host name, or as they are after a short wait.
 async fn routes(services: &[&ServiceKey], context: &Context) -> Option<RouteList> {
     let mut looks = 1;
     loop {
@@ -216,7 +214,7 @@ async fn routes(services: &[&ServiceKey], context: &Context) -> Option<RouteList
     }
 }
 
-/// Why requests of a route get no answer from its service.
+/// Why a route's requests get no answer from its service, if they get none.
 pub(super) fn silence(list: &RouteList, route: &HttpProxyRoute) -> Option<&'static str> {
     let mut services = list.services.iter();
     let service = services.find(|known| known.service == route.service)?;
@@ -232,9 +230,9 @@ pub(super) fn silence(list: &RouteList, route: &HttpProxyRoute) -> Option<&'stat
     (!used.any(listens)).then_some("no replica listens on its port")
 }
 
-/// How a service is reached by name, and what is wrong with that: a line for each route.
+/// One line per route: how the service is reached by host name, and any problem with that.
 pub(super) async fn explain(service: &ServiceKey, context: &mut Context) -> Vec<String> {
-    // What is beside an explanation must not cost it.
+    // These details are optional: failing to get them must not fail the explanation.
     let query = RouteQuery {
         service: Some(service.clone()),
         ..RouteQuery::default()
@@ -271,7 +269,7 @@ pub(super) async fn explain(service: &ServiceKey, context: &mut Context) -> Vec<
     routes.chain(shut).collect()
 }
 
-/// What to type into a browser; nothing while neither port is open.
+/// The route's URL for a browser; `None` while neither port is open.
 fn url(shown: &HttpProxyStatus, route: &HttpProxyRoute) -> Option<String> {
     let port = |scheme: &str| {
         let mut open = shown.ports.iter().filter(|port| port.open);

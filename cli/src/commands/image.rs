@@ -16,26 +16,26 @@ use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone, age, size};
 use crate::{prompt, words};
 
-/// Words of `dunlin image`.
+/// Arguments of `dunlin image`.
 #[derive(Debug, Args)]
 pub struct ImageArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: ImageCommand,
 }
 
-/// What to do with images.
+/// Subcommands for images.
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
     /// List the images on the disks of all nodes
     Ls,
-    /// Give the cluster images of the `docker` command here, so that services can name them without a registry
+    /// Send local Docker images to the cluster, so that services can use them without a registry
     Push(PushArgs),
-    /// Remove the images that Dunlin brought and no service needs, on all nodes
+    /// Remove the images that Dunlin fetched and no service needs, on all nodes
     Prune(PruneArgs),
 }
 
-/// Words of `dunlin image push`.
+/// Arguments of `dunlin image push`.
 #[derive(Debug, Args)]
 pub struct PushArgs {
     /// The images, such as web:1.4
@@ -43,13 +43,13 @@ pub struct PushArgs {
     pub images: Vec<String>,
 }
 
-/// Words of `dunlin image prune`.
+/// Arguments of `dunlin image prune`.
 #[derive(Debug, Args)]
 pub struct PruneArgs {
-    /// Keep those that a service has needed within this time, such as 2d
+    /// Keep images that a service has used within this time, such as 2d
     #[arg(long, value_name = "TIME", value_parser = words::duration)]
     pub keep: Option<Duration>,
-    /// Remove without a question
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub force: bool,
 }

@@ -10,16 +10,16 @@ use crate::failure::Failure;
 use crate::output::{Cell, Table, cores, size};
 use crate::template::Template;
 
-/// Words of `dunlin inspect`.
+/// Arguments of `dunlin inspect`.
 #[derive(Debug, Args)]
 pub struct InspectArgs {
     /// The services
     #[arg(required = true, value_name = "SERVICE")]
     pub services: Vec<String>,
-    /// Print each by this template of Go over the fields of --json, such as '{{.spec.image}}'
+    /// Format each service with this Go template over the fields of --json, such as '{{.spec.image}}'
     #[arg(short, long, value_name = "TEMPLATE")]
     pub format: Option<Template>,
-    /// Has no effect: it is printed for people, unless --json asks for all of it
+    /// Has no effect: the output is human-readable unless --json is given
     #[arg(long, hide = true, conflicts_with = "format")]
     pub pretty: bool,
 }
@@ -65,7 +65,7 @@ pub async fn run(args: &InspectArgs, context: &mut Context) -> Result<Exit, Fail
     Ok(Exit::Ok)
 }
 
-/// The latest steps of a replica that has not had a quiet life, and what it said when it failed.
+/// The recent history of a replica that has exited before, and its last output.
 fn lifecycle(replica: &Replica, context: &Context) -> Vec<String> {
     let Some(exit) = &replica.last_exit else {
         return Vec::new();
@@ -102,7 +102,7 @@ fn lifecycle(replica: &Replica, context: &Context) -> Vec<String> {
     lines
 }
 
-/// What there is to say, without what was left at its default.
+/// The service's settings, without those left at their defaults.
 fn facts(detail: &ServiceDetail) -> Vec<(&'static str, String)> {
     let spec = &detail.spec;
     let amount = |r: dunlin_state::model::Resources| {

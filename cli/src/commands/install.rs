@@ -1,8 +1,8 @@
 //! `dunlin install`
 //!
-//! Makes this host start the daemon when it boots: this very program, a unit of systemd, manual
-//! pages and completions. Everything is written beside its place first and then renamed, so that a
-//! daemon that runs, and replicas that it started, keep the program that they have open.
+//! Makes this host start the daemon at boot. It installs this program, a systemd unit, manual pages and completions.
+//! Each file is written under a temporary name and then renamed, so that a running daemon and its replicas keep the
+//! binary that they have open.
 
 mod start;
 #[cfg(test)]
@@ -31,7 +31,7 @@ const MAN: &str = "usr/local/share/man/man1";
 /// Path of the unit in the distribution's package.
 const PACKAGED: &str = "usr/lib/systemd/system/dunlin.service";
 
-/// Where shells look for what completes commands that are not the distribution's.
+/// The paths where shells look for completions of locally installed commands.
 const COMPLETIONS: [(Shell, &str); 3] = [
     (
         Shell::Bash,
@@ -44,7 +44,7 @@ const COMPLETIONS: [(Shell, &str); 3] = [
     ),
 ];
 
-/// Words of `dunlin install`.
+/// Arguments of `dunlin install`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   dunlin install --start                     the first host, or an upgrade: replicas go on running
@@ -59,11 +59,10 @@ pub struct InstallArgs {
         hide_env_values = true
     )]
     pub join: Option<String>,
-    /// Start the daemon, or the new version of it, and wait until it answers and has joined; when that
-    /// fails, the host is left as it was
+    /// Start or upgrade the daemon, and wait until it answers and has joined; on failure the host is left as it was
     #[arg(long, conflicts_with = "root")]
     pub start: bool,
-    /// Where the host's files are
+    /// The root directory to install into
     #[arg(long, default_value = "/", value_name = "DIRECTORY")]
     pub root: PathBuf,
 }
@@ -111,7 +110,7 @@ fn install(root: &Path, ticket: Option<&Ticket>, own: &Path) -> Result<Vec<PathB
     let mut files = Vec::new();
     let program = root.join(PROGRAM);
     let here = own.canonicalize().ok();
-    // Run from its place, it is there already.
+    // If this is the installed program itself, there is nothing to copy.
     if here.is_none() || here != program.canonicalize().ok() {
         let bytes = fs::read(own).map_err(trouble("read", own))?;
         put(&program, &bytes, 0o755)?;
@@ -122,7 +121,7 @@ fn install(root: &Path, ticket: Option<&Ticket>, own: &Path) -> Result<Vec<PathB
     files.push(unit);
     if let Some(ticket) = ticket {
         let environment = root.join(ENVIRONMENT);
-        // Whoever reads it can join.
+        // The ticket lets its reader join the cluster, so the file is private.
         put(
             &environment,
             format!("DUNLIN_TICKET={ticket}\n").as_bytes(),
@@ -139,7 +138,7 @@ fn install(root: &Path, ticket: Option<&Ticket>, own: &Path) -> Result<Vec<PathB
     Ok(files)
 }
 
-/// Writes a file beside its place and renames it, so that it is there whole or not at all.
+/// Writes a file atomically: under a temporary name, then renamed.
 fn put(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Failure> {
     let folder = path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(folder).map_err(trouble("make", folder))?;
@@ -147,7 +146,7 @@ fn put(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Failure> {
     beside.push(".new");
     let beside = PathBuf::from(beside);
     let written = (|| {
-        // One that an earlier try has left may have another mode.
+        // A file left by an earlier attempt may have another mode.
         if beside.exists() {
             fs::remove_file(&beside)?;
         }

@@ -15,20 +15,20 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Words of `dunlin secret` and `dunlin config`.
+/// Arguments of `dunlin secret` and `dunlin config`.
 #[derive(Debug, Args)]
 pub struct ItemArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: ItemCommand,
 }
 
-/// What to do with secrets or configs.
+/// Subcommands for secrets and configs.
 #[derive(Debug, Subcommand)]
 pub enum ItemCommand {
     /// Create one from a file, or from standard input ('-')
     Create(WriteArgs),
-    /// Give one another content: replicas that run get it at once, without a restart
+    /// Replace the content: running replicas get it at once, without a restart
     #[command(visible_alias = "rotate")]
     Update(WriteArgs),
     /// List them
@@ -41,28 +41,28 @@ pub enum ItemCommand {
     /// Remove those that no service uses
     #[command(visible_alias = "remove")]
     Rm {
-        /// Which
+        /// The names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
-    /// Show them in full; the value of a secret is shown to nobody
+    /// Show them in full; a secret's value is never shown
     Inspect {
-        /// Which
+        /// The names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
 }
 
-/// Words of `create` and `update`.
+/// Arguments of `create` and `update`.
 #[derive(Debug, Args)]
 pub struct WriteArgs {
-    /// Its name, or NAMESPACE/NAME
+    /// The name, or NAMESPACE/NAME
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// The file that holds its content, '-' for standard input
+    /// The file with the content, or '-' for standard input
     #[arg(value_name = "FILE|-")]
     pub file: PathBuf,
-    /// Labels to give it; with `update`, in the place of those that it has
+    /// Labels to set; with `update` they replace the existing labels
     #[arg(short, long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
 }
@@ -112,7 +112,7 @@ fn read(kind: ItemKind, path: &Path) -> Result<Vec<u8>, Failure> {
         source,
     };
     let mut value = Vec::new();
-    // One byte more than allowed shows that it is too large.
+    // Read one byte more than allowed, to detect content that is too large.
     let most = MAX_ITEM_BYTES as u64 + 1;
     if path == Path::new("-") {
         std::io::stdin().lock().take(most).read_to_end(&mut value)
@@ -133,7 +133,7 @@ fn read(kind: ItemKind, path: &Path) -> Result<Vec<u8>, Failure> {
 fn labels(words: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let mut labels = BTreeMap::new();
     for word in words {
-        // As Docker: a label without a value has an empty one.
+        // As in Docker, a label without a value gets an empty one.
         let (key, value) = word.split_once('=').unwrap_or((word, ""));
         if key.is_empty() {
             return Err(Failure::usage(format!("'{word}' is not KEY=VALUE")));
@@ -156,7 +156,7 @@ async fn list(kind: ItemKind, quiet: bool, context: &mut Context) -> Result<(), 
         namespace: context.namespace.clone(),
     };
     let mut items = context.client.items(kind, &query).await?;
-    // `dunlin login --list`, `dunlin alert ls` and the panel show those.
+    // Hide internal items: `dunlin login --list`, `dunlin alert ls` and the panel show them.
     items.retain(|item| !item.labels.contains_key(RegistryLogin::LABEL));
     items.retain(|item| Receiver::name(&item.name).is_none());
     items.retain(|item| ProjectFiles::project(&item.name).is_none());
@@ -196,7 +196,7 @@ async fn list(kind: ItemKind, quiet: bool, context: &mut Context) -> Result<(), 
 }
 
 async fn remove(kind: ItemKind, names: &[String], context: &mut Context) -> Result<(), Failure> {
-    // All names are read before the first one goes.
+    // Resolve all names before removing anything.
     let mut keys = Vec::with_capacity(names.len());
     for text in names {
         keys.push(context.item(kind, text).await?);
@@ -219,6 +219,6 @@ async fn inspect(kind: ItemKind, names: &[String], context: &mut Context) -> Res
         let key = context.item(kind, text).await?;
         details.push(context.client.item(kind, &key).await?);
     }
-    // As Docker: always JSON, and always a list.
+    // As in Docker: always JSON, and always a list.
     Ok(context.out.json(&details)?)
 }

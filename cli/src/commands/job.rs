@@ -12,43 +12,43 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone, timestamp};
 
-/// How often is asked whether a run has ended: a person does not notice less.
+/// The interval of polling for a run's end; a user would not notice a shorter one.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
-/// Words of `dunlin job`.
+/// Arguments of `dunlin job`.
 #[derive(Debug, Args)]
 pub struct JobArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub step: Step,
 }
 
-/// What to do with a job.
+/// Subcommands for jobs.
 #[derive(Debug, Subcommand)]
 pub enum Step {
-    /// Run a job now, and wait for its end
+    /// Run a job now and wait until it ends
     Run(RunArgs),
     /// List jobs and their runs
     #[command(visible_alias = "list")]
     Ls(LsArgs),
-    /// Show what the replicas of a run write
+    /// Show the logs of a run
     Logs(LogsArgs),
-    /// End a run, or keep it from beginning
+    /// Stop a run, or keep it from starting
     Cancel(CancelArgs),
 }
 
-/// Words of `dunlin job run`.
+/// Arguments of `dunlin job run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
     /// The job
     #[arg(value_name = "SERVICE")]
     pub service: String,
-    /// Do not wait for its end
+    /// Do not wait until the run ends
     #[arg(short, long)]
     pub detach: bool,
 }
 
-/// Words of `dunlin job ls`.
+/// Arguments of `dunlin job ls`.
 #[derive(Debug, Args)]
 pub struct LsArgs {
     /// Only the runs of this job
@@ -56,15 +56,15 @@ pub struct LsArgs {
     pub service: Option<String>,
 }
 
-/// Words of `dunlin job logs`.
+/// Arguments of `dunlin job logs`.
 #[derive(Debug, Args)]
 pub struct LogsArgs {
     /// The job
     #[arg(value_name = "SERVICE")]
     pub service: String,
-    /// The run; the newest one when absent
+    /// The run; by default the newest
     pub run: Option<String>,
-    /// Go on with lines as they are written
+    /// Keep printing new lines
     #[arg(short, long)]
     pub follow: bool,
     /// Begin each line with its time
@@ -72,7 +72,7 @@ pub struct LogsArgs {
     pub timestamps: bool,
 }
 
-/// Words of `dunlin job cancel`.
+/// Arguments of `dunlin job cancel`.
 #[derive(Debug, Args)]
 pub struct CancelArgs {
     /// The job
@@ -80,7 +80,7 @@ pub struct CancelArgs {
     pub service: String,
     /// The run
     pub run: String,
-    /// Do not wait until its programs have ended
+    /// Do not wait until the run's processes have exited
     #[arg(short, long)]
     pub detach: bool,
 }
@@ -110,7 +110,7 @@ async fn begin(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
     let ended = loop {
         let job = one(&key, context).await?;
         let found = job.runs.into_iter().find(|run| run.run == asked.run);
-        // It has ended long ago, while this process was stopped, say.
+        // The run ended long ago, for example while this process was suspended.
         let gone = || format!("{name}: nothing is known of run {} any more", asked.run);
         let run = found.ok_or_else(|| Failure::Ended(gone()))?;
         if run.outcome.is_some() {
@@ -195,7 +195,7 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// The outputs of runs, below the table: values are as long as they like.
+/// Prints the outputs of runs below the table, because values can be of any length.
 fn show_outputs(jobs: &[JobSummary], context: &mut Context) -> Result<(), Failure> {
     let runs = jobs.iter().flat_map(|job| &job.runs);
     for run in runs.filter(|run| !run.outputs.is_empty()) {

@@ -13,15 +13,15 @@ use super::ticket;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// The node gives up itself after 20 s, and is back a moment later.
+/// Timeout of a join. The node itself gives up after 20 s and answers again a moment later.
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// A member that has just been let in knows the others after some datagrams.
+/// Timeout for a new member to learn of the others, which takes a few datagrams.
 const GREETINGS: Duration = Duration::from_secs(5);
 
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// Words of `dunlin join`.
+/// Arguments of `dunlin join`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A daemon that runs nothing yet goes over to the cluster of the ticket, with no restart. `dunlin ticket` on a
@@ -37,12 +37,12 @@ pub(super) struct Joined {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) cluster: String,
-    /// What may be done there; empty from an older daemon.
+    /// The node's role in the cluster; empty from an older daemon.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) role: String,
-    /// Whether it was not a member before.
+    /// Whether the node was not a member before.
     pub(super) changed: bool,
-    /// The other members that it sees.
+    /// The other members that the node sees.
     pub(super) others: Vec<String>,
 }
 
@@ -56,7 +56,7 @@ impl Joined {
     }
 }
 
-/// Has this host's daemon go over to another cluster, and waits until it is a member.
+/// Moves this host's daemon to another cluster, and waits until it is a member.
 pub async fn run(args: &JoinArgs, context: &mut Context) -> Result<Exit, Failure> {
     let ticket = ticket::read(&args.ticket)?;
     if matches!(context.client.host(), Host::Tcp(_)) {
@@ -86,7 +86,7 @@ pub async fn run(args: &JoinArgs, context: &mut Context) -> Result<Exit, Failure
     Ok(Exit::Ok)
 }
 
-/// Has a daemon go over to the cluster of a ticket.
+/// Moves a daemon to the cluster of a ticket.
 pub(super) async fn go_over(client: &Client, ticket: &Ticket) -> Result<Joined, Failure> {
     let changed = match client.join(&ticket.to_string()).await {
         Ok(answer) => answer.changed,
@@ -101,7 +101,7 @@ pub(super) async fn go_over(client: &Client, ticket: &Ticket) -> Result<Joined, 
     let cluster = ticket.cluster.to_string();
     let began = Instant::now();
     loop {
-        // Between two clusters nobody answers.
+        // The daemon does not answer while it switches clusters.
         match client.join_status().await {
             Ok(status) if status.cluster == cluster && status.member => break,
             Ok(JoinStatus {
@@ -139,13 +139,13 @@ pub(super) async fn go_over(client: &Client, ticket: &Ticket) -> Result<Joined, 
     })
 }
 
-/// The other members that answer, as soon as there is one.
+/// Waits for at least one other live member, and returns their names.
 async fn others(client: &Client) -> Result<Vec<String>, Failure> {
     let began = Instant::now();
     loop {
         let nodes = client.nodes().await?.into_iter();
         let alive = nodes.filter(|node| !node.this && node.state == NodeState::Alive);
-        // What a member is called comes a moment after its first sign of life.
+        // A member's name arrives a moment after it is first seen alive.
         let names: Vec<String> = alive
             .map(|node| node.name)
             .filter(|name| !name.is_empty())

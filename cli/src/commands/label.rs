@@ -6,12 +6,12 @@ use dunlin_api::{Exit, LabelsRequest};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin label`.
+/// Arguments of `dunlin label`.
 #[derive(Debug, Args)]
 pub struct LabelArgs {
     /// The node
     pub node: String,
-    /// Labels to set, and with a final '-' to drop
+    /// Labels to set (KEY=VALUE) or remove (KEY-)
     #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
     pub labels: Vec<String>,
 }

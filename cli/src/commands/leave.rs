@@ -7,10 +7,10 @@ use super::show;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin leave`.
+/// Arguments of `dunlin leave`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
-    /// Leave although this node holds replicas; others take them over after it has gone
+    /// Leave even if this node has replicas; other nodes take them over after it has gone
     #[arg(short, long)]
     pub force: bool,
 }

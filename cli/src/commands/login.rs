@@ -1,7 +1,7 @@
 //! `dunlin login`: lets nodes fetch images from a private registry.
 //!
-//! A login is a secret with a name of its own: it is sealed, belongs to a namespace, and its key follows the
-//! replicas whose images are in that registry.
+//! A login is a secret with a reserved name. It is encrypted and belongs to a namespace, and its key goes to the nodes
+//! that run replicas with images from that registry.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -18,22 +18,22 @@ use crate::output::{Cell, Table, Tone};
 use crate::prompt;
 use crate::registries::DockerLogins;
 
-/// Bytes of a password that are read: those of a registry are far shorter, but a whole key may stand for one.
+/// The most bytes read of a password. Passwords are far shorter, but some registries take a whole key as one.
 const MAX_PASSWORD: u64 = 16 * 1024;
 
 const OTHERWISE: &str =
     "no terminal to ask for the login: give -u USER, and the password with --password-stdin";
 
-/// Words of `dunlin login`.
+/// Arguments of `dunlin login`.
 #[derive(Debug, Args)]
 pub struct LoginArgs {
     /// The registry, such as ghcr.io or host:5000 [default: docker.io]
     #[arg(value_name = "REGISTRY")]
     pub registry: Option<String>,
-    /// The user [default: the login that Docker has of this user, else the terminal is asked]
+    /// The user name [default: this user's Docker login, else prompt for it]
     #[arg(short, long, value_name = "USER")]
     pub username: Option<String>,
-    /// The password or token; others of this host may see it here
+    /// The password or token; other users of this host may see it on the command line
     #[arg(
         short,
         long,
@@ -44,7 +44,7 @@ pub struct LoginArgs {
     /// Read the password from standard input
     #[arg(long, requires = "username")]
     pub password_stdin: bool,
-    /// List the logins that there are
+    /// List the stored logins
     #[arg(long, conflicts_with_all = ["registry", "username", "password"])]
     pub list: bool,
 }
@@ -119,7 +119,7 @@ pub(super) fn place(context: &Context) -> String {
     }
 }
 
-/// Who may not do it for all namespaces may do it for one.
+/// Adds a hint: a user who may not store a login for all namespaces may be allowed to for one.
 pub(super) fn explain(error: ClientError, context: &Context) -> Failure {
     match error {
         ClientError::Answered(body)
@@ -133,7 +133,7 @@ pub(super) fn explain(error: ClientError, context: &Context) -> Failure {
     }
 }
 
-/// The login as given, as Docker has it, or as typed.
+/// Gets the login from the command line, from Docker, or from a prompt.
 async fn login(
     args: &LoginArgs,
     registry: &str,
@@ -186,7 +186,7 @@ fn read_password() -> Result<String, Failure> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Has the registry say whether the login opens it. A registry that does not answer now may do so later.
+/// Checks the login at the registry. An unreachable registry is no error, since it may answer later.
 async fn check(
     namespace: &str,
     registry: &str,

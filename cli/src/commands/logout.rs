@@ -10,7 +10,7 @@ use super::login;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin logout`.
+/// Arguments of `dunlin logout`.
 #[derive(Debug, Args)]
 pub struct LogoutArgs {
     /// The registry [default: docker.io]

@@ -15,34 +15,34 @@ use crate::failure::Failure;
 use crate::output::timestamp;
 use crate::words::{self, Since};
 
-/// Words of `dunlin logs`.
+/// Arguments of `dunlin logs`.
 #[derive(Debug, Args)]
 pub struct LogsArgs {
-    /// Go on with lines as they are written
+    /// Keep printing new lines
     #[arg(short, long)]
     pub follow: bool,
     /// Only the last lines of each replica: a number, or 'all'
     #[arg(long, value_name = "N", value_parser = tail, default_value = "all")]
     pub tail: Tail,
-    /// Only lines since then: a span such as 10m, a time such as 2026-12-22T15:00:00Z or 2026-12-22, in UTC
-    /// unless it says otherwise, or seconds since 1970
+    /// Only lines since this time: an age such as 10m, a timestamp such as 2026-12-22T15:00:00Z or 2026-12-22 (UTC by
+    /// default), or seconds since 1970
     #[arg(long, value_name = "TIME", value_parser = words::since)]
     pub since: Option<Since>,
-    /// Only lines in which this regular expression is found: `error`, or `(?i)time ?out`
+    /// Only lines that match this regular expression: `error`, or `(?i)time ?out`
     #[arg(short, long, value_name = "PATTERN")]
     pub grep: Option<String>,
     /// All services, or with -n those of a namespace
     #[arg(long, conflicts_with = "services")]
     pub all: bool,
-    /// Also lines of replicas that are gone: replaced by an update, moved to another node, or removed; --grep
-    /// and --since look there too
+    /// Include replicas that are gone: replaced by an update, moved to another node, or removed; --grep and --since
+    /// include them too
     #[arg(long)]
     pub previous: bool,
     /// Begin each line with its time
     #[arg(short, long)]
     pub timestamps: bool,
-    /// The services, with .SLOT for one replica; the name of a project means all of its. Without any, those of the
-    /// project in this folder
+    /// The services, with .SLOT for one replica; a project's name selects all its services. By default the project in
+    /// this folder
     #[arg(value_name = "SERVICE[.SLOT]")]
     pub services: Vec<String>,
 }
@@ -54,8 +54,8 @@ pub enum Tail {
     Last(u32),
 }
 
-/// Prints lines as they come. Nodes that cannot be asked are named on standard error, and make the
-/// exit code 3, since lines are missing.
+/// Prints lines as they arrive. Unreachable nodes are named on standard error and make the exit code 3, since lines are
+/// missing.
 pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure> {
     let tail = args.tail(context).await?;
     let services = match args.services.is_empty() {
@@ -85,7 +85,7 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
             follow: args.follow,
         };
         let records = match context.client.logs(&key, &query).await {
-            // It has left no lines that are wanted.
+            // The removed service has left no matching lines.
             Err(ClientError::Answered(body))
                 if body.code == ErrorCode::NoSuchService && gone.contains(text) =>
             {
@@ -114,10 +114,10 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
     Ok(exit)
 }
 
-/// Streams that a node answers at a time, with some left for others.
+/// The most streams to open at once; this leaves some of a node's limit for other clients.
 const MOST: usize = 200;
 
-/// Services that were removed and may have left logs: those that events are about.
+/// Removed services that may have left logs, found through the events that name them.
 async fn gone(known: &[String], context: &Context) -> Result<Vec<String>, Failure> {
     let mut events = context.client.events(&EventQuery::default()).await?;
     let mut gone = BTreeSet::new();
@@ -132,7 +132,7 @@ async fn gone(known: &[String], context: &Context) -> Result<Vec<String>, Failur
     Ok(gone.into_iter().take(MOST - known.len()).collect())
 }
 
-/// The names of all services that are there.
+/// The names of all existing services.
 async fn all(context: &mut Context) -> Result<Vec<String>, Failure> {
     let query = ServiceQuery::within(context.namespace.clone());
     let services = context.client.services(&query).await?;
@@ -150,8 +150,8 @@ async fn all(context: &mut Context) -> Result<Vec<String>, Failure> {
 }
 
 impl LogsArgs {
-    /// How many lines are wanted. `-n` names a namespace, as everywhere; for hands that know it from Docker a
-    /// number is one of lines, unless there is a namespace of that name.
+    /// How many lines to show. `-n` names a namespace, as everywhere, but for Docker users a number counts as `--tail`,
+    /// unless a namespace has that name.
     async fn tail(&self, context: &mut Context) -> Result<Tail, Failure> {
         let number = context.namespace.as_deref();
         let number = number.and_then(|text| text.parse::<u32>().ok());

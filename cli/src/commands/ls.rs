@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Words of `dunlin ls`.
+/// Arguments of `dunlin ls`.
 #[derive(Debug, Args)]
 pub struct LsArgs {
     /// Print names only
@@ -17,7 +17,7 @@ pub struct LsArgs {
     pub quiet: bool,
 }
 
-/// Lists services by their projects: those of one namespace when one is named, else all.
+/// Lists services by project: those of the given namespace, or else all.
 pub async fn run(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
     let query = ServiceQuery::within(context.namespace.clone());
     let mut services = context.client.services(&query).await?;
@@ -71,7 +71,7 @@ pub async fn run(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> 
     Ok(Exit::Ok)
 }
 
-/// Whether a service is where it goes without a word about namespaces.
+/// Whether a service is in the namespace that it gets by default.
 pub(super) fn is_at_home(service: &ServiceSummary) -> bool {
     let namespace = service.service.namespace();
     namespace == ServiceKey::DEFAULT_NAMESPACE || own_project(service).is_some()
@@ -84,7 +84,7 @@ fn own_project(service: &ServiceSummary) -> Option<&str> {
     (is_own && !project.is_empty()).then_some(project)
 }
 
-/// What goes before the slash in a service's full name: its project, or a namespace of several projects.
+/// The part before the slash in a service's full name: its project, or a namespace shared by several projects.
 pub(crate) fn project(service: &ServiceSummary) -> &str {
     own_project(service).unwrap_or(service.service.namespace())
 }

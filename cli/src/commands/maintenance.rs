@@ -10,31 +10,31 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Words of `dunlin maintenance`.
+/// Arguments of `dunlin maintenance`.
 #[derive(Debug, Args)]
 pub struct MaintenanceArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: MaintenanceCommand,
 }
 
-/// What to do with maintenance windows.
+/// Subcommands for maintenance windows.
 #[derive(Debug, Subcommand)]
 pub enum MaintenanceCommand {
-    /// Drain a node at a time, once or again and again; afterwards it takes work again by itself
+    /// Drain a node at a set time, once or repeatedly; afterwards it takes replicas again by itself
     Add(AddArgs),
     /// List the windows of all nodes, or of one
     Ls(LsArgs),
-    /// Remove windows; one that is open ends at once
+    /// Remove windows; an open window ends at once
     Rm(RmArgs),
 }
 
-/// Words of `dunlin maintenance add`.
+/// Arguments of `dunlin maintenance add`.
 #[derive(Debug, Args)]
 pub struct AddArgs {
     /// The node
     pub node: String,
-    /// When it begins, once, such as '2026-12-01 02:00'
+    /// The start of a single window, such as '2026-12-01 02:00'
     #[arg(
         long,
         value_name = "TIME",
@@ -42,25 +42,25 @@ pub struct AddArgs {
         conflicts_with = "cron"
     )]
     pub at: Option<String>,
-    /// When it begins, again and again, as in crontab: '0 2 * * sun'
+    /// The start of a recurring window, as in crontab: '0 2 * * sun'
     #[arg(long, value_name = "PATTERN")]
     pub cron: Option<String>,
-    /// How long it lasts, such as 2h
+    /// How long the window lasts, such as 2h
     #[arg(long = "for", value_name = "TIME", value_parser = duration_ms)]
     pub lasts: u64,
-    /// Whose clocks show that time, such as Europe/Berlin
+    /// The time zone of the start time, such as Europe/Berlin
     #[arg(long, value_name = "ZONE", default_value = "UTC")]
     pub time_zone: String,
 }
 
-/// Words of `dunlin maintenance ls`.
+/// Arguments of `dunlin maintenance ls`.
 #[derive(Debug, Args)]
 pub struct LsArgs {
-    /// The node; all when absent
+    /// The node; by default all nodes
     pub node: Option<String>,
 }
 
-/// Words of `dunlin maintenance rm`.
+/// Arguments of `dunlin maintenance rm`.
 #[derive(Debug, Args)]
 pub struct RmArgs {
     /// The node

@@ -11,10 +11,10 @@ use crate::args::Cli;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Words of `dunlin man`.
+/// Arguments of `dunlin man`.
 #[derive(Debug, Args)]
 pub struct ManArgs {
-    /// Where to write them: one for each command, such as dunlin-deploy.1
+    /// The directory for the pages: one for each command, such as dunlin-deploy.1
     #[arg(value_name = "DIRECTORY")]
     pub directory: PathBuf,
 }
@@ -31,7 +31,7 @@ pub fn run(args: &ManArgs, out: &mut Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Writes a page for each command into a directory, which is made if there is none.
+/// Writes a page for each command into a directory, creating it if needed.
 pub(super) fn write_pages(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     let trouble = |source| Failure::System {
         message: format!("cannot write manual pages into {}", directory.display()),
@@ -50,7 +50,7 @@ pub(super) fn write_pages(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
 fn pages() -> std::io::Result<Vec<(String, Vec<u8>)>> {
     let mut pages = Vec::new();
     let mut command = Cli::command();
-    // Hands the global options down, and gives subcommands their full names.
+    // Propagates the global options, and gives subcommands their full names.
     command.build();
     collect(&command, "dunlin", &mut pages)?;
     Ok(pages)

@@ -6,10 +6,10 @@ use dunlin_api::{Exit, parse_metrics};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin metrics`.
+/// Arguments of `dunlin metrics`.
 #[derive(Debug, Args)]
 pub struct MetricsArgs {
-    /// Only those whose names begin so, such as dunlin_proxy
+    /// Only metrics with this name prefix, such as dunlin_proxy
     pub prefix: Option<String>,
 }
 

@@ -9,24 +9,24 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone, cores, size};
 
-/// Words of `dunlin namespace`.
+/// Arguments of `dunlin namespace`.
 #[derive(Debug, Args)]
 pub struct NamespaceArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: NamespaceCommand,
 }
 
-/// What to do with namespaces.
+/// Subcommands for namespaces.
 #[derive(Debug, Subcommand)]
 pub enum NamespaceCommand {
-    /// List the namespaces, what their services want together, and what they may want
+    /// List the namespaces with their total reservations and their quotas
     Ls,
-    /// Bound what the services of a namespace may reserve together. What is not named is not bounded
+    /// Limit the total that a namespace's services may reserve. Resources that are not named are unlimited
     SetQuota(SetQuotaArgs),
 }
 
-/// Words of `dunlin namespace set-quota`.
+/// Arguments of `dunlin namespace set-quota`.
 #[derive(Debug, Args)]
 pub struct SetQuotaArgs {
     /// The namespace

@@ -11,19 +11,19 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone, cores, size};
 
-/// Words of `dunlin nodes`.
+/// Arguments of `dunlin nodes`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct NodesArgs {
     /// Print ids only
     #[arg(short, long)]
     pub quiet: bool,
-    /// What else to do, as with `docker node`
+    /// A subcommand, as with `docker node`
     #[command(subcommand)]
     pub command: Option<NodeCommand>,
 }
 
-/// What to do with nodes, in the words of `docker node`.
+/// Subcommands for nodes, with the syntax of `docker node`.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
     /// List the nodes
@@ -43,50 +43,49 @@ pub enum NodeCommand {
         /// The node
         node: String,
     },
-    /// Change what may be done on a node, whether it takes replicas, and its labels (`dunlin drain`, `cordon`,
-    /// `uncordon`, `label`)
+    /// Change a node's role, availability and labels (`dunlin drain`, `cordon`, `uncordon`, `label`)
     Update(UpdateArgs),
     /// Let nodes administer the cluster (`dunlin node update NODE --role admin`)
     Promote(RoleArgs),
-    /// Have nodes run workloads only (`dunlin node update NODE --role node`)
+    /// Let nodes only run workloads (`dunlin node update NODE --role node`)
     Demote(RoleArgs),
-    /// Remove a node from the cluster for good (`dunlin remove`)
+    /// Remove a node from the cluster permanently (`dunlin remove`)
     Rm(remove::RemoveArgs),
 }
 
-/// Words of `dunlin node update`.
+/// Arguments of `dunlin node update`.
 #[derive(Debug, Args)]
 pub struct UpdateArgs {
-    /// What may be done on that node: `node`, which only runs workloads, `operator` or `operator:NAMESPACE[,…]`, which
-    /// deploys, `viewer`, which looks, or `admin`, which does everything
+    /// The node's role: `node` only runs workloads, `operator` or `operator:NAMESPACE[,…]` deploys, `viewer` reads, and
+    /// `admin` may do everything
     #[arg(long, value_name = "ROLE", value_parser = role::parse)]
     pub role: Option<String>,
-    /// Also when no node is left then that may change anything
+    /// Proceed even if no node would be left that may make changes
     #[arg(long, requires = "role")]
     pub force: bool,
-    /// Only as long as fewer nodes have that role
+    /// Only if fewer than N nodes have that role
     #[arg(long, requires = "role", hide = true, value_name = "N")]
     pub up_to: Option<u32>,
-    /// Whether it takes replicas
+    /// Whether the node takes replicas
     #[arg(long, value_enum)]
     pub availability: Option<Takes>,
     /// A label to set
     #[arg(long, value_name = "KEY=VALUE")]
     pub label_add: Vec<String>,
-    /// A label to drop
+    /// A label to remove
     #[arg(long, value_name = "KEY")]
     pub label_rm: Vec<String>,
     /// The node
     pub node: String,
 }
 
-/// Words of `dunlin node promote` and `demote`.
+/// Arguments of `dunlin node promote` and `demote`.
 #[derive(Debug, Args)]
 pub struct RoleArgs {
     /// The nodes
     #[arg(required = true, value_name = "NODE")]
     pub nodes: Vec<String>,
-    /// Also when no node is left then that may change anything
+    /// Proceed even if no node would be left that may make changes
     #[arg(long)]
     pub force: bool,
 }
@@ -94,11 +93,11 @@ pub struct RoleArgs {
 /// Whether a node takes replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Takes {
-    /// It does
+    /// Takes new replicas
     Active,
-    /// It keeps those that it has
+    /// Keeps its replicas and takes no new ones
     Pause,
-    /// It hands over those that it has
+    /// Moves its replicas to other nodes
     Drain,
 }
 
@@ -302,7 +301,7 @@ fn gpus(node: &Node) -> u32 {
     GpuVendor::Any.count(&node.facts.devices)
 }
 
-/// What the whole host uses, which differs from what replicas have reserved.
+/// The actual usage of the whole host, as opposed to the reservations of replicas.
 fn in_use(node: &Node, read: impl Fn(&Resources) -> String) -> Cell {
     match &node.in_use {
         Some(used) => Cell::from(read(used)),
@@ -310,7 +309,7 @@ fn in_use(node: &Node, read: impl Fn(&Resources) -> String) -> Cell {
     }
 }
 
-/// How the node that answers reaches another one: `direct`, or behind which address, and the round trip.
+/// How the connected node reaches this node: `direct` or behind another address, and the round-trip time.
 fn path(node: &Node) -> Cell {
     let Some(path) = &node.path else {
         return Cell::from("");

@@ -1,5 +1,5 @@
-//! Addresses outside of the cluster that have names in it: receivers of alerts, and places that get logs. Each is a
-//! secret, whose label shows the address without its passwords.
+//! Named external addresses: alert receivers and log targets. Each is stored as a secret, with a label that shows the
+//! address without its passwords.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -12,10 +12,10 @@ use dunlin_state::model::{ItemKey, ItemKind, LogTarget, Receiver};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Characters of a secret's name.
+/// The maximum length of a secret's name, in characters.
 const MAX_NAME: usize = 64;
 
-/// What addresses are for.
+/// The kind of external address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Alerts,
@@ -23,7 +23,7 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    /// How the names of their secrets begin.
+    /// The name prefix of this kind's secrets.
     fn prefix(self) -> &'static str {
         match self {
             Self::Alerts => Receiver::PREFIX,
@@ -31,7 +31,7 @@ impl Purpose {
         }
     }
 
-    /// The secret with the address of this name: one about all services, unless a namespace was said.
+    /// The key of the secret for this name. It covers all services unless a namespace was given.
     pub(super) fn key(self, name: &str, context: &Context) -> Result<ItemKey, Failure> {
         let (everything, what) = match self {
             Self::Alerts => (Receiver::EVERYTHING, "a receiver"),
@@ -47,7 +47,7 @@ impl Purpose {
         })
     }
 
-    /// Gives an address a name; `-` reads it from standard input. `test` says what tries it.
+    /// Stores an address under a name; `-` reads it from standard input. `test` is the hint on how to test it.
     pub(super) async fn add<A>(
         self,
         (name, address): (&str, &str),
@@ -82,7 +82,7 @@ impl Purpose {
     }
 }
 
-/// Removes addresses, by their names and secrets.
+/// Removes addresses, given as pairs of name and secret key.
 pub(super) async fn remove(
     found: &[(String, ItemKey)],
     context: &mut Context,
@@ -102,7 +102,7 @@ pub(super) async fn remove(
 
 fn read_address() -> Result<String, Failure> {
     let mut text = String::new();
-    // Longer than any address: the rest shows that it is none.
+    // More than any address has, so overlong input fails to parse.
     let read = std::io::stdin()
         .lock()
         .take(4_096)

@@ -1,4 +1,4 @@
-//! `dunlin panel`: the panel of the node that is asked, at a port of this computer.
+//! `dunlin panel`: serves the connected node's panel on a local port.
 
 mod login;
 mod publish;
@@ -19,7 +19,7 @@ use crate::failure::Failure;
 pub(super) use publish::read as site;
 use serve::{Access, serve};
 
-/// Words of `dunlin panel`.
+/// Arguments of `dunlin panel`.
 #[derive(Debug, Args)]
 pub struct PanelArgs {
     /// Listen on this port of the loopback address; any free one by default
@@ -33,19 +33,19 @@ pub struct PanelArgs {
     /// Only print the link, and open no browser
     #[arg(long)]
     pub no_open: bool,
-    /// What else to do with the panel.
+    /// An optional subcommand.
     #[command(subcommand)]
     pub command: Option<PanelCommand>,
 }
 
-/// What else to do with the panel.
+/// Subcommands for the panel.
 #[derive(Debug, Subcommand)]
 pub enum PanelCommand {
-    /// Have every node serve the panel by this host name over HTTPS, to people with a ticket
+    /// Serve the panel on every node under this host name over HTTPS, to users with a ticket
     Publish(publish::PublishArgs),
-    /// Let people log in there by OpenID Connect
+    /// Let users log in to the published panel with OpenID Connect
     Login(login::LoginArgs),
-    /// Serve it by no name any more
+    /// Stop serving the panel under a host name
     Unpublish,
 }
 
@@ -57,7 +57,7 @@ pub async fn run(args: &PanelArgs, context: &mut Context) -> Result<Exit, Failur
         Some(PanelCommand::Unpublish) => return publish::unpublish(context).await,
         None => {}
     }
-    // A cluster that cannot be asked, or may not, is said here and not in a browser.
+    // Report an unreachable cluster or missing permissions here, not in the browser.
     let node = context.client.node().await?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
     let bound = TcpListener::bind(address).await;
@@ -106,7 +106,7 @@ fn secret() -> Result<String, Failure> {
     Ok(HEXLOWER.encode(&bytes))
 }
 
-/// Opens the link where there is a screen. Who has none sees the link anyway.
+/// Opens the link in a browser if there is a display. The link is printed in any case.
 fn open(link: &str) {
     let has_screen = ["DISPLAY", "WAYLAND_DISPLAY"]
         .iter()
@@ -122,6 +122,6 @@ fn open(link: &str) {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    // It hands the link to a browser and ends.
+    // The opener passes the link to a browser and exits.
     let _opener = command.spawn();
 }

@@ -14,10 +14,10 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Words of `dunlin plan`.
+/// Arguments of `dunlin plan`.
 #[derive(Debug, Args)]
 pub struct PlanArgs {
-    /// The file.
+    /// The Compose file options.
     #[command(flatten)]
     pub file: FileArgs,
 }
@@ -58,14 +58,14 @@ fn change_of(item: &ProjectItem, snapshot: &Snapshot) -> &'static str {
     };
     match known.iter().find(|known| known.name == item.key) {
         None => "would be created",
-        // It is sealed.
+        // A secret is encrypted, so its content cannot be compared.
         Some(_) if item.kind == ItemKind::Secret => "would change if its content differs",
         Some(known) if known.content == ContentId::of(&item.value) => "unchanged",
         Some(_) => "would change",
     }
 }
 
-/// A service that gets nothing new but the name of its project does not change for people.
+/// Shows a service as unchanged if only its project name changes.
 fn pass_over_project(plan: &mut PlannedService) {
     let Some(before) = &mut plan.before else {
         return;
@@ -127,7 +127,7 @@ fn print(plan: &PlannedService, context: &mut Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the parts of a job wait for that the deploy gives no node.
+/// Explains what a job's parts wait for if the deploy does not place them.
 fn parts(plan: &PlannedService, name: &str) -> Option<String> {
     let job = plan.after.job.as_deref()?;
     let wait = match (&job.schedule, job.manual) {

@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 use crate::template::Template;
 
-/// Words of `dunlin ps`.
+/// Arguments of `dunlin ps`.
 #[derive(Debug, Args)]
 pub struct PsArgs {
     /// Only replicas of this service
@@ -25,16 +25,16 @@ pub struct PsArgs {
     /// Only replicas on this node
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
-    /// Only replicas like this: name, status, health, node, service, project, ancestor or id
+    /// Only replicas that match this filter: name, status, health, node, service, project, ancestor or id
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub filter: Vec<choose::Filter>,
-    /// Print each by this template of Go, such as '{{.Names}} {{.Status}}', or as 'json'
+    /// Format each replica with this Go template, such as '{{.Names}} {{.Status}}', or as 'json'
     #[arg(long, value_name = "TEMPLATE", conflicts_with = "quiet")]
     pub format: Option<Template>,
     /// Print names only
     #[arg(short, long)]
     pub quiet: bool,
-    /// Has no effect: all replicas are listed, also those that do not run
+    /// Has no effect: all replicas are listed, even those that do not run
     #[arg(short, long, hide = true)]
     pub all: bool,
 }
@@ -65,7 +65,7 @@ pub async fn run(args: &PsArgs, context: &mut Context) -> Result<Exit, Failure> 
             }
             return Ok(Exit::Ok);
         }
-        // Nothing is known of slots that no node runs.
+        // Slots that no node runs have no fields to filter or format.
         list.vacant.clear();
         list.asleep.clear();
     }
@@ -95,7 +95,7 @@ pub async fn run(args: &PsArgs, context: &mut Context) -> Result<Exit, Failure> 
     Ok(Exit::Ok)
 }
 
-/// Why slots are vacant, by service. Not worth an error of its own: `explain` shows them too.
+/// Why slots are vacant, by service. Errors are ignored: `explain` shows the reasons too.
 async fn reasons(
     query: &ReplicaQuery,
     list: &ReplicaList,
@@ -134,7 +134,7 @@ async fn projects(query: &ReplicaQuery, context: &Context) -> Result<Projects, F
 }
 
 fn project(service: &ServiceKey, projects: &Projects) -> Cell {
-    // A run of a job belongs where the job does.
+    // A job's run belongs to the job's project.
     let job = RunId::of_service(service).map(|(job, _)| job);
     let project = projects.get(job.as_ref().unwrap_or(service));
     Cell::from(project.map_or(service.namespace(), String::as_str))
@@ -175,7 +175,7 @@ fn table(
     for service in &list.asleep {
         rows.push(((service, Slot::Replica(0)), asleep(service, projects)));
     }
-    // A stable sort: of several claims to a slot the node has put the one that counts first.
+    // A stable sort: among several claims to a slot, the node has listed the winning one first.
     rows.sort_by(|a, b| a.0.cmp(&b.0));
     for (_, cells) in rows {
         table.row(cells);
@@ -246,7 +246,7 @@ fn vacant(
     ]
 }
 
-/// Why it is not running; how it last ended, where that is all that is known.
+/// Why the replica is not running, or how it last exited if nothing else is known.
 pub(super) fn message(replica: &Replica) -> String {
     match (&replica.message, &replica.last_exit) {
         (Some(message), _) => message.clone(),

@@ -8,27 +8,27 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table};
 
-/// Words of `dunlin rebalance`.
+/// Arguments of `dunlin rebalance`.
 #[derive(Debug, Args)]
 pub struct RebalanceArgs {
-    /// Show what would move from where to where and why, and move nothing
+    /// Show which replicas would move where and why, without moving any
     #[arg(long, conflicts_with = "auto")]
     pub plan: bool,
-    /// Only say whether replicas move by themselves once the cluster has been quiet for a while
+    /// Only turn automatic rebalancing on or off; it runs once the cluster has been quiet for a while
     #[arg(long, value_name = "on|off")]
     pub auto: Option<Auto>,
 }
 
-/// Whether replicas move by themselves.
+/// Whether rebalancing is automatic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Auto {
-    /// They do.
+    /// Replicas move automatically.
     On,
-    /// They do not.
+    /// Replicas do not move automatically.
     Off,
 }
 
-/// Has replicas moved so that nodes are evenly used, or shows what would be.
+/// Moves replicas to even out the load on nodes, or shows what would move.
 pub async fn run(args: &RebalanceArgs, context: &mut Context) -> Result<Exit, Failure> {
     if args.plan {
         return plan(context).await;

@@ -6,20 +6,20 @@ use dunlin_api::{Exit, RemoveQuery};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin remove`.
+/// Arguments of `dunlin remove`.
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
-    /// The node: its name, its id, or a unique beginning of that
+    /// The node: its name, its id, or a unique prefix of the id
     pub node: String,
     /// Allow removing the node you are connected to, or one known by its whole id only
     #[arg(short, long)]
     pub force: bool,
-    /// Why, for `dunlin audit` and for those who ask later
+    /// The reason, recorded for `dunlin audit`
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
 
-/// Removes a node's key from the cluster for good.
+/// Removes a node's key from the cluster permanently.
 pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failure> {
     let query = RemoveQuery {
         force: args.force,

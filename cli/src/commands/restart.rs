@@ -1,6 +1,6 @@
-//! `dunlin restart`: new starts of what runs, one after the other as in an update.
+//! `dunlin restart`: restarts replicas one at a time, as in an update.
 //!
-//! A tag that was pushed again gets its new content. What is unchanged keeps its containers, with their files.
+//! A tag that was pushed again gets its new image. Unchanged services keep their containers, with their files.
 
 use clap::Args;
 use dunlin_api::{
@@ -14,21 +14,21 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
 
-/// Words of `dunlin restart`.
+/// Arguments of `dunlin restart`.
 #[derive(Debug, Args)]
 pub struct RestartArgs {
-    /// The services; the name of a project means all of its
+    /// The services; a project's name selects all its services
     #[arg(required = true, value_name = "SERVICE")]
     pub services: Vec<String>,
-    /// Start the same images again, and ask no registry whether their tags mean others now
+    /// Restart with the same images, without checking registries for newer ones
     #[arg(long)]
     pub no_pull: bool,
-    /// Waiting.
+    /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// Restarts services, those that are stopped too, and waits until they are as wanted.
+/// Restarts services, including stopped ones, and waits until they are up to date.
 pub async fn run(args: &RestartArgs, context: &mut Context) -> Result<Exit, Failure> {
     let names = context.with_projects(&args.services, false).await?;
     let keys = context.services(&names).await?;
@@ -70,7 +70,7 @@ async fn renew(
 ) -> Result<(), Failure> {
     let tag = ImageRef::shown(&spec.image).to_owned();
     let parts = ImageRef::new(&tag);
-    // Without a tag there is nothing that could mean something else.
+    // Without an image tag there is nothing to resolve again.
     if spec.image.is_empty() || spec.runtime == RuntimeKind::Process || parts.digest.is_some() {
         return Ok(());
     }
@@ -89,7 +89,7 @@ async fn renew(
         return Ok(());
     };
     let name = context.display(key);
-    // What runs without a named content runs what the node has.
+    // A service without a pinned digest runs the image that the node has.
     let runs = before.clone().or_else(|| here.and_then(|here| here.digest));
     match newest {
         ImageContent {

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
 
-/// Words of `dunlin rm`.
+/// Arguments of `dunlin rm`.
 #[derive(Debug, Args)]
 pub struct RmArgs {
     /// The services
@@ -17,7 +17,7 @@ pub struct RmArgs {
     /// Has no effect: services are removed whether they run or not
     #[arg(short, long, hide = true)]
     pub force: bool,
-    /// Waiting.
+    /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
 }

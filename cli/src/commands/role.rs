@@ -1,14 +1,14 @@
-//! What a member may do: `dunlin node update --role`, `promote` and `demote`.
+//! Changes a member's role: `dunlin node update --role`, `promote` and `demote`.
 
 use dunlin_api::{Exit, RoleRequest, RoleResponse};
 
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// How many hosts `dunlin add` lets administer: any of them may burn, and two more are left.
+/// How many hosts `dunlin add` makes admins: if one is lost, two remain.
 pub(super) const EQUALS: u32 = 3;
 
-/// Reads a role, also in the words of Swarm.
+/// Parses a role, also under its Swarm name.
 pub(super) fn parse(text: &str) -> Result<String, String> {
     let text = match text {
         "manager" => "admin",
@@ -20,7 +20,7 @@ pub(super) fn parse(text: &str) -> Result<String, String> {
         .map_err(|bad| bad.to_string())
 }
 
-/// Gives a member a role, and says what that means.
+/// Sets a member's role and reports what the role allows.
 pub(super) async fn set(
     node: &str,
     request: &RoleRequest,
@@ -35,7 +35,7 @@ pub(super) async fn set(
             context.out.note(later)?;
         }
     }
-    // One that is away gets it by itself; one that answers should have it.
+    // An unreachable node gets the role when it is back; a reachable node should have it by now.
     Ok(match answer.is_stuck {
         false => Exit::Ok,
         true => Exit::TimedOut,

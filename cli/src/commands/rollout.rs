@@ -11,45 +11,45 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::{self, Target, WaitArgs};
 
-/// Words of `dunlin rollout`.
+/// Arguments of `dunlin rollout`.
 #[derive(Debug, Args)]
 pub struct RolloutArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub step: Step,
 }
 
-/// What to do with a rollout.
+/// Subcommands for rollouts.
 #[derive(Debug, Subcommand)]
 pub enum Step {
-    /// Show how far it is
+    /// Show the rollout's progress
     Status(Service),
-    /// Let it go no further
+    /// Pause the rollout
     Pause(Service),
-    /// Let it go on, and forgive what has failed
+    /// Resume the rollout and disregard its earlier failures
     Resume(Service),
-    /// Give all slots what a canary has proven
+    /// Update all replicas to the canary's revision
     Promote(Service),
-    /// Go back to the specification before
+    /// Return to the previous revision
     Abort(Service),
 }
 
-/// Which service.
+/// The service of a rollout.
 #[derive(Debug, Args)]
 pub struct Service {
     /// The service
     pub service: String,
 }
 
-/// Words of `dunlin rollback`.
+/// Arguments of `dunlin rollback`.
 #[derive(Debug, Args)]
 pub struct RollbackArgs {
-    /// The service; or a service, a project or a volume that was removed, which comes back
+    /// The service to roll back, or a removed service, project or volume to bring back
     pub service: String,
-    /// Go back to this revision, or a unique beginning of one, of `dunlin diff SERVICE --list`
+    /// Return to this revision from `dunlin diff SERVICE --list`; a unique prefix is enough
     #[arg(long, value_name = "REVISION")]
     pub to: Option<String>,
-    /// Waiting.
+    /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
@@ -107,11 +107,11 @@ fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
     lines
 }
 
-/// Brings back what was removed, if anything of that name was; else there is `nothing`.
 fn is_unknown(error: &ClientError) -> bool {
     matches!(error, ClientError::Answered(body) if body.code == ErrorCode::NoSuchService)
 }
 
+/// Brings back a removed object of that name; if there is none, fails with `nothing`.
 async fn bring_back(
     args: &RollbackArgs,
     nothing: Failure,
@@ -144,7 +144,7 @@ async fn bring_back(
 
 pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Failure> {
     let key = match context.service(&args.service).await {
-        // It may be the name of a volume, or of what was removed.
+        // The name may be that of a volume, or of something that was removed.
         Err(nothing) if args.to.is_none() => return bring_back(args, nothing, context).await,
         found => found?,
     };

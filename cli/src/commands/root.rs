@@ -1,7 +1,7 @@
-//! `dunlin root`: the root key's file, on this host and on its way to a safe place.
+//! `dunlin root`: moves the root key's file between this host and a safe place.
 //!
-//! These commands read and write the data directory itself and ask no daemon: the root key never
-//! travels through an API.
+//! These commands read and write the data directory directly, without a daemon: the root key never passes through an
+//! API.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,25 +15,25 @@ use crate::context::default_data_dir;
 use crate::failure::Failure;
 use crate::sealed::{self, ended, system};
 
-/// Words of `dunlin root`.
+/// Arguments of `dunlin root`.
 #[derive(Debug, Args)]
 pub struct RootArgs {
-    /// What to do with it
+    /// The subcommand
     #[command(subcommand)]
     pub action: RootAction,
     /// Where the node keeps its keys
     /// [default: /var/lib/dunlin as root, else ~/.local/share/dunlin]
     #[arg(long, global = true, value_name = "DIRECTORY", env = "DUNLIN_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// A file with the passphrase [default: DUNLIN_PASSPHRASE, else the terminal is asked]
+    /// A file with the passphrase [default: DUNLIN_PASSPHRASE, else prompt for it]
     #[arg(long, global = true, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }
 
-/// What to do with the root key.
+/// Subcommands for the root key.
 #[derive(Debug, Subcommand)]
 pub enum RootAction {
-    /// Seal the root key with a passphrase into a file, and take it off this host
+    /// Encrypt the root key with a passphrase into a file, and remove it from this host
     Export {
         /// The file to write; it must not exist
         file: PathBuf,
@@ -41,12 +41,12 @@ pub enum RootAction {
         #[arg(long)]
         keep: bool,
     },
-    /// Bring the root key back: at its next start the daemon of this host becomes an admin's
+    /// Bring the root key back: this host's daemon becomes an admin at its next start
     Import {
         /// The file that export wrote
         file: PathBuf,
     },
-    /// Say whether the root key is on this host
+    /// Show whether the root key is on this host
     Status,
 }
 
@@ -70,7 +70,7 @@ fn export(args: &RootArgs, dir: &Path, file: &Path, keep: bool) -> Result<Exit, 
             ),
         });
     };
-    // Only what can be read back may be taken away here.
+    // The key may be removed from this host only if the file can be read back.
     let passphrase = sealed::passphrase(args.passphrase_file.as_deref(), true)?;
     sealed::write(file, &passphrase, &root.seed())?;
     let id = ClusterId::of(&root.public());

@@ -11,17 +11,17 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Output, Table, Tone, timestamp};
 
-/// Words of `dunlin routes`.
+/// Arguments of `dunlin routes`.
 #[derive(Debug, Args)]
 pub struct RoutesArgs {
-    /// Only this service, with how its connections are treated and where it is listened
+    /// Only this service, with its traffic policy and its listeners
     pub service: Option<String>,
-    /// Print the certificate of the cluster's own authority, for browsers and devices that shall trust it
+    /// Print the certificate of the cluster's own authority, for browsers and devices that should trust it
     #[arg(long)]
     pub authority: bool,
 }
 
-/// Shows where the proxies and the DNS server of this node lead now.
+/// Shows where this node's proxies and DNS server currently send traffic.
 pub async fn run(args: &RoutesArgs, context: &mut Context) -> Result<Exit, Failure> {
     let service = args.service.as_deref();
     let query = RouteQuery {
@@ -149,7 +149,7 @@ fn policy(policy: &TrafficPolicy) -> String {
     let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(policy) else {
         return String::new();
     };
-    // Hosts have a table of their own.
+    // HTTP hosts are shown in a separate table.
     let fields = fields.into_iter().filter(|(name, _)| name != "http");
     let set = fields.filter(|(_, value)| match value {
         serde_json::Value::Null => false,

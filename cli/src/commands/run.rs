@@ -1,8 +1,7 @@
 //! `dunlin run`
 //!
-//! The words become a Compose document in memory, which the Compose reader turns into a
-//! specification: so a flag means exactly what the key of the same name means, and every rule about
-//! it stands in one place.
+//! The arguments become an in-memory Compose document, which the Compose reader turns into a specification. A flag
+//! therefore means exactly the same as the matching key, and each rule is implemented once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,17 +19,17 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
 
-/// Names that are looked up together until one is free.
+/// How many candidate names one request checks in the search for a free one.
 const NAMES_AT_ONCE: u32 = 50;
 
-/// Words of `dunlin run`.
+/// Arguments of `dunlin run`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   dunlin run -p 8080:80 --replicas 3 nginx:1.27
   dunlin run --http app.example.org nginx:1.27
   dunlin run --name clock -- sh -c 'while date; do sleep 1; done'")]
 pub struct RunArgs {
-    /// The service's name; by default made from the image or the program
+    /// The service's name; by default derived from the image or the program
     #[arg(long)]
     pub name: Option<String>,
     /// How many replicas
@@ -39,19 +38,19 @@ pub struct RunArgs {
     /// One replica on every node that matches
     #[arg(long)]
     pub global: bool,
-    /// An environment variable; without a value, this one's
+    /// An environment variable; without a value, it is taken from the current environment
     #[arg(short, long, value_name = "KEY[=VALUE]")]
     pub env: Vec<String>,
     /// A port to publish
     #[arg(short, long, value_name = "[[IP:]PUBLISHED:]PORT[/udp]")]
     pub publish: Vec<String>,
-    /// Lead requests for this host to it, through every node's HTTP proxy; the port is the service's
+    /// Route HTTP requests for this host to the service, through every node's HTTP proxy; the port is the service's
     #[arg(long, value_name = "HOST[:PORT][/PATH]")]
     pub http: Vec<String>,
     /// A named volume or a host's directory
     #[arg(short, long, value_name = "SOURCE:TARGET[:ro]")]
     pub volume: Vec<String>,
-    /// A network that it is in, beside others of its namespace; '*/NAME' for one of the cluster
+    /// A network to join, shared within the namespace; '*/NAME' for a cluster-wide network
     #[arg(long, value_name = "NAME")]
     pub network: Vec<String>,
     /// Cores that each replica reserves and may use, such as 0.5
@@ -63,10 +62,10 @@ pub struct RunArgs {
     /// A condition on nodes, such as node.labels.zone==north
     #[arg(long, value_name = "EXPRESSION")]
     pub constraint: Vec<String>,
-    /// What starts the replicas
+    /// The runtime that starts the replicas
     #[arg(long, value_enum)]
     pub runtime: Option<RuntimeWord>,
-    /// When replicas that ended are started again: no, on-failure[:N], always
+    /// When to restart replicas that exit: no, on-failure[:N], always
     #[arg(long, value_name = "POLICY")]
     pub restart: Option<String>,
     /// A label for the containers
@@ -78,19 +77,19 @@ pub struct RunArgs {
     /// Working directory
     #[arg(short, long, value_name = "DIRECTORY")]
     pub workdir: Option<String>,
-    /// What is asked of registries.
+    /// The pull policy.
     #[command(flatten)]
     pub pull: PullArgs,
-    /// Data.
+    /// Confirmation of shared volumes.
     #[command(flatten)]
     pub share: ShareArgs,
-    /// Waiting.
+    /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
     /// The image
     #[arg(required_unless_present = "process", value_name = "IMAGE")]
     pub image: Option<String>,
-    /// The command run in it
+    /// The command to run in the image
     #[arg(value_name = "COMMAND", allow_hyphen_values = true)]
     pub command: Vec<String>,
     /// A command to run as a host process, or in the image when there is one
@@ -148,7 +147,7 @@ impl RunArgs {
     }
 }
 
-/// The service's name: as given and not taken yet, or a free one made from what runs.
+/// The service's name: the given one, which must be free, or a free one derived from the image or program.
 async fn name(args: &RunArgs, context: &Context) -> Result<ServiceKey, Failure> {
     if let Some(given) = &args.name {
         let key = context.exact(given)?;
@@ -179,7 +178,7 @@ async fn name(args: &RunArgs, context: &Context) -> Result<ServiceKey, Failure> 
     }
 }
 
-/// Those of the names that services have.
+/// The names among these that existing services have.
 async fn taken(names: &[ServiceKey], context: &Context) -> Result<BTreeSet<ServiceKey>, Failure> {
     let query = ServiceQuery::named(names.iter().map(ServiceKey::name));
     let listed = context.client.services(&query).await?;
@@ -217,7 +216,7 @@ fn read(args: &RunArgs, key: &ServiceKey, context: &mut Context) -> Result<Proje
         source,
     })?;
     let mut project = parse(args, key, &here).map_err(|faults| refuse(&faults, key))?;
-    // There is no file whose lines they could name.
+    // There is no file, so the warnings are printed without line numbers.
     for warning in std::mem::take(&mut project.warnings) {
         context.out.note(format!("warning: {}", warning.text))?;
     }
@@ -225,7 +224,7 @@ fn read(args: &RunArgs, key: &ServiceKey, context: &mut Context) -> Result<Proje
 }
 
 fn parse(args: &RunArgs, key: &ServiceKey, here: &Path) -> Result<Project, Vec<ComposeError>> {
-    // Only `-e KEY` looks at the environment; `$` stands for itself.
+    // Only `-e KEY` reads the environment; `$` is literal.
     let variables: BTreeMap<String, String> = std::env::vars_os()
         .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
         .collect();
@@ -331,12 +330,12 @@ fn literals(texts: &[String]) -> Value {
     texts.iter().map(|text| dollars(text)).collect()
 }
 
-/// The shell has replaced variables already: what is left of `$` is meant literally.
+/// Escapes `$`: the shell has already expanded variables, so any that is left is literal.
 fn dollars(text: &str) -> String {
     text.replace('$', "$$")
 }
 
-/// Reports each fault under the flag that caused it.
+/// Reports each error under the flag that caused it.
 fn refuse(faults: &[ComposeError], key: &ServiceKey) -> Failure {
     let prefix = format!("services.{}.", key.name());
     let each = faults.iter().map(|fault| {

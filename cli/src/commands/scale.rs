@@ -10,21 +10,21 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::{self, Target, WaitArgs};
 
-/// Words of `dunlin scale`.
+/// Arguments of `dunlin scale`.
 #[derive(Debug, Args)]
 pub struct ScaleArgs {
     /// The services with their new numbers of replicas
     #[arg(required = true, value_name = "SERVICE=N", value_parser = parse_scale)]
     pub services: Vec<(String, u32)>,
-    /// Data.
+    /// Confirmation of shared volumes.
     #[command(flatten)]
     pub share: ShareArgs,
-    /// Waiting.
+    /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// Scales services and waits until the new replicas are ready and those that are too many have ended.
+/// Scales services and waits until the new replicas are ready and the surplus ones have stopped.
 pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failure> {
     let names: Vec<String> = args.services.iter().map(|(name, _)| name.clone()).collect();
     let keys = context.services(&names).await?;

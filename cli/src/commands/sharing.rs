@@ -1,4 +1,4 @@
-//! The question before several replicas write to data that was one replica's alone.
+//! Asks for confirmation before several replicas write to a volume that only one replica used.
 
 use std::io::{BufRead as _, IsTerminal as _, stdin};
 
@@ -10,7 +10,7 @@ use dunlin_state::desired::SharedData;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of commands that can give a service more than one replica.
+/// Arguments of commands that can give a service more than one replica.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct ShareArgs {
     /// Do not ask before several replicas write to the same volume
@@ -19,13 +19,14 @@ pub struct ShareArgs {
 }
 
 impl ShareArgs {
-    /// The flag for another command.
+    /// The flag as an argument list, to pass on to another command.
     pub(super) fn words(self) -> Vec<String> {
         self.yes.then(|| "--yes".to_owned()).into_iter().collect()
     }
 }
 
-/// Makes a change, and once more when a person has allowed it: `change` gets whether data may be shared.
+/// Makes a change, and retries it if it would share data and the user confirms. `change` is passed whether data may be
+/// shared.
 pub(super) async fn send<T>(
     allowed: bool,
     context: &mut Context,
@@ -41,7 +42,7 @@ pub(super) async fn send<T>(
     }
 }
 
-/// Asks the same for a service that is new, which the cluster takes as it is.
+/// Asks for the same confirmation for a new service, which the cluster does not check.
 pub(super) fn check_new(service: &DeployService, context: &mut Context) -> Result<(), Failure> {
     let replicas = service.replicas.unwrap_or(1);
     match SharedData::of(&service.service, &service.spec, replicas) {
@@ -53,7 +54,7 @@ pub(super) fn check_new(service: &DeployService, context: &mut Context) -> Resul
     }
 }
 
-/// Fails unless a person at the terminal says yes.
+/// Fails unless the user confirms at a terminal.
 fn ask(body: ErrorBody, context: &mut Context) -> Result<(), Failure> {
     if context.json || !context.out.look().live || !stdin().is_terminal() {
         return Err(ClientError::Answered(body).into());

@@ -9,43 +9,43 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table};
 
-/// Words of `dunlin ship`.
+/// Arguments of `dunlin ship`.
 #[derive(Debug, Args)]
 pub struct ShipArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: ShipCommand,
 }
 
-/// What to do with targets of logs.
+/// Subcommands for log targets.
 #[derive(Debug, Subcommand)]
 pub enum ShipCommand {
-    /// Send what replicas write from now on to a place: with -n NAMESPACE that of its services only
+    /// Send new log lines to a target; with -n NAMESPACE only those of that namespace's services
     #[command(after_help = "Addresses:
   syslog://HOST:514                          RFC 5424 over TCP; syslog+udp:// and syslog+tls:// too
   loki+http://HOST:3100                      Loki; for a tenant: ?tenant=NAME
   otlp+http://HOST:4318                      OpenTelemetry
 With loki+https:// and otlp+https://, USER:PASSWORD@HOST logs in.")]
     Add {
-        /// A name for the place
+        /// A name for the target
         name: String,
-        /// The address, or '-' for standard input, where other users of this host do not see it
+        /// The address, or '-' to read it from standard input, which hides it from other users of this host
         #[arg(value_name = "URL|-")]
         address: String,
     },
-    /// List the places that get logs
+    /// List the log targets
     #[command(visible_alias = "list")]
     Ls,
-    /// Send nothing more to these places
+    /// Stop sending logs to these targets
     #[command(visible_alias = "remove")]
     Rm {
-        /// Which
+        /// The targets
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
-    /// Send a line to a place, to see whether it arrives
+    /// Send a test line to a target
     Test {
-        /// Which
+        /// The target
         name: String,
     },
 }

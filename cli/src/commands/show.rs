@@ -1,4 +1,4 @@
-//! How the cluster's words look in cells that several commands print.
+//! Formats cluster state for the table cells that several commands share.
 
 use dunlin_api::{AutoscaleStatus, Node, NodeState, Replica};
 use dunlin_state::model::{
@@ -9,11 +9,11 @@ use dunlin_state::windows::in_words;
 
 use crate::output::{Cell, Tone};
 
-/// The bounds of a service that follows its load, and why it has as many replicas as it has.
+/// The bounds of an autoscaled service, and the reason for its current number of replicas.
 pub(super) fn autoscale(status: &AutoscaleStatus) -> String {
     let bounds = format!("{}..{} replicas", status.min, status.max);
     let reason = status.reason.as_deref().unwrap_or("nobody has decided yet");
-    // A register may say anything.
+    // The text comes from another node's register and may contain anything.
     let reason = reason.replace(char::is_control, " ");
     let by = status.decided_by.as_deref();
     let by = by.map(|node| format!(" (decided by {node})"));
@@ -42,7 +42,7 @@ pub(super) fn phase(phase: Phase) -> &'static str {
 }
 
 pub(super) fn status(replica: &Replica) -> Cell {
-    // What a node last said of its replicas is no longer so once it is gone.
+    // A node's last report of its replicas is stale once the node is gone.
     if let NodeState::Down | NodeState::Left = replica.node_state {
         let text = format!("lost (node {})", node_state(replica.node_state));
         return Cell::toned(text, Tone::Bad);
@@ -90,7 +90,7 @@ pub(super) fn phase_tone(phase: Phase, ready: bool) -> Tone {
     }
 }
 
-/// `ready/wanted`, green when whole.
+/// `ready/wanted`, green when all are ready.
 pub(super) fn fraction(ready: u32, wanted: u32, autoscale: Option<&AutoscaleStatus>) -> Cell {
     let tone = match ready {
         _ if ready >= wanted => Tone::Good,
@@ -123,8 +123,7 @@ pub(super) fn node_state_cell(state: NodeState) -> Cell {
     Cell::toned(node_state(state), tone)
 }
 
-/// Whether a node takes replicas.
-/// Whether a node takes replicas, and until when not while it is worked on.
+/// Whether a node takes replicas; during maintenance, when the window ends.
 pub(super) fn node_availability(node: &Node) -> Cell {
     match node.maintenance.until {
         Some(until) => {
@@ -185,7 +184,7 @@ pub(super) fn ports(ports: &[PortSpec]) -> String {
     each.collect::<Vec<_>>().join(", ")
 }
 
-/// A port, or the first and the last of several.
+/// A port, or a range of ports.
 fn span(first: u16, more: u16) -> String {
     match more {
         0 => first.to_string(),
@@ -193,7 +192,7 @@ fn span(first: u16, more: u16) -> String {
     }
 }
 
-/// Where a replica answers: `10.0.0.2:31234` for each port, with its name when there are several.
+/// A replica's addresses: `10.0.0.2:31234` for each port, with the port's name if there are several.
 pub(super) fn endpoints(endpoints: &[Endpoint]) -> String {
     if let [one] = endpoints {
         return match one.protocol {
@@ -214,7 +213,7 @@ pub(super) fn endpoints(endpoints: &[Endpoint]) -> String {
     each.collect::<Vec<_>>().join(" ")
 }
 
-/// What a service runs: its image, or the command line of a host process.
+/// A service's image, or the command line of a host process.
 pub(super) fn workload(image: &str, command: &[String]) -> String {
     if image.is_empty() {
         command.join(" ")
@@ -237,7 +236,7 @@ pub(super) fn short(hash: &str) -> &str {
     hash.get(..12).unwrap_or(hash)
 }
 
-/// The name by which this service is found among all of these: the plain one if no other has it.
+/// The shortest name that identifies this service among `all`: the plain name if no other service has it.
 pub(crate) fn unique(key: &ServiceKey, all: &[&ServiceKey]) -> String {
     let mut others = all.iter().filter(|other| **other != key);
     match others.any(|other| other.name() == key.name()) {

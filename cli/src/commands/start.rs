@@ -7,13 +7,13 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::{self, Target, WaitArgs};
 
-/// Words of `dunlin start`.
+/// Arguments of `dunlin start`.
 #[derive(Debug, Args)]
 pub struct StartArgs {
-    /// The services; the name of a project means all of its
+    /// The services; a project's name selects all its services
     #[arg(required = true, value_name = "SERVICE")]
     pub services: Vec<String>,
-    /// Waiting.
+    /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
 }

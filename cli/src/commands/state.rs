@@ -9,29 +9,29 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::sealed;
 
-/// Bytes of services and items that go in one request.
+/// The approximate size in bytes of the services and items in one request.
 const PART: usize = 1 << 20;
 
-/// Words of `dunlin state`.
+/// Arguments of `dunlin state`.
 #[derive(Debug, Args)]
 pub struct StateArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub action: StateAction,
-    /// A file with the passphrase [default: DUNLIN_PASSPHRASE, else the terminal is asked]
+    /// A file with the passphrase [default: DUNLIN_PASSPHRASE, else prompt for it]
     #[arg(long, global = true, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }
 
-/// What to do with desired state.
+/// Subcommands for the desired state.
 #[derive(Debug, Subcommand)]
 pub enum StateAction {
-    /// Seal all services, secrets, configs and quotas with a passphrase into a file
+    /// Encrypt all services, secrets, configs and quotas with a passphrase into a file
     Export {
         /// The file to write; it must not exist
         file: PathBuf,
     },
-    /// Take over what such a file has and this cluster has not
+    /// Add everything from such a file that this cluster does not have yet
     Import {
         /// The file that export wrote
         file: PathBuf,
@@ -84,7 +84,7 @@ async fn import(state: SavedState, context: &Context) -> Result<StateImported, F
     Ok(all)
 }
 
-/// Secrets and configs come before the services that read them.
+/// Splits the state into requests. Secrets and configs come before the services that use them.
 fn parts(state: SavedState) -> Result<Vec<SavedState>, Failure> {
     let mut parts = Vec::new();
     let mut bytes = 0;

@@ -16,13 +16,13 @@ use crate::words::{self, Since};
 /// Clears a terminal and goes to its first line (ECMA-48: CUP, ED).
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-/// Words of `dunlin stats`.
+/// Arguments of `dunlin stats`.
 #[derive(Debug, Args)]
 pub struct StatsArgs {
-    /// Show it once instead of going on
+    /// Print once instead of refreshing
     #[arg(long)]
     pub no_stream: bool,
-    /// What was used since then, who used most first, and disks that will be full: a span such as 1d, or a time
+    /// Show past usage, heaviest users first, and disks that will fill up: since an age such as 1d, or a timestamp
     #[arg(long, value_name = "TIME", value_parser = words::since)]
     pub since: Option<Since>,
     /// Only this service
@@ -30,8 +30,8 @@ pub struct StatsArgs {
     pub service: Option<String>,
 }
 
-/// Shows what replicas use, on all nodes. Nodes that cannot be asked are named on standard error,
-/// and make the exit code 3, since replicas are missing.
+/// Shows the resource usage of replicas on all nodes. Unreachable nodes are named on standard error and make the exit
+/// code 3, since replicas are missing.
 pub async fn run(args: &StatsArgs, context: &mut Context) -> Result<Exit, Failure> {
     let service = args.service.as_deref();
     let service = context.service_if(service).await?;
@@ -65,7 +65,7 @@ pub async fn run(args: &StatsArgs, context: &mut Context) -> Result<Exit, Failur
     Ok(exit)
 }
 
-/// Those that use most memory first, then most of a processor.
+/// Sorts by memory, then by CPU, highest first.
 fn sort(round: &mut [StatsRecord]) {
     round.sort_by_key(|record| match record {
         StatsRecord::Replica {

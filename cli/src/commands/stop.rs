@@ -10,22 +10,22 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::words;
 
-/// Words of `dunlin stop`.
+/// Arguments of `dunlin stop`.
 #[derive(Debug, Args)]
 pub struct StopArgs {
-    /// The services; the name of a project means all of its
+    /// The services; a project's name selects all its services
     #[arg(required = true, value_name = "SERVICE")]
     pub services: Vec<String>,
-    /// Do not wait until the programs have ended
+    /// Do not wait until the processes have exited
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting after this time, with exit code 4; by default some seconds after the
-    /// `stop_grace_period`, and 0 waits for ever
+    /// Give up waiting after this time, with exit code 4; by default a few seconds after the `stop_grace_period`, and 0
+    /// waits forever
     #[arg(long, value_parser = words::duration, value_name = "DURATION")]
     pub timeout: Option<Duration>,
 }
 
-/// Stops services, waits until their programs have ended, and prints each one's name, as Docker does.
+/// Stops services, waits until their processes have exited, and prints each service's name, as Docker does.
 pub async fn run(args: &StopArgs, context: &mut Context) -> Result<Exit, Failure> {
     let names = context.with_projects(&args.services, false).await?;
     let keys = context.services(&names).await?;

@@ -1,8 +1,8 @@
-//! `dunlin systemd`: what the unit runs when the daemon has started, and before it is stopped.
+//! `dunlin systemd`: hooks that the unit runs after the daemon has started and before it is stopped.
 //!
-//! A stop takes this host out of service for a while, so others get what they can run, and nobody runs twice. A
-//! restart, as in an upgrade, hands over nothing: the next daemon adopts what runs. Systemd runs the same
-//! command for both, and only its list of jobs distinguishes them.
+//! A stop takes this host out of service for a while, so other nodes take over the replicas that they can run, and no
+//! replica runs twice. A restart, as in an upgrade, hands over nothing: the next daemon adopts the running replicas.
+//! systemd runs the same command for both, and only its job list distinguishes them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,7 +21,7 @@ use crate::failure::Failure;
 
 const UNIT: &str = "dunlin.service";
 
-/// How long others may take to start what they get. The unit's TimeoutStopSec is longer.
+/// Timeout for other nodes to start the replicas that they take over. The unit's TimeoutStopSec is longer.
 const HAND_OVER: Duration = Duration::from_secs(60);
 
 /// How long the daemon may take to answer after its start.
@@ -29,20 +29,20 @@ const START: Duration = Duration::from_secs(30);
 
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Words of `dunlin systemd`.
+/// Arguments of `dunlin systemd`.
 #[derive(Debug, Args)]
 pub struct SystemdArgs {
-    /// What happens
+    /// The event
     #[command(subcommand)]
     pub moment: Moment,
 }
 
-/// What happens to the daemon.
+/// An event in the daemon's lifecycle.
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub enum Moment {
-    /// It was started: wait until it answers
+    /// The daemon was started: wait until it answers
     Started,
-    /// It is about to be stopped: hand its replicas over, unless it starts again at once
+    /// The daemon is about to stop: hand its replicas over, unless this is a restart
     Stopping,
 }
 
@@ -60,7 +60,7 @@ pub async fn run(args: &SystemdArgs, context: &mut Context) -> Result<Exit, Fail
     }
 }
 
-/// Where the daemon of this process listens: people give it flags in a drop-in of the unit.
+/// Finds the API socket from the daemon's command line: users can add flags in a drop-in of the unit.
 fn of_process(process: &Path) -> Option<Host> {
     let line = fs::read(process.join("cmdline")).ok()?;
     let words = line
@@ -72,7 +72,7 @@ fn of_process(process: &Path) -> Option<Host> {
     listens_at(&words)
 }
 
-/// Where a daemon with these words listens, if that is not the usual place.
+/// The API socket of a daemon with these arguments, unless it is the default.
 fn listens_at(words: &[String]) -> Option<Host> {
     let cli = Cli::try_parse_from(words).ok()?;
     let Command::Up(up) = cli.command else {
@@ -88,7 +88,7 @@ fn listens_at(words: &[String]) -> Option<Host> {
     }
 }
 
-/// What systemd is doing, one job a line; nothing where that cannot be found out.
+/// systemd's pending jobs, one per line; empty if they cannot be listed.
 fn jobs() -> String {
     let words = ["list-jobs", "--no-legend", "--no-pager", "--full"];
     let listed = std::process::Command::new("systemctl").args(words).output();
@@ -110,7 +110,7 @@ fn stops(jobs: &str) -> bool {
 async fn started(process: Option<&Path>, client: &Client) -> Result<Exit, Failure> {
     let began = Instant::now();
     while let Err(error) = client.node().await {
-        // It has said why, and systemd starts it again when this command has ended.
+        // The daemon has exited and logged why; systemd restarts it once this command has ended.
         if process.is_some_and(|process| !runs(process)) {
             return Ok(Exit::Failed);
         }
@@ -122,7 +122,7 @@ async fn started(process: Option<&Path>, client: &Client) -> Result<Exit, Failur
     Ok(Exit::Ok)
 }
 
-/// Whether a process has not ended; one that waits for its parent has.
+/// Whether a process still runs; a zombie does not count.
 fn runs(process: &Path) -> bool {
     fs::read(process.join("cmdline")).is_ok_and(|line| !line.is_empty())
 }
@@ -150,7 +150,7 @@ async fn stopping(context: &mut Context) -> Result<Exit, Failure> {
             let service = &replica.service;
             let is_same =
                 |other: &&Replica| other.service == *service && other.slot == replica.slot;
-            // Another node has begun to start it, or would.
+            // Another node is starting the replica, or could.
             if elsewhere.iter().any(is_same) || can_move(service, node, &client).await? {
                 moving.insert(service.clone());
             }
@@ -172,7 +172,7 @@ async fn stopping(context: &mut Context) -> Result<Exit, Failure> {
     }
 }
 
-/// Services whose data here has a standby copy on a node that answers: they go there.
+/// The services with a volume on this node that has a standby copy on a reachable node; they move to that node.
 async fn follow_copies(node: NodeId, client: &Client) -> Result<BTreeSet<ServiceKey>, ClientError> {
     let volumes = client.volumes(&VolumeQuery::default()).await?;
     let copied = volumes.into_iter().filter(|volume| {
@@ -183,8 +183,8 @@ async fn follow_copies(node: NodeId, client: &Client) -> Result<BTreeSet<Service
     Ok(copied.flat_map(|volume| volume.used_by).collect())
 }
 
-/// Whether another node would take a replica of this service. One whose data is here stays here, and is not
-/// waited for.
+/// Whether another node would take a replica of this service. A replica with data on this node stays, and is not waited
+/// for.
 async fn can_move(
     service: &ServiceKey,
     node: NodeId,
@@ -195,7 +195,7 @@ async fn can_move(
             .nodes
             .iter()
             .any(|other| other.verdict == Verdict::Fits && other.node != node)),
-        // It was removed meanwhile, and ends.
+        // The service was removed in the meantime, so its replica stops anyway.
         Err(ClientError::Answered(_)) => Ok(false),
         Err(error) => Err(error),
     }

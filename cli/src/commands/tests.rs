@@ -1,4 +1,4 @@
-//! Every command against a fake daemon: what it asks, what it prints, how it exits.
+//! Runs every command against a fake daemon, and checks its requests, output and exit code.
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
@@ -22,7 +22,7 @@ fn fake(script: impl Fn(&str) -> Answer + Send + Sync + 'static) -> FakeDaemon {
     FakeDaemon::start(move |asked| script(&asked.line)).unwrap()
 }
 
-/// Whether a request only looks up names, or what tags of images mean.
+/// Whether a request only resolves names or image tags.
 fn looks_up(line: &str) -> bool {
     let path = line.split('?').next().unwrap_or_default();
     let images = path.starts_with("POST /v1/images/") && path.ends_with("/contents");
@@ -32,7 +32,7 @@ fn looks_up(line: &str) -> bool {
             .any(|list| path == format!("GET /v1/{list}"))
 }
 
-/// An answer to a look-up that knows no name, so that `web` is `default/web`.
+/// A lookup answer with no names in it, so that `web` resolves to `default/web`.
 fn unknown() -> Answer {
     let lists = [
         "services", "items", "volumes", "images", "nodes", "secrets", "configs",

@@ -13,23 +13,22 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::words;
 
-/// Words of `dunlin ticket`.
+/// Arguments of `dunlin ticket`.
 #[derive(Debug, Args)]
 pub struct TicketArgs {
-    /// What the new host may do: `node` only runs workloads; `operator`, or `operator:NAMESPACE[,…]`, may also deploy;
-    /// `viewer` may look; `admin` may do everything. A person gets the same with `dunlin context add`
+    /// The new host's role: `node` only runs workloads; `operator`, or `operator:NAMESPACE[,…]`, may also deploy;
+    /// `viewer` may read; `admin` may do everything. A user gets the same role with `dunlin context add`
     #[arg(long, default_value = "node", value_name = "ROLE")]
     pub role: String,
-    /// For how long it shall be good [default: 1h]
+    /// How long the ticket is valid [default: 1h]
     #[arg(long, value_parser = words::duration, value_name = "DURATION")]
     pub ttl: Option<Duration>,
-    /// How many may use it [default: any number of hosts, one for other roles than node]
+    /// How many times the ticket may be used [default: unlimited for the role node, else once]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub uses: Option<u32>,
 }
 
-/// A ticket that a person gives: as such, as the name of a file that holds it, or with `-` on standard
-/// input.
+/// Reads a ticket given literally, as a file name, or as `-` for standard input.
 pub(super) fn read(text: &str) -> Result<Ticket, Failure> {
     let text = text.trim();
     let content = if text == "-" {
@@ -49,7 +48,7 @@ pub(super) fn read(text: &str) -> Result<Ticket, Failure> {
         .map_err(|bad: BadTicket| Failure::usage(bad.to_string()))
 }
 
-/// Prints the ticket alone, so that it can be piped.
+/// Prints only the ticket on standard output, so that it can be piped.
 pub async fn run(args: &TicketArgs, context: &mut Context) -> Result<Exit, Failure> {
     let ttl_ms = args
         .ttl

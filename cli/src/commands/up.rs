@@ -26,11 +26,11 @@ use images::ImageArgs;
 
 mod images;
 
-/// Threads of the daemon: it waits for the network and disks, and computes little. Two let one
-/// serve while the other decides; more would only cost memory on small hosts.
+/// The daemon's worker threads. It mostly waits for the network and disks. Two let one thread serve while the other
+/// decides; more would only cost memory on small hosts.
 const WORKERS: usize = 2;
 
-/// Words of `dunlin up`.
+/// Arguments of `dunlin up`.
 #[derive(Debug, Args)]
 pub struct UpArgs {
     /// Where the node keeps its key, its state and its workloads
@@ -40,7 +40,7 @@ pub struct UpArgs {
     /// Name of this node [default: the host's name]
     #[arg(long)]
     pub name: Option<String>,
-    /// The address at which others reach this node [default: found out, and followed when it changes]
+    /// The address at which other nodes reach this node [default: detected, and updated when it changes]
     #[arg(long, value_name = "IP")]
     pub advertise: Option<IpAddr>,
     /// Membership uses this port (UDP), the control plane the next (UDP and TCP), connections to
@@ -54,24 +54,23 @@ pub struct UpArgs {
     /// Let the members of this group use the API's socket, besides root and this user
     #[arg(long, value_name = "NAME")]
     pub api_group: Option<String>,
-    /// Also serve the API here, over TLS, to holders of certificates (`dunlin context add`)
+    /// Also serve the API at this address, over TLS, to clients with a certificate (`dunlin context add`)
     #[arg(long, value_name = "ADDR:PORT")]
     pub api_listen: Option<SocketAddr>,
     /// Serve metrics to Prometheus at this address, over plain HTTP and without a login
     #[arg(long, value_name = "ADDR:PORT")]
     pub metrics: Option<SocketAddr>,
-    /// Give the metrics of replicas this label of their services; may be given again
+    /// Add this service label to the metrics of replicas; may be repeated
     #[arg(long, value_name = "LABEL", requires = "metrics")]
     pub metrics_label: Vec<String>,
-    /// Keep the logs of replicas that are gone so long (`dunlin logs --previous`), 256 MB at most; 0 to keep none
+    /// How long to keep the logs of replicas that are gone (`dunlin logs --previous`), up to 256 MB; 0 keeps none
     /// [default: 7d]
     #[arg(long, value_name = "TIME", value_parser = words::duration)]
     pub keep_logs: Option<Duration>,
-    /// What becomes of images.
+    /// Options for keeping and sharing images.
     #[command(flatten)]
     pub images: ImageArgs,
-    /// Join the cluster of this ticket, of the ticket in this file, or with `-` of the one on standard
-    /// input
+    /// Join a cluster with this ticket: the ticket itself, a file that holds it, or `-` for standard input
     #[arg(
         long,
         value_name = "TICKET",
@@ -79,7 +78,7 @@ pub struct UpArgs {
         hide_env_values = true
     )]
     pub join: Option<String>,
-    /// What starts replicas here
+    /// The runtimes that start replicas on this node
     #[arg(long, value_enum, default_value_t = RuntimeChoice::Auto)]
     pub runtime: RuntimeChoice,
     /// A label of this node
@@ -91,22 +90,22 @@ pub struct UpArgs {
     /// Do not look for peers on the local network
     #[arg(long)]
     pub no_mdns: bool,
-    /// Give services virtual addresses of this network of 65,536 addresses, the same on all nodes
-    /// [default: 10.93.0.0/16; without CAP_NET_ADMIN, a part of 127.0.0.0/8]
+    /// The network of 65,536 addresses for the virtual addresses of services; must be the same on all nodes [default:
+    /// 10.93.0.0/16; without CAP_NET_ADMIN, a part of 127.0.0.0/8]
     #[arg(long, value_name = "CIDR")]
     pub vip_cidr: Option<Cidr>,
-    /// When this daemon stops, hold its listening sockets so long for the next one of the same data
-    /// directory: clients wait and are not refused; 0s to refuse at once [default: 5s]
+    /// How long to keep the listening sockets open after this daemon stops, for the next daemon with the same data
+    /// directory, so that clients wait instead of being refused; 0s refuses at once [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = hold)]
     pub hand_over: Option<Duration>,
-    /// Answer DNS queries here, over UDP and TCP; `off` for nowhere [default: port 53 of the first
-    /// virtual address where that is permitted, else 127.0.0.1:5300]
+    /// Answer DNS queries here, over UDP and TCP; `off` disables it [default: port 53 of the first virtual address if
+    /// permitted, else 127.0.0.1:5300]
     #[arg(long, value_name = "ADDR:PORT", value_parser = dns_choice)]
     pub dns: Option<DnsChoice>,
     /// The domain of service names [default: dunlin.internal]
     #[arg(long, value_name = "DOMAIN")]
     pub dns_suffix: Option<String>,
-    /// Ask this resolver about other names; may be given again [default: those of /etc/resolv.conf]
+    /// Forward other DNS queries to this resolver; may be repeated [default: the resolvers in /etc/resolv.conf]
     #[arg(long, value_name = "ADDR", value_parser = upstream)]
     pub upstream_dns: Vec<SocketAddr>,
     /// The HTTP proxy.
@@ -115,10 +114,10 @@ pub struct UpArgs {
     /// Move a damaged state file aside and fetch the state from peers
     #[arg(long)]
     pub recover: bool,
-    /// How log lines look
+    /// The format of log lines
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
-    /// What is logged: error, warn, info, debug, trace, or a filter such as info,dunlin_core=debug
+    /// The log level: error, warn, info, debug, trace, or a filter such as info,dunlin_core=debug
     #[arg(
         long,
         default_value = "info",
@@ -161,7 +160,7 @@ pub enum RuntimeChoice {
     Process,
     /// Docker or Podman only
     Docker,
-    /// Both, where they work
+    /// Both, if available
     Auto,
 }
 
@@ -176,10 +175,10 @@ pub enum ProfileChoice {
     Local,
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people
+    /// Human-readable text
     Text,
     /// One JSON object per line
     Json,
@@ -206,13 +205,13 @@ pub fn run(args: UpArgs, global: &Global) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Whether this is a ticket, and not the name of a file, that this program was started with.
+/// Whether the ticket itself, not a file name, appears on this process's command line.
 fn is_in_words(join: &str) -> bool {
     let shows = |word: OsString| word.to_string_lossy().ends_with(join);
     join.starts_with("dunlin2-") && std::env::args_os().any(shows)
 }
 
-/// Words that make no sense and a cluster that is not ours have exit codes of their own.
+/// Invalid arguments and a foreign cluster get their own exit codes.
 fn failure(error: UpError) -> Failure {
     let message = error.to_string();
     match error {
@@ -231,7 +230,7 @@ fn failure(error: UpError) -> Failure {
 }
 
 fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
-    // `--host` says to the daemon what it says to commands, so that one DUNLIN_HOST serves both.
+    // `--host` means the same to the daemon as to other commands, so that one DUNLIN_HOST serves both.
     let api = match args.api.as_deref().map(str::parse).transpose()? {
         Some(Host::Tcp(_)) => {
             return Err(Failure::usage(
@@ -239,7 +238,7 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
             ));
         }
         Some(Host::Unix(path)) => Some(path),
-        // A cluster that this user asks from afar is no place for a socket.
+        // The TCP address of a remote cluster cannot be the daemon's socket.
         None => match global.host().map(str::parse).transpose()? {
             Some(Host::Unix(path)) => Some(path),
             Some(Host::Tcp(_)) | None => None,
@@ -248,7 +247,7 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
     let api = match api {
         Some(path) => path,
         None => match &args.data_dir {
-            // A second daemon of the same user must not fight for the first one's socket.
+            // A second daemon of the same user must not compete for the first daemon's socket.
             Some(directory) if *directory != default_data_dir() => std::path::absolute(directory)
                 .map_err(|source| Failure::System {
                     message: format!("cannot resolve {}", directory.display()),
@@ -303,7 +302,8 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
     })
 }
 
-/// The ticket on standard input. Without one a new cluster would be founded.
+/// Reads the ticket from standard input. Empty input is an error, since the daemon would otherwise create a new
+/// cluster.
 fn read_ticket() -> Result<String, Failure> {
     let ticket = io_ticket()?;
     match ticket.trim() {
@@ -314,8 +314,8 @@ fn read_ticket() -> Result<String, Failure> {
     }
 }
 
-/// A bare level is about Dunlin's own words; of the libraries below only warnings are of use to an
-/// operator, unless everything is asked for. One of them warns of each kernel that is newer than itself.
+/// A bare level applies to Dunlin's own messages. From libraries an operator needs only warnings, except at `trace`.
+/// `netlink_packet_route` is limited to errors, because it warns about every kernel newer than itself.
 fn filter(level: &str) -> String {
     match level {
         "off" | "error" | "warn" | "trace" => level.to_owned(),

@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin version`.
+/// Arguments of `dunlin version`.
 #[derive(Debug, Args)]
 pub struct VersionArgs {}
 

@@ -29,22 +29,22 @@ pub use relocate::MoveArgs;
 /// Bytes of an archive in one frame.
 const PIECE: usize = 32 * 1024;
 
-/// Words of `dunlin volume`.
+/// Arguments of `dunlin volume`.
 #[derive(Debug, Args)]
 pub struct VolumeArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: VolumeCommand,
 }
 
-/// What to do with volumes.
+/// Subcommands for volumes.
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
     /// List the volumes and the nodes that have their data
     Ls,
-    /// Show a volume, who uses it and who has data of it
+    /// Show a volume, the services that use it and the nodes that have its data
     Inspect(VolumeName),
-    /// Make an empty volume on a node, unless it is there
+    /// Create an empty volume on a node, unless it exists
     Create(CreateArgs),
     /// Delete the data of a volume that no service uses
     Rm(RmArgs),
@@ -52,29 +52,29 @@ pub enum VolumeCommand {
     Prune(prune::PruneArgs),
     /// Write the data of a volume as a tar archive
     Export(ExportArgs),
-    /// Take a tar archive as the data of a volume
+    /// Fill a volume from a tar archive
     Import(ImportArgs),
     /// Move a volume to another node, with the services that use it
     Move(MoveArgs),
-    /// Go on with a copy of a volume whose node is lost
+    /// Continue with a standby copy of a volume after its node is lost
     Promote(PromoteArgs),
 }
 
-/// Which volume.
+/// A volume's name.
 #[derive(Debug, Args)]
 pub struct VolumeName {
-    /// The volume, with @SERVICE.SLOT for one that a replica has for itself
+    /// The volume, with @SERVICE.SLOT for a replica's own volume
     #[arg(value_name = "VOLUME")]
     pub volume: String,
 }
 
-/// Words of `dunlin volume create`.
+/// Arguments of `dunlin volume create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
     /// The volume
     #[command(flatten)]
     pub name: VolumeName,
-    /// The node that gets it; the one that is asked by default
+    /// The node to create it on; by default the connected node
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
     /// Create an empty volume; existing data is no longer used
@@ -82,13 +82,13 @@ pub struct CreateArgs {
     pub force: bool,
 }
 
-/// Words of `dunlin volume rm`.
+/// Arguments of `dunlin volume rm`.
 #[derive(Debug, Args)]
 pub struct RmArgs {
-    /// Only the copy of this node
+    /// Only the copy on this node
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
-    /// Free the space at once: data is kept for a day otherwise, and `dunlin rollback VOLUME` brings it back
+    /// Free the space at once; otherwise the data is kept for a day, and `dunlin rollback VOLUME` brings it back
     #[arg(long)]
     pub now: bool,
     /// The volumes
@@ -96,13 +96,13 @@ pub struct RmArgs {
     pub volumes: Vec<String>,
 }
 
-/// Words of `dunlin volume export`.
+/// Arguments of `dunlin volume export`.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
     /// The volume
     #[command(flatten)]
     pub name: VolumeName,
-    /// The copy of this node, instead of the one that counts
+    /// Export the copy on this node instead of the current one
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
     /// Write to this file instead of standard output
@@ -110,16 +110,16 @@ pub struct ExportArgs {
     pub output: Option<PathBuf>,
 }
 
-/// Words of `dunlin volume import`.
+/// Arguments of `dunlin volume import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
     /// The volume
     #[command(flatten)]
     pub name: VolumeName,
-    /// The node that gets the data; the one that has it now, or else the one that is asked
+    /// The node that gets the data; by default the node that has the volume, else the connected node
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
-    /// Take the archive in place of data that there is
+    /// Replace existing data with the archive
     #[arg(short, long)]
     pub force: bool,
     /// Read from this file instead of standard input
@@ -303,7 +303,7 @@ async fn export(args: &ExportArgs, context: &mut Context) -> Result<Exit, Failur
         node: args.node.clone(),
         ..VolumeTarget::default()
     };
-    // Kept to the end: a request that has ended ends the answer.
+    // The request stream must stay open: closing it ends the response.
     let (_input, output) = context.client.export_volume(&id, &target).await?;
     match &args.output {
         None => receive(output, &mut tokio::io::stdout(), context).await,
@@ -331,7 +331,7 @@ async fn receive(
     to: &mut (impl AsyncWrite + Unpin),
     context: &mut Context,
 ) -> Result<Exit, Failure> {
-    // Also when its reader has gone: part of an archive is no success.
+    // A closed pipe is an error here too: a partial archive is no success.
     let cut = |source| Failure::System {
         message: "the archive is not whole".to_owned(),
         source,
@@ -391,7 +391,7 @@ async fn feed(
         }
     };
     tokio::select! {
-        // It ends first only when it fails.
+        // The response ends first only on failure.
         ended = &mut ending => ended,
         sent = sent => {
             sent?;
@@ -400,7 +400,7 @@ async fn feed(
     }
 }
 
-/// Sends an archive, with a sign of life while nothing of it comes.
+/// Sends an archive, and pings while no data is available.
 async fn send(from: &mut (impl AsyncRead + Unpin), to: &mut ExecInput) -> Result<(), Failure> {
     let mut buffer = vec![0; PIECE];
     loop {
@@ -411,7 +411,7 @@ async fn send(from: &mut (impl AsyncRead + Unpin), to: &mut ExecInput) -> Result
             Err(_elapsed) => ExecFrame::Ping,
         };
         let last = matches!(frame, ExecFrame::InputEnd);
-        // If the node has stopped reading, its answer says why.
+        // If the node has stopped reading, its response says why.
         if !to.send(&frame).await || last {
             return Ok(());
         }

@@ -13,26 +13,26 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table};
 
-/// Words of `dunlin webhook`.
+/// Arguments of `dunlin webhook`.
 #[derive(Debug, Args)]
 pub struct WebhookArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: WebhookCommand,
 }
 
-/// What to do with webhooks.
+/// Subcommands for webhooks.
 #[derive(Debug, Subcommand)]
 pub enum WebhookCommand {
     /// Print an address and a secret: a call updates the service if its tag was pushed again, or runs the job
     Create(ServiceName),
     /// List the services with a webhook
     Ls,
-    /// End a webhook
+    /// Remove a webhook
     Rm(ServiceName),
 }
 
-/// Which service.
+/// A service's name.
 #[derive(Debug, Args)]
 pub struct ServiceName {
     /// The service
@@ -51,7 +51,7 @@ pub async fn run(args: &WebhookArgs, context: &mut Context) -> Result<Exit, Fail
 
 async fn create(args: &ServiceName, context: &mut Context) -> Result<Exit, Failure> {
     let service = context.service(&args.service).await?;
-    // It has to exist.
+    // Check that the service exists.
     context.client.inspect(&service).await?;
     let Some(site) = site(context).await? else {
         return Err(Failure::Refused {

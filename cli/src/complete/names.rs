@@ -1,4 +1,4 @@
-//! Names of what the cluster has. A daemon that does not answer at once has none.
+//! Completes the names of cluster objects. If the daemon does not answer quickly, no names are offered.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// What an argument names, by its own name, by what its help calls it, and by its command.
+    /// The kind of object that an argument names, judged by its id, its value name and its command.
     pub(super) fn of(id: &str, value: &str, path: &[&str]) -> Option<Self> {
         match (path, id, value) {
             (_, "context", _)
@@ -51,14 +51,14 @@ impl Kind {
     }
 }
 
-/// The words about the daemon to ask.
+/// Only the global options, which select the daemon.
 #[derive(Debug, clap::Parser)]
 struct OnlyGlobal {
     #[command(flatten)]
     global: Global,
 }
 
-/// Which daemon and namespace a line is about that is not finished: its last word is being typed.
+/// Extracts the daemon and namespace options from an unfinished line, ignoring the word that is being typed.
 fn global(words: &[String]) -> Option<Global> {
     const FLAGS: [&str; 5] = ["-H", "--host", "--context", "-n", "--namespace"];
     let finished = words.split_last().map_or(&[][..], |(_, before)| before);

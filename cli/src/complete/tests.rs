@@ -1,6 +1,6 @@
 use super::*;
 
-/// What may stand in the place of the last word of a line.
+/// The completions of a line's last word.
 fn at(line: &str) -> Next {
     let mut command = Cli::command();
     command.build();

@@ -1,8 +1,8 @@
-//! Names on the command line.
+//! Resolves names on the command line.
 //!
-//! `web` is looked up in all namespaces that whoever asks may see, since each project has a namespace of its
-//! own and people rarely have two services of one name. Where they have, the project of this folder is meant.
-//! `shop/web`, Swarm's `shop_web`, and `-n shop`, say exactly which.
+//! `web` is looked up in all namespaces that the user may see, since each project has its own namespace and two
+//! services rarely share a name. If they do, the project in the current folder wins. `shop/web`, Swarm's `shop_web`,
+//! and `-n shop` name a service exactly.
 
 use std::fmt::Display;
 
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::words::service_and_slot;
 
 impl Context {
-    /// The full name of a service as it is written. One without a namespace is in that of this command.
+    /// Parses a service name without a lookup. An unqualified name gets this command's namespace.
     pub fn exact(&self, text: &str) -> Result<ServiceKey, Failure> {
         let full = self.full(text);
         full.parse()
@@ -38,7 +38,7 @@ impl Context {
         }
     }
 
-    /// The services that a person names. All names are found before anything is done with the first.
+    /// Resolves service names. All are resolved before the command acts on the first.
     pub async fn services(&mut self, texts: &[String]) -> Result<Vec<ServiceKey>, Failure> {
         let written = texts;
         let texts = &self.spelled_out(texts).await?;
@@ -54,7 +54,7 @@ impl Context {
         let named = keys.iter().cloned().zip(written.iter().cloned());
         self.named.extend(named);
         let is_known = |key: &&ServiceKey| known.iter().any(|known| known.service == **key);
-        // Otherwise the daemon says so, before anything has changed.
+        // If all names are unknown, the daemon reports the first before anything has changed.
         if keys.iter().any(|key| is_known(&key))
             && let Some(missing) = keys.iter().find(|key| !is_known(key))
         {
@@ -65,7 +65,7 @@ impl Context {
         Ok(keys)
     }
 
-    /// Gives services the namespaces that their names leave out.
+    /// Fills in the namespaces of unqualified service names.
     fn find(
         &mut self,
         texts: &[String],
@@ -86,7 +86,7 @@ impl Context {
         Ok(())
     }
 
-    /// If the node knows no service of a name, says so as the person wrote it, with the names that come near.
+    /// Rewrites an unknown-service error to use the name as the user typed it, and to suggest similar names.
     pub async fn with_near_names(&self, failure: Failure) -> Failure {
         let body = failure.body();
         if body.code != ErrorCode::NoSuchService || self.named.is_empty() {
@@ -111,7 +111,7 @@ impl Context {
         ClientError::Answered(body.with_hint(hint)).into()
     }
 
-    /// Names of services, where that of a project stands for all its services. Jobs go with them if that is wanted.
+    /// Expands each project name to the names of its services, including jobs if `with_jobs` is set.
     pub async fn with_projects(
         &self,
         texts: &[String],
@@ -162,7 +162,7 @@ impl Context {
         Ok(names.collect())
     }
 
-    /// Has names that Swarm or a Compose file gives, such as `shop_web`, replaced by those of the cluster.
+    /// Replaces Swarm or Compose names, such as `shop_web`, with the cluster's names.
     async fn spelled_out(&self, texts: &[String]) -> Result<Vec<String>, Failure> {
         if !texts.iter().any(|text| is_foreign(text)) {
             return Ok(texts.to_vec());
@@ -171,7 +171,7 @@ impl Context {
         texts.iter().map(|text| spelled_out(text, &known)).collect()
     }
 
-    /// The full name of a secret or config as it is written.
+    /// Parses the name of a secret or config without a lookup.
     pub fn exact_item(&self, text: &str) -> Result<ItemKey, Failure> {
         let full = self.full(text);
         full.parse()
@@ -198,14 +198,14 @@ impl Context {
         Ok(self.volume_among(text, known)?.unwrap_or(exact))
     }
 
-    /// The full name of a volume as it is written.
+    /// Parses a volume name without a lookup.
     pub fn exact_volume(&self, text: &str) -> Result<VolumeId, Failure> {
         let full = self.full(text);
         full.parse()
             .map_err(|bad: BadVolumeName| Failure::usage(bad.to_string()))
     }
 
-    /// Which of these volumes is meant: by its name, or else by the one that its Compose file gives it.
+    /// Finds a volume by its name, or else by its name in the Compose file.
     pub fn volume_among<'v>(
         &self,
         text: &str,
@@ -225,7 +225,7 @@ impl Context {
         Ok(found.cloned())
     }
 
-    /// A service's name as this command's user would write it: short where that is clear.
+    /// A service's name as the user would write it: without the namespace if that is unambiguous.
     pub fn display(&self, key: &ServiceKey) -> String {
         let is_clear = match &self.namespace {
             Some(namespace) => key.namespace() == namespace,
@@ -244,8 +244,8 @@ impl Context {
         self.namespace.is_some() || text.contains('/')
     }
 
-    /// With the namespace of this command where the text names none. A project that is no DNS label stands for
-    /// its namespace.
+    /// Adds this command's namespace to an unqualified name. A project name that is not a DNS label is mapped to its
+    /// namespace.
     fn full(&self, text: &str) -> String {
         match (text.split_once('/'), &self.namespace) {
             (Some((project, name)), _) => format!("{}/{name}", namespace(project)),
@@ -255,8 +255,7 @@ impl Context {
     }
 }
 
-/// Services that a person may have meant, three at most: in the namespace that they name or one that is called alike,
-/// else in any.
+/// Up to three services with similar names: in the named namespace or a similarly named one, else in any.
 fn near<'k>(key: &ServiceKey, says_where: bool, known: &'k [ServiceKey]) -> Vec<&'k ServiceKey> {
     let namespaces = known.iter().map(ServiceKey::namespace);
     let namespace = closest(key.namespace(), namespaces).filter(|_| says_where);
@@ -274,7 +273,7 @@ fn near<'k>(key: &ServiceKey, says_where: bool, known: &'k [ServiceKey]) -> Vec<
     }
 }
 
-/// The namespace that a person names, also by a project whose name is no DNS label.
+/// Maps the user's text to a namespace; it may be a project name that is not a DNS label.
 pub(crate) fn namespace(text: &str) -> String {
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '_' | '-');
     match text.contains('_') && text.chars().all(fits) {
@@ -283,7 +282,7 @@ pub(crate) fn namespace(text: &str) -> String {
     }
 }
 
-/// Whether it is a name of Compose or Swarm that no service of the cluster can have.
+/// Whether the text is a Compose or Swarm name that is not a valid service name in the cluster.
 fn is_foreign(text: &str) -> bool {
     text.contains('_') && !text.contains('/') && text == text.to_lowercase()
 }
@@ -297,7 +296,7 @@ fn spelled_out(text: &str, known: &[ServiceSummary]) -> Result<String, Failure> 
         return Ok(key.to_string());
     }
     let is_known = |name: &String| known.iter().any(|s| s.service.name() == name);
-    // Of one that is not in its project, the daemon says what comes near.
+    // If the project has no such service, the daemon suggests similar names.
     let near = || {
         known.iter().find_map(|service| {
             let name = text.strip_prefix(ls::project(service))?.strip_prefix('_')?;
@@ -308,21 +307,21 @@ fn spelled_out(text: &str, known: &[ServiceSummary]) -> Result<String, Failure> 
     Ok(name.unwrap_or_else(|| text.to_owned()))
 }
 
-/// Whether Swarm would call a service so: `PROJECT_NAME`, with the name as its file gives it.
+/// Whether the text is Swarm's name for the service: `PROJECT_NAME`, with the name from the Compose file.
 fn is_swarms_name(text: &str, service: &ServiceSummary) -> bool {
     let name = text.strip_prefix(ls::project(service));
     let name = name.and_then(|rest| rest.strip_prefix('_'));
     name.and_then(label).as_deref() == Some(service.service.name())
 }
 
-/// Whether a project's file calls the volume so: the cluster knows it as `PROJECT_NAME`.
+/// Whether this is the volume's name in its project's file; the cluster knows it as `PROJECT_NAME`.
 fn is_of_file(volume: &VolumeId, name: &str) -> bool {
     let known = volume.local_name();
     let project = known.strip_suffix(name).and_then(|p| p.strip_suffix('_'));
     project.is_some_and(|project| namespace(project) == volume.namespace())
 }
 
-/// The only one of a name, or of several that of the project whose folder this is.
+/// The only match, or among several the one of the project in the current folder.
 fn nearest<'a, K: Display>(
     (what, text): (&str, &str),
     same: &[&'a K],

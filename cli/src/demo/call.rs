@@ -1,4 +1,4 @@
-//! One HTTP request to a replica, or to whichever is behind a published port.
+//! Sends one HTTP request to a replica, directly or through a published port.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,10 +11,10 @@ use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use tokio::net::TcpStream;
 
-/// A replica on this host that has not answered by then does not answer.
+/// Timeout of a direct call; the replica is on this host.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A published port may take longer: its proxy tries replica after replica for 6 s.
+/// A published port may take longer: its proxy tries one replica after another for 6 s.
 const PUBLISHED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Most bytes of an answer that are read.
@@ -47,12 +47,12 @@ pub(super) struct Called {
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Asks a replica who it is. `None` when it does not answer.
+/// Calls a replica directly. `None` if it does not answer.
 pub(super) async fn call(address: SocketAddr) -> Option<Called> {
     call_within(TIMEOUT, address).await
 }
 
-/// Asks whichever replica a published port gives. `None` when none answers.
+/// Calls any replica through a published port. `None` if none answers.
 pub(super) async fn call_published(address: SocketAddr) -> Option<Called> {
     call_within(PUBLISHED_TIMEOUT, address).await
 }

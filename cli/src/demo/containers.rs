@@ -1,5 +1,5 @@
-//! Containers of a demo with `--runtime docker`, through the `docker` program: only demos need
-//! this, and daemons have a better way.
+//! Manages the containers of a demo with `--runtime docker` through the `docker` program. Only demos do this; daemons
+//! use the engine's API.
 
 use std::process::{Command, Stdio};
 

@@ -1,4 +1,4 @@
-//! The daemons of a demo: started, killed, and in the end gone.
+//! Starts, kills and cleans up the daemons of a demo.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,33 +18,33 @@ use super::{DemoArgs, DemoError, containers, processes};
 /// How long supervisors may take to tidy up after their workloads before they are killed too.
 const TIDY: Duration = Duration::from_millis(1_500);
 
-/// How long ending everything may take; a process stuck in the kernel must not hold a person up.
+/// Timeout for killing all processes; a process stuck in the kernel must not block the user.
 const SWEEP: Duration = Duration::from_secs(10);
 
 /// Pause between checks for processes that still run.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Lines of a daemon's log that are shown when it ended by itself.
+/// How many log lines are shown when a daemon exits unexpectedly.
 const LOG_LINES: usize = 20;
 
 /// Bytes read from the end of a daemon's log.
 const LOG_BYTES: usize = 16 * 1024;
 
-/// How long one question to a daemon may take: it is on this host.
+/// Timeout of one request to a daemon, which is on this host.
 const CALL: Duration = Duration::from_secs(5);
 
 /// Labels that the Docker runtime puts on its containers.
 const CLUSTER_LABEL: &str = "io.dunlin.cluster";
 const NODE_LABEL: &str = "io.dunlin.node";
 
-/// The daemons. Dropping it ends them and everything they started, and removes the directory.
+/// The demo's daemons. Dropping this kills them and everything they started, and removes the directory.
 pub(super) struct Daemons {
     layout: Layout,
     ports: Ports,
     runtime: RuntimeKind,
     program: PathBuf,
     children: BTreeMap<Member, Child>,
-    /// Cleans up should this process be killed.
+    /// Cleans up if this process is killed.
     watch: Option<Watch>,
     /// The cluster's id, once known; unset if replicas run as processes.
     cluster: Option<String>,
@@ -126,10 +126,10 @@ impl Daemons {
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors)
-            // Ctrl-C on the terminal is for the demo, which then ends the daemons.
+            // Ctrl-C in the terminal must reach only the demo, which then stops the daemons.
             .process_group(0);
         for (name, _) in std::env::vars_os() {
-            // Settings for the person's own daemon are none for these.
+            // Settings for the user's own daemon must not apply to the demo's daemons.
             if name.to_string_lossy().starts_with("DUNLIN_") {
                 command.env_remove(name);
             }
@@ -139,13 +139,13 @@ impl Daemons {
         Ok(())
     }
 
-    /// Keeps the ticket where only the daemons of this user read it.
+    /// Writes the ticket to a file that only this user can read.
     pub(super) fn save_ticket(&self, ticket: &str) -> Result<(), DemoError> {
         let failed = |source| DemoError::Host {
             what: "cannot write the ticket".to_owned(),
             source,
         };
-        // The directory is closed to others.
+        // Other users cannot enter the directory.
         fs::write(self.layout.ticket(), ticket).map_err(failed)
     }
 
@@ -177,8 +177,7 @@ impl Daemons {
         Ok(())
     }
 
-    /// Kills a daemon with everything that it runs, as a power cut would. Nothing is said to
-    /// anyone. Returns when its daemon was gone.
+    /// Kills a daemon and all its workloads without notice, as a power cut would. Returns the time of the kill.
     pub(super) fn kill(&mut self, member: Member, node: &str) -> Result<Instant, DemoError> {
         let Some(mut child) = self.children.remove(&member) else {
             return Ok(Instant::now());
@@ -212,17 +211,17 @@ impl Daemons {
         pids.filter_map(processes::resident).collect()
     }
 
-    /// Leaves everything running. Returns where it is.
+    /// Leaves everything running and returns its layout.
     pub(super) fn keep(mut self) -> Layout {
         self.kept = true;
         self.layout.clone()
     }
 
-    /// Ends all processes. Daemons first, else they would start again what is ended; then the
-    /// workloads, so that their supervisors tidy up and end; then whatever is left.
+    /// Kills all processes: first the daemons, which would otherwise restart workloads; then the workloads, so that
+    /// their supervisors clean up and exit; then any that remain.
     fn sweep(&mut self) {
         for child in self.children.values_mut() {
-            // It may have ended by itself.
+            // The daemon may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -256,13 +255,13 @@ impl Drop for Daemons {
             let _ = containers::remove(CLUSTER_LABEL, cluster);
         }
         remove_groups(self.layout.root());
-        // What cannot be removed is in the directory for temporary files, at least.
+        // Anything that cannot be removed is at least in the temporary directory.
         let _ = fs::remove_dir_all(self.layout.root());
     }
 }
 
-/// Removes the control groups of attempts whose supervisor was killed. Those that end in order
-/// remove their own. The kernel removes only groups that are empty.
+/// Removes the control groups left by killed supervisors; a supervisor that exits normally removes its own. The kernel
+/// removes only empty groups.
 fn remove_groups(root: &Path) {
     let mut found = Vec::new();
     find_specs(root, 0, &mut found);

@@ -1,4 +1,4 @@
-//! Where everything of a demo is, and how its daemons are called.
+//! The directories, addresses and daemon command lines of a demo.
 
 use std::ffi::OsString;
 use std::fs;
@@ -16,12 +16,11 @@ const MARKER: &str = "dunlin-demo";
 /// Longest directory name with which a Unix socket in it still fits into the kernel's 108 bytes.
 const MAX_DIRECTORY_BYTES: usize = 80;
 
-/// Ports that are tried: below those that replicas get (from 20000) and that Linux gives to clients
-/// (from 32768).
+/// The ports to try: below those of replicas (from 20000) and Linux's ephemeral ports (from 32768).
 const PORTS: std::ops::Range<u16> = 10_000..20_000;
 
-/// Ports in a row that a demo takes on each address: membership, its control connections,
-/// connections to replicas, names, and the published port of the example.
+/// How many consecutive ports a demo uses on each address: membership, control connections, connections to replicas,
+/// DNS, and the example's published port.
 const TAKEN: u16 = 5;
 
 /// The number of the next demo of this process.
@@ -41,7 +40,7 @@ impl Member {
         format!("n{}", self.0)
     }
 
-    /// A loopback address of its own.
+    /// The daemon's own loopback address.
     pub(super) fn address(self) -> IpAddr {
         let number = u8::try_from(self.0).unwrap_or(u8::MAX);
         IpAddr::V4(Ipv4Addr::new(127, 0, 1, number))
@@ -72,7 +71,7 @@ impl Layout {
         let base = std::path::absolute(base)?;
         let mut taken = None;
         for _ in 0..100 {
-            // Never the same name twice, so that nothing takes a new demo for one that has ended.
+            // Names are never reused, so that a new demo is not mistaken for one that has ended.
             let number = NUMBER.fetch_add(1, Ordering::Relaxed);
             let root = base.join(format!("dunlin-demo-{}-{number}", std::process::id()));
             match fs::DirBuilder::new().mode(0o700).create(&root) {
@@ -114,7 +113,7 @@ impl Layout {
         self.root.join(format!("{}.log", member.name()))
     }
 
-    /// A ticket on the command line could be read by everyone on this host.
+    /// The ticket's file. On the command line, every user of this host could read the ticket.
     pub(super) fn ticket(&self) -> PathBuf {
         self.root.join("ticket")
     }
@@ -144,7 +143,7 @@ impl Layout {
         option("--dns", ports.dns(member).to_string().into());
         option("--api", api.into());
         option("--runtime", runtime.into());
-        // Nobody comes after it, and nothing of it may be left.
+        // No daemon follows this one, and nothing may be left running.
         option("--hand-over", "0s".into());
         option("--profile", "local".into());
         if joins {
@@ -154,8 +153,8 @@ impl Layout {
     }
 }
 
-/// Ports that are free on the addresses of all members. Where the search starts differs between
-/// demos, so that two at a time do not take turns failing.
+/// Finds ports that are free on the addresses of all members. Each demo starts the search elsewhere, so that concurrent
+/// demos do not keep colliding.
 pub(super) fn free_ports(nodes: u32, seed: u32) -> io::Result<Ports> {
     let count = u32::from((PORTS.end - PORTS.start) / TAKEN);
     let mut last = None;
@@ -165,7 +164,7 @@ pub(super) fn free_ports(nodes: u32, seed: u32) -> io::Result<Ports> {
         let first = PORTS.start + offset;
         match (1..=nodes).try_for_each(|n| are_free(Member(n).address(), first)) {
             Ok(()) => return Ok(Ports(first)),
-            // No other port helps against a missing address.
+            // If the address is missing, trying other ports does not help.
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => return Err(error),
             Err(error) => last = Some(error),
         }

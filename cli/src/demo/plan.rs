@@ -1,4 +1,4 @@
-//! What is deployed, and whom to kill (pure).
+//! Chooses the service to deploy and the daemon to kill (pure).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,8 +14,7 @@ const EXAMPLE: &str = include_str!("../../../examples/hello/compose.yaml");
 
 const PROGRAM_IN_CONTAINER: &str = "/dunlin";
 
-/// The example, published on a port that is free here, and for containers with an image into which
-/// this program is mounted.
+/// The example service, published on a free port. For containers it gets an image with this program mounted into it.
 pub(super) fn example(
     args: &DemoArgs,
     program: &Path,
@@ -56,9 +55,8 @@ pub(super) fn example(
     Ok((service.key, spec))
 }
 
-/// Whom to kill: the first daemon, which made the cluster, if it has a replica, since a cluster
-/// without a master does not miss it; else the one with the most replicas. Also its id and how many
-/// replicas it has.
+/// Chooses the daemon to kill: the one that created the cluster if it has a replica, to show that there is no master;
+/// else the one with the most replicas. Also returns its id and its number of replicas.
 pub(super) fn victim(members: &[Member], replicas: &[Replica]) -> (Member, String, u32) {
     let count = |member: &Member| {
         let name = member.name();

@@ -1,10 +1,9 @@
-//! Every process of a directory, also those whose parent is gone.
+//! Finds every process of a directory, including orphans.
 //!
-//! A daemon names its data directory on its command line (`up --data-dir …`), a supervisor the
-//! directory of its attempt (`__supervise …`), and whatever runs below a supervisor is in the
-//! session that the supervisor leads. So `/proc` shows which processes belong to a demo, however
-//! they were started and whoever died. That somebody reads a log of the demo makes no process
-//! belong to it.
+//! A daemon names its data directory on its command line (`up --data-dir …`), a supervisor names the directory of its
+//! attempt (`__supervise …`), and all descendants of a supervisor are in the session that it leads. So `/proc` shows
+//! which processes belong to a demo, however they were started and whichever of them died. A process that merely reads
+//! a log of the demo does not belong to it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -18,9 +17,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Process {
     pub(super) pid: i32,
-    /// Whether it supervises a workload, and so cleans up when that ends.
+    /// Whether the process supervises a workload, and so cleans up when the workload exits.
     pub(super) supervisor: bool,
-    /// Clock ticks from the boot to its start: with the number it identifies a process.
+    /// The start time in clock ticks since boot; together with the PID it identifies a process.
     start: u64,
 }
 
@@ -45,18 +44,17 @@ pub(super) fn of(directory: &Path) -> Vec<Process> {
         .collect()
 }
 
-/// Kills a process, if it is still the one that was seen.
+/// Kills a process, unless its PID has been reused.
 pub(super) fn kill(process: &Process) {
     let Some(pid) = Pid::from_raw(process.pid) else {
         return;
     };
-    // The descriptor pins the process, so that the number cannot come to mean another one between
-    // the check and the signal.
+    // The pidfd pins the process, so that the PID cannot be reused between the check and the signal.
     let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty()) else {
         return;
     };
     if stat(process.pid).is_some_and(|now| now.start == process.start) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = pidfd_send_signal(&descriptor, Signal::KILL);
     }
 }
@@ -83,14 +81,14 @@ fn numbers() -> Vec<i32> {
     names.filter_map(|name| name.parse().ok()).collect()
 }
 
-/// A process that runs; one that has ended and waits for its parent does not count.
+/// Reads the status of a running process; `None` for a zombie.
 fn stat(pid: i32) -> Option<Stat> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     parse(pid, &text)
 }
 
 fn parse(pid: i32, text: &str) -> Option<Stat> {
-    // The program's name stands in parentheses and may hold anything.
+    // The program's name is in parentheses and may contain any character.
     let (_, rest) = text.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
     // Field 3 of proc_pid_stat(5) comes first here.

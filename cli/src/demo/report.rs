@@ -1,4 +1,4 @@
-//! What a person, or with `--json` a program, gets to read of the demo.
+//! The demo's output, as text or with `--json` as JSON.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,12 +12,12 @@ use super::layout::{Layout, Member};
 use super::{DemoArgs, Ending};
 use crate::output::{Output, Table, duration};
 
-/// Steps of the spinner per second: smooth enough, and hardly any work.
+/// The spinner's tick interval: smooth enough, and cheap.
 const SPIN: Duration = Duration::from_millis(120);
 
 const TIME_COLUMN: usize = 58;
 
-/// What the demo measured. Fields that it did not come to are absent.
+/// The demo's measurements. Fields of steps that were not reached are absent.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Summary {
     pub ok: bool,
@@ -30,18 +30,17 @@ pub struct Summary {
     pub deploy_ms: Option<u64>,
     /// The daemon that was killed, and how many replicas with it.
     pub killed: Option<Killed>,
-    /// Milliseconds from the kill until all other daemons held it for down.
+    /// Milliseconds from the kill until all other daemons had marked the node down.
     pub detect_ms: Option<u64>,
     /// Milliseconds from the kill until all replicas answered again.
     pub replace_ms: Option<u64>,
     pub scaled_to: Option<u32>,
     /// Milliseconds from the scale-up until all replicas answered.
     pub scale_ms: Option<u64>,
-    /// Calls through the published port of each living daemon, after each step.
+    /// Calls through the published port of each surviving daemon, after each step.
     pub calls: u32,
     pub failed_calls: u32,
-    /// How often a living daemon's DNS gave exactly the replicas that run: once for each, after each
-    /// step.
+    /// How often a surviving daemon's DNS server returned exactly the running replicas: once per daemon and step.
     pub resolved: u32,
     /// Resident memory of each daemon while the replicas ran, in MB (10^6 bytes).
     pub rss_mb: Vec<f64>,

@@ -1,5 +1,5 @@
-//! One question to a daemon's DNS server, as a stub resolver asks it: over UDP, and over TCP when
-//! the answer fits no datagram (RFC 7766, 5).
+//! Queries a daemon's DNS server as a stub resolver does: over UDP, and over TCP if the answer does not fit in a
+//! datagram (RFC 7766, 5).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,25 +13,25 @@ use thiserror::Error;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
-/// The domain that service names are under, as daemons have it by default.
+/// The daemons' default domain for service names.
 const SUFFIX: &str = "dunlin.internal";
 
-/// A server on this host that has not answered by then does not answer.
+/// Timeout of a query; the server is on this host.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Largest datagram that is asked for, in bytes: what the server grants, and what IPv6 carries
-/// unfragmented everywhere (DNS flag day 2020).
+/// The largest datagram to accept, in bytes: the server's limit, and the size that IPv6 carries unfragmented everywhere
+/// (DNS flag day 2020).
 const MAX_DATAGRAM: u16 = 1232;
 
-/// The number of a query. Each goes out of a socket of its own that is connected to the server, on
-/// this host, so that nobody else's answer can arrive.
+/// The query id. It can be fixed because each query uses its own socket, connected to the server on this host, so no
+/// other answer can arrive.
 const ID: u16 = 0x4455;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Resolved {
-    /// What the name itself gives: the service's virtual address.
+    /// The addresses of the name itself: the service's virtual address.
     pub(super) given: BTreeSet<IpAddr>,
-    /// The addresses of its replicas.
+    /// The addresses of the service's replicas.
     pub(super) addresses: BTreeSet<IpAddr>,
     /// The target names, in lower case and with their final dot, and ports of the SRV records.
     pub(super) targets: BTreeSet<(String, u16)>,
@@ -67,7 +67,7 @@ pub(super) fn name_of_slot(slot: Slot, service: &ServiceKey) -> String {
     format!("{slot}.{}.", name_of(service))
 }
 
-/// What `server` says of `name`: its addresses, those of its replicas, and its SRV records.
+/// Resolves `name` at `server`: its addresses, those of its replicas, and its SRV records.
 pub(super) async fn resolve(server: SocketAddr, name: &str) -> Result<Resolved, ResolveError> {
     let mut resolved = Resolved::default();
     let asking = async |name: &str, kind| {
@@ -82,7 +82,7 @@ pub(super) async fn resolve(server: SocketAddr, name: &str) -> Result<Resolved, 
     Ok(resolved)
 }
 
-/// One question and its answer, with records of any kind. NXDOMAIN is an error.
+/// Sends one query and returns the response, with records of any kind. NXDOMAIN is an error.
 pub(crate) async fn ask(
     server: SocketAddr,
     name: &str,
@@ -118,7 +118,7 @@ fn query(name: &str, kind: RecordType) -> Result<Vec<u8>, String> {
     message.to_vec().map_err(|e| e.to_string())
 }
 
-/// The answer in these bytes, if it is one to our query.
+/// Parses a response and checks that it answers our query.
 fn checked(bytes: &[u8]) -> Result<Message, String> {
     let message = Message::from_vec(bytes).map_err(|e| e.to_string())?;
     if message.metadata.id != ID || message.metadata.message_type != MessageType::Response {
@@ -139,7 +139,7 @@ fn take(answer: &Message, resolved: &mut Resolved) {
 }
 
 async fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    // Bound to the server's own address, since that is of this host and of the right family.
+    // Bind to the server's own address, which is local and of the right family.
     let socket = UdpSocket::bind((server.ip(), 0)).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
@@ -154,7 +154,7 @@ async fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let length = u16::try_from(query.len()).unwrap_or(u16::MAX);
     let framed = [&length.to_be_bytes(), query].concat();
     stream.write_all(&framed).await?;
-    // Two bytes of length bound what is read.
+    // The two-byte length prefix bounds the read.
     let mut answer = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut answer).await?;
     Ok(answer)
@@ -220,7 +220,7 @@ mod tests {
     #[tokio::test]
     async fn finds_few_replicas_and_many() {
         let service: ServiceKey = "hello".parse().unwrap();
-        // So many SRV records fit no datagram.
+        // 200 SRV records do not fit in a datagram.
         for replicas in [0, 3, 200] {
             let (server, stop) = serving(replicas).await;
             let found = loop {

@@ -1,7 +1,7 @@
-//! The steps of the demo, and what they measure.
+//! The steps of the demo and their measurements.
 //!
-//! Nothing here waits a fixed time: each step looks at the cluster until what should happen has
-//! happened, and the time that took is the measurement. A look costs the daemons microseconds.
+//! No step waits a fixed time: each polls the cluster until the expected state is reached, and the elapsed time is the
+//! measurement. A poll costs the daemons microseconds.
 
 mod reach;
 
@@ -24,7 +24,7 @@ use super::report::{Killed, Reporter};
 use super::{DemoArgs, DemoError};
 use crate::output::{Cell, Table, Tone, size};
 
-/// Pause between looks at the cluster: the precision of what is measured.
+/// The polling interval, and so the precision of the measurements.
 const LOOK: Duration = Duration::from_millis(10);
 
 /// How long the daemons may take to become one cluster.
@@ -73,7 +73,7 @@ impl<'a, 'o> Story<'a, 'o> {
         self.judge()
     }
 
-    /// Starts the daemons; the first makes the cluster, the others join it.
+    /// Starts the daemons; the first creates the cluster, and the others join it.
     async fn gather(&mut self) -> Result<(), DemoError> {
         let start = Instant::now();
         let nodes = self.args.nodes;
@@ -88,7 +88,7 @@ impl<'a, 'o> Story<'a, 'o> {
             })
             .await?;
         self.daemons.set_cluster(&status.cluster);
-        // Any of the daemons is asked to change things.
+        // The demo may send changes to any daemon, so all need the operator role.
         let request = TicketRequest {
             role: Some("operator".to_owned()),
             uses: Some(0),
@@ -108,7 +108,7 @@ impl<'a, 'o> Story<'a, 'o> {
                 let mut seen = Vec::new();
                 for client in &clients {
                     seen = client.nodes().await.map_err(|e| e.to_string())?;
-                    // A busy host makes one daemon or another miss a probe all the time.
+                    // On a busy host some daemon is always missing a probe, so suspects count too.
                     let member = |s| matches!(s, NodeState::Alive | NodeState::Suspect);
                     let members = seen.iter().filter(|n| member(n.state)).count();
                     if members != clients.len() {
@@ -117,7 +117,7 @@ impl<'a, 'o> Story<'a, 'o> {
                             client.host()
                         ));
                     }
-                    // A member is known by its key at once, and by name when its own word arrives.
+                    // A member's key is known at once, but its name only when its own report arrives.
                     if seen.iter().any(|n| n.name.is_empty()) {
                         return Err(format!("{} has not heard of all", client.host()));
                     }
@@ -172,7 +172,7 @@ impl<'a, 'o> Story<'a, 'o> {
         Ok(service)
     }
 
-    /// Kills a daemon with its replicas, and sees others notice and replace them.
+    /// Kills a daemon with its replicas, and waits until the other daemons notice and replace them.
     async fn strike(&mut self, service: &ServiceKey) -> Result<(), DemoError> {
         let client = self.daemons.client(Member(1));
         let replicas = client
@@ -301,7 +301,7 @@ impl<'a, 'o> Story<'a, 'o> {
         }
     }
 
-    /// Looks until something has happened, and looks after the daemons meanwhile.
+    /// Polls until `look` succeeds, and checks meanwhile that the daemons still run.
     async fn until<T>(
         &mut self,
         what: &str,
@@ -351,7 +351,7 @@ impl<'a, 'o> Story<'a, 'o> {
     }
 }
 
-/// Whether all of them hold the node of this name for down.
+/// Checks that all survivors have marked this node down.
 async fn notice(survivors: &[Client], name: &str) -> Result<(), NotYet> {
     for client in survivors {
         let nodes = client.nodes().await.map_err(|e| e.to_string())?;
@@ -366,8 +366,8 @@ async fn notice(survivors: &[Client], name: &str) -> Result<(), NotYet> {
     Ok(())
 }
 
-/// All replicas, when there are as many ready as wanted. Those of a node that was killed do not
-/// count, whatever is still said of them.
+/// Returns all replicas once the wanted number is ready. Replicas of a killed node do not count, even if they are still
+/// reported as ready.
 async fn ready(
     client: &Client,
     service: &ServiceKey,

@@ -208,7 +208,7 @@ fn all_processes_of_a_directory_end_and_no_others() {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         let found = processes::of(&root);
-        // A shell that has forked and not yet become its command looks like the shell.
+        // Between fork and exec, a shell's child looks like the shell.
         if found.len() >= 4 && found.iter().filter(|p| p.supervisor).count() == 1 {
             break;
         }

@@ -1,7 +1,7 @@
-//! The process that cleans up should the demo itself be killed: nothing else could, after SIGKILL.
+//! A separate process that cleans up if the demo itself is killed; after SIGKILL nothing else could.
 //!
-//! It holds the read end of a pipe whose write end only the demo has. When the demo is gone, in
-//! whatever way, the kernel closes that end. After an orderly end there is nothing left to do.
+//! It holds the read end of a pipe, and only the demo has the write end. However the demo ends, the kernel closes that
+//! end. After an orderly exit there is nothing left to clean up.
 
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
@@ -13,7 +13,7 @@ use dunlin_api::Exit;
 use super::daemons::Daemons;
 use super::layout::Layout;
 
-/// The watching process. Dropping this lets it look after things, and waits for its end.
+/// The watch process. Dropping this triggers its cleanup and waits for it to exit.
 pub(super) struct Watch {
     child: Child,
 }
@@ -26,15 +26,15 @@ impl Watch {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // What ends the demo from a terminal must not end this one too.
+            // A terminal signal that ends the demo must not end this process too.
             .process_group(0)
             .spawn()?;
         Ok(Self { child })
     }
 
-    /// Ends it without any cleaning up.
+    /// Kills the watch process without any cleanup.
     pub(super) fn dismiss(mut self) {
-        // It may have been killed by somebody, which is the same.
+        // The process may have been killed already.
         let _ = self.child.kill();
     }
 }
@@ -54,7 +54,7 @@ pub(super) fn end_after(root: &Path) -> Exit {
 
 /// Waits for the end of `input`, then ends the demo in `root`, if it still is there.
 pub(super) fn end_when_closed(mut input: impl Read, root: &Path) {
-    // Nobody writes into it; a failure to read means the end too.
+    // No data is ever written; a read error also counts as the end.
     let _ = io::copy(&mut input, &mut io::sink());
     if let Ok(layout) = Layout::existing(root) {
         drop(Daemons::of(layout));

@@ -1,4 +1,4 @@
-//! Numbers as people say them.
+//! Human-readable formatting of numbers.
 
 const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
@@ -24,7 +24,7 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-/// Bytes in binary units with one decimal where it says something: `512MiB`, `1.5GiB`.
+/// Bytes in binary units, with one decimal unless it is zero: `512MiB`, `1.5GiB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if bytes < 1024 {
@@ -61,7 +61,7 @@ pub fn timestamp(ms: u64) -> String {
     )
 }
 
-/// The same without parts of a second.
+/// Like [`timestamp`], without the fraction of a second.
 pub fn to_the_second(ms: u64) -> String {
     let text = timestamp(ms);
     let whole = text.split('.').next().unwrap_or_default();

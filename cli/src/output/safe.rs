@@ -1,12 +1,11 @@
-//! Text that others have written, for a terminal: it may have colours, but neither moves the cursor nor renames the
-//! window.
+//! Sanitises untrusted text for a terminal: it may have colours, but cannot move the cursor or rename the window.
 
 use std::borrow::Cow;
 
-/// Ends all colours, so that they do not reach the next line.
+/// Resets all colours, so that they do not leak into the next line.
 const PLAIN: &str = "\x1b[0m";
 
-/// In place of a character that is not shown.
+/// Replaces a character that is not shown.
 const HIDDEN: char = char::REPLACEMENT_CHARACTER;
 
 /// Replaces all control characters but line ends, tabs and colours.
@@ -37,7 +36,7 @@ pub(super) fn safe(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// The length of the sequence for a colour or a style that a text begins with.
+/// The length of the colour or style sequence at the start of a text, if there is one.
 fn colour(text: &str) -> Option<usize> {
     let inner = text.strip_prefix("\x1b[")?;
     let end = inner.find(|c: char| !c.is_ascii_digit() && !matches!(c, ';' | ':'))?;

@@ -1,15 +1,15 @@
-//! Tables: aligned columns without lines, as `docker` prints them.
+//! Tables: aligned columns without borders, as `docker` prints them.
 //!
-//! For a pipe every cell is whole and on one line, so that `awk` and `grep` work. On a terminal no
-//! row is wider than the screen: columns of prose wrap, and where that is not enough the columns
-//! that matter least are left out, since half an address is worse than none.
+//! For a pipe every cell is complete and on one line, so that `awk` and `grep` work. On a terminal no row is wider than
+//! the screen: prose columns wrap, and if that is not enough the least important columns are left out, since half an
+//! address is worse than none.
 
 use comfy_table::{Attribute, Color, ColumnConstraint, ContentArrangement, presets};
 
 /// Columns between two cells.
 const GAP: u16 = 2;
 
-/// Characters that a column of prose keeps at least; narrower ones are a ladder of words.
+/// The minimum width of a prose column; a narrower one would have one word per line.
 const MIN_PROSE: u16 = 24;
 
 #[derive(Debug, Clone)]
@@ -31,15 +31,14 @@ pub enum Tone {
     #[default]
     Plain,
     Good,
-    /// On its way, or with a drawback.
+    /// In progress, or degraded.
     Warn,
     Bad,
     Dim,
 }
 
 impl Cell {
-    /// A cell with a colour. What cannot be shown on one line is made harmless: a replica's message
-    /// must not move the cursor.
+    /// A cell with a colour. Control characters become spaces: a replica's message must not move the cursor.
     pub fn toned(text: impl AsRef<str>, tone: Tone) -> Self {
         let text: String = text
             .as_ref()
@@ -75,7 +74,7 @@ impl Table {
         self
     }
 
-    /// Names the columns that narrow terminals do without, the least important first.
+    /// Names the columns that narrow terminals may drop, the least important first.
     #[must_use]
     pub fn optional(mut self, columns: &'static [&'static str]) -> Self {
         debug_assert!(columns.iter().all(|c| self.head.contains(c)));
@@ -88,7 +87,7 @@ impl Table {
         self.rows.push(cells.into());
     }
 
-    /// Leaves out a column that says nothing here.
+    /// Removes a column that is irrelevant here.
     #[must_use]
     pub fn without(mut self, column: &str) -> Self {
         if let Some(index) = self.head.iter().position(|head| *head == column) {
@@ -149,7 +148,7 @@ impl Table {
         lines.join("\n")
     }
 
-    /// The columns that fit if those with prose are at their narrowest.
+    /// The columns that fit when prose columns are at their minimum width.
     fn fitting(&self, width: u16) -> Vec<usize> {
         let mut columns: Vec<usize> = (0..self.head.len()).collect();
         for name in self.optional {
@@ -176,7 +175,7 @@ impl Table {
             .saturating_add(gaps.saturating_mul(GAP.into()))
     }
 
-    /// Characters of a column's longest cell: exact for the Latin names and numbers that stand in
+    /// The character count of a column's longest cell. This is the exact width for the Latin names and numbers in
     /// columns that do not wrap.
     fn content_width(&self, column: usize) -> u32 {
         let cells = self.rows.iter().map(|row| row[column].text.as_str());

@@ -1,4 +1,4 @@
-//! What people see, to the letter.
+//! Tests of the exact output that users see.
 
 use super::*;
 
@@ -51,7 +51,7 @@ fn timestamps_know_the_calendar() {
     ] {
         assert_eq!(timestamp(ms), text);
     }
-    // The clock of a broken node must not end the program.
+    // A node with a broken clock must not crash the program.
     assert!(timestamp(u64::MAX).ends_with('Z'));
 }
 

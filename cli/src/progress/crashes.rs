@@ -1,5 +1,4 @@
-//! Programs that fail again and again, or once and for all, and updates that lack what they need: the wait ends
-//! with them, not with its time limit.
+//! Detects crash loops, permanent failures and blocked updates, so that the wait ends early instead of timing out.
 
 use std::time::Duration;
 
@@ -8,37 +7,37 @@ use dunlin_api::{Replica, ReplicaQuery};
 use dunlin_state::model::{Phase, RETRIED_UPDATE, ServiceKey};
 use tokio::time::Instant;
 
-/// Time between two looks at replicas: their progress is asked for more often.
+/// The interval of polling replicas; progress is polled more often.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// For so long all have to fail: a program may only wait for its database to be up, and a registry be busy.
+/// How long the failures must last: a program may just be waiting for its database, or a registry may be busy.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// Lines of a program's last words that are shown.
+/// How many lines of a failed program's last output are shown.
 const LINES: usize = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Crashes {
     looked: Option<Instant>,
-    /// Since when nothing but failures is left of what is waited for.
+    /// Since when all remaining targets have been failing.
     since: Option<Instant>,
 }
 
-/// Why a service will not be up to date by itself.
+/// Why a service will not become up to date by itself.
 #[derive(Debug, PartialEq)]
 pub(super) struct Crash {
     pub(super) why: String,
     pub(super) next: Next,
 }
 
-/// What the cluster does about it.
+/// The cluster's next step after the failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
-    /// The program is started again all the same.
+    /// The program is restarted anyway.
     Restart,
-    /// Its restart policy says to leave it.
+    /// The restart policy does not restart the program.
     Leave,
-    /// The old version runs, and the new one starts when what it needs can be had.
+    /// The old version keeps running, and the new one starts once its requirements are available.
     Update,
 }
 
@@ -61,7 +60,7 @@ impl Next {
 }
 
 impl Crashes {
-    /// Why these services, which are not up to date, will not be by themselves. Nothing while one of them may.
+    /// Why these services will not become up to date by themselves. Empty while any of them still may.
     pub(super) async fn look(
         &mut self,
         services: &[&ServiceKey],
@@ -77,7 +76,7 @@ impl Crashes {
                 service: Some((*service).clone()),
                 ..ReplicaQuery::default()
             };
-            // A daemon that does not answer is left to who asks it for progress.
+            // The progress poll handles an unreachable daemon.
             let Ok(list) = client.replicas(&query).await else {
                 return Vec::new();
             };
@@ -98,8 +97,8 @@ impl Crashes {
     }
 }
 
-/// How a replica last failed, if all that are not ready are in a crash loop or are not started again; or what
-/// an update lacks while all are ready.
+/// A replica's last failure, if all unready replicas are in a crash loop or will not be restarted; or, if all are
+/// ready, the reason that an update is blocked.
 fn crash(replicas: &[Replica]) -> Option<Crash> {
     let missing = replicas.iter().filter(|r| !r.ready && !r.superseded);
     let missing: Vec<&Replica> = missing.collect();

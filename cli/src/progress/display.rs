@@ -1,4 +1,4 @@
-//! How progress looks: lines that move on a terminal, lines that are added elsewhere.
+//! Displays progress: lines updated in place on a terminal, appended lines otherwise.
 
 use std::time::Duration;
 
@@ -20,11 +20,11 @@ impl Line {
         Self::default()
     }
 
-    /// Whether a log should have another line for it. A reason that only counts down ("next try in
-    /// 9 s") says nothing new.
+    /// Whether the change is worth another log line. A reason that only counts down ("next try in 9 s") says nothing
+    /// new.
     fn differs_from(&self, before: Option<&Self>) -> bool {
         let Some(before) = before else {
-            // "Nothing is known yet" is worth a place on a screen, and no line in a log.
+            // "Nothing is known yet" is worth showing on a screen, but not in a log.
             return *self != Self::waiting();
         };
         let words = |line: &Self| -> Option<String> {
@@ -40,7 +40,7 @@ impl Line {
         if self.updated < self.ready {
             text.push_str(&format!(", {}/{} updated", self.updated, self.wanted));
         }
-        // All are ready, and something superfluous has not ended yet.
+        // All replicas are ready, but a surplus one has not stopped yet.
         if !self.done && self.wanted > 0 && self.ready >= self.wanted && self.updated >= self.ready
         {
             text.push_str(", settling");
@@ -68,7 +68,7 @@ impl Display {
         }
     }
 
-    /// Takes the news of one line. Returns what to print, where lines do not move.
+    /// Updates one line. Returns the text to print if lines are appended rather than updated in place.
     pub(super) fn set(&mut self, index: usize, line: Line) -> Option<String> {
         let shown = self.shown.get_mut(index)?;
         if shown.as_ref() == Some(&line) {
@@ -92,7 +92,7 @@ impl Display {
         changes
     }
 
-    /// Takes the moving lines off the screen, so that the summary stands alone.
+    /// Clears the progress lines, so that only the summary remains.
     pub(super) fn clear(&mut self) {
         if let Some((all, bars)) = self.bars.take() {
             for bar in bars {
@@ -107,7 +107,7 @@ impl Display {
 fn bars(names: &[String]) -> (MultiProgress, Vec<ProgressBar>) {
     let all = MultiProgress::new();
     let width = names.iter().map(|n| n.chars().count()).max().unwrap_or(0);
-    // The template is fixed and tried by a test.
+    // The template is fixed and covered by a test.
     let style =
         ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_spinner());
     let each = names.iter().map(|name| {

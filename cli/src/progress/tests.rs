@@ -1,4 +1,4 @@
-//! Waiting, against a fake daemon.
+//! Tests of waiting, against a fake daemon.
 
 use std::sync::Mutex;
 
@@ -30,14 +30,14 @@ fn progress(ready: u32, wanted: u32) -> ServiceProgress {
     }
 }
 
-/// A daemon that gives these answers about progress one after the other, the last for ever.
+/// A daemon that gives these progress answers in order, and then repeats the last.
 fn answering(answers: Vec<Answer>) -> FakeDaemon {
     let answers = Mutex::new(answers);
     FakeDaemon::start(move |asked| {
         if asked.line.starts_with("POST") {
             return Answer::json(&ChangeResponse { changed: true });
         }
-        // Nothing is known of the name, so that it is in `default`.
+        // The lookup finds no service, so the name resolves to `default`.
         if asked.line.split('?').next() == Some("GET /v1/services") {
             return Answer::json(&ServiceList {
                 services: Vec::new(),
@@ -196,7 +196,7 @@ async fn an_update_is_waited_for_until_it_is_proven() {
     trial.proven = false;
     let mut failed = progress(0, 1);
     failed.stuck = Some("it broke".into());
-    // Longer than it has to stay so in any case.
+    // These answers last longer than the settle time.
     let mut answers = vec![answer(trial); 15];
     answers.push(answer(failed));
     let ran = dunlin(&answering(answers), &["start", "web"]).await;

@@ -51,11 +51,11 @@ async fn connect(server: &Server) -> TcpStream {
     TcpStream::connect(server.address).await.expect("connect")
 }
 
-/// Everything until the server closes.
+/// Reads until the server closes the connection.
 async fn rest(stream: &mut TcpStream) -> String {
     let mut bytes = Vec::new();
     let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut bytes));
-    // A reset also is an end.
+    // A reset also counts as closed.
     let _ = read.await.expect("the server closes");
     String::from_utf8(bytes).expect("text")
 }
@@ -66,7 +66,7 @@ async fn exchange(server: &Server, request: &str) -> String {
     rest(&mut stream).await
 }
 
-/// One answer on a connection that stays open.
+/// Sends a request and reads one response, leaving the connection open.
 async fn one(stream: &mut TcpStream, request: &str) -> String {
     stream.write_all(request.as_bytes()).await.expect("write");
     let mut bytes = Vec::new();
@@ -176,7 +176,7 @@ async fn stops_at_once_and_finishes_what_it_has() {
     busy.write_all(b"GET /last HTTP/1.1\r\n")
         .await
         .expect("write");
-    // Both are accepted in order, so an answer on a third one shows that the second is too.
+    // Connections are accepted in order, so a response on the third shows that the second was accepted too.
     let mut third = connect(&server).await;
     one(&mut third, "GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let address = server.address;

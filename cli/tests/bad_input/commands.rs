@@ -41,7 +41,7 @@ fn reports_where_a_compose_file_is_bad_and_changes_nothing() {
         "{}",
         &said.text[..said.text.len().min(2_000)]
     );
-    // Two of them are more than one service may say.
+    // Two such values exceed the size limit of one service.
     let value = "v".repeat(45_000);
     let large =
         format!("services:\n  web: {{image: x, environment: {{A: {value}, B: {value}}}}}\n");
@@ -98,7 +98,7 @@ fn a_program_that_does_not_exist_is_named() {
     let node = Daemon::start("n1", &[]);
     let text = service("web", "[/no/such/program]", "{replicas: 2}");
     let cause = "no program '/no/such/program'";
-    // Nobody waits for what no node can start.
+    // The deploy does not wait for a service that no node can start.
     node.deploy(&text, &[])
         .expect(1, &[cause, "cannot be started on n1"]);
     node.ask(&["explain", "web"])
@@ -201,7 +201,7 @@ fn replicas_of_a_node_that_is_down_are_lost() {
             .filter(|l| l.contains(" n2 ") && l.contains("lost"));
         lost.count() == 1
     });
-    // Its workload is adopted, and ended with the service.
+    // The restarted daemon adopts its workload, and stops it with the service.
     second.restart(|_| (), &[]);
     until("the return", || first.sees(2));
 }

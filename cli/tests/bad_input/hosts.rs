@@ -29,7 +29,7 @@ fn a_damaged_state_is_refused_and_fetched_from_others() {
     let mut scrambled = good.clone();
     scrambled[4_096..].iter_mut().for_each(|byte| *byte ^= 0x5a);
     let words = up(&second.directory, "n2", &second.address);
-    // The first page alone: further ones may hold everything that is in use.
+    // Keep only the first page: with more, the file might still hold all data in use.
     for bad in [&[][..], &good[..4_096], &scrambled] {
         fs::write(&path, bad).expect("it is written");
         let said = refused(&words, &[]).expect(1, &[STATE, "is damaged", "dunlin up --recover"]);

@@ -1,4 +1,4 @@
-//! People on other hosts, with real daemons and TLS: what their certificates allow, and what not.
+//! Remote users, with real daemons and TLS: what their certificates allow and forbid.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use crate::daemon::{Daemon, Said, address, base, said, until};
 /// A service that needs no runtime, because no replica of it is wanted.
 const IDLE: &str = "services:\n  web:\n    image: x\n    deploy: {replicas: 0}\n";
 
-/// Somebody on another host: all they have is a configuration directory.
+/// A user on another host, with nothing but a configuration directory.
 struct Person(TempDir);
 
 impl Person {
@@ -35,7 +35,7 @@ impl Person {
     }
 }
 
-/// A daemon that serves the API to other hosts, and where.
+/// Starts a daemon that serves the API to other hosts, and returns it with its address.
 fn served(name: &str) -> (Daemon, String) {
     let daemon = Daemon::start(name, &["--api-listen", "127.0.0.1:0"]);
     let log = daemon.log();
@@ -83,7 +83,7 @@ fn an_operator_acts_in_exactly_their_namespace() {
         .says(&["-n", "ab", "deploy", "-d", &file])
         .expect(0, &[]);
     node.ask(&["ls", "-q", "-n", "ab"]).expect(0, &["web"]);
-    // Who did it stands in the history; so does a local user, with their number.
+    // The history names the author; a local user appears with their uid.
     node.ask(&["history", "ab/web"])
         .expect(0, &["(operator:ab)"]);
     node.ask(&["-n", "a", "deploy", "-d", &file]).expect(0, &[]);
@@ -104,7 +104,7 @@ fn an_operator_acts_in_exactly_their_namespace() {
         }
         person.says(&["-n", namespace, "ls"]).expect(7, &refused);
     }
-    // A list of everything is a list of theirs.
+    // An unfiltered list shows only the operator's namespaces.
     let listed = person.says(&["ls", "-q"]).expect(0, &["ab/web"]);
     assert_eq!(listed.text.lines().count(), 1, "{}", listed.text);
     for words in [&["drain", "n1"][..], &["ticket"], &["leave"], &["doctor"]] {
@@ -134,14 +134,14 @@ fn an_operator_of_a_namespace_gets_neither_the_host_nor_word_of_other_namespaces
                 .expect(7, &["'ab/web'", why]);
         }
     }
-    // An admin may, and lets nobody else in by it.
+    // An admin may deploy a host process, but that gives the operator no access to it.
     let file = person.file(process);
     node.ask(&["-n", "ab", "deploy", &file]).expect(0, &[]);
     node.ask(&["exec", "ab/web", "true"]).expect(0, &[]);
     person
         .says(&["exec", "ab/web", "true"])
         .expect(7, &["process of the host"]);
-    // What is noted of other namespaces is not for them either.
+    // Notes about other namespaces are hidden from the operator too.
     node.ask(&["-n", "a", "deploy", &file]).expect(0, &[]);
     node.ask(&["scale", "a/web=2"]).expect(0, &[]);
     node.ask(&["namespace", "set-quota", "a", "--replicas", "1"])
@@ -173,7 +173,7 @@ fn a_viewer_reads_everything_and_changes_nothing() {
             .says(&[&["--context", "prod"], words].concat())
             .expect(0, &[]);
     }
-    // Any node of the cluster may be asked with the same key.
+    // The same key works on any node of the cluster.
     person.says(&["-H", &host, "nodes"]).expect(0, &["n1"]);
     for words in [
         &["rm", "web"][..],
@@ -215,13 +215,13 @@ fn tickets_and_servers_that_do_not_fit_are_refused_with_the_reason() {
     other
         .adds("prod", &host, &ticket(&ours, "node"))
         .expect(7, &["the ticket is for a host"]);
-    // The certificate is good for its own cluster only.
+    // The certificate is valid for its own cluster only.
     let lost = person.says(&["--context", "prod", "-H", &elsewhere, "nodes"]);
     lost.expect(7, &["is not trusted", "belongs to the cluster"]);
     person
         .says(&["--context", "prod", "ticket", "--role", "viewer"])
         .expect(0, &["dunlin2-"]);
-    // Neither the ticket nor the person's key is anywhere on the node.
+    // Neither the ticket nor the user's key is stored anywhere on the node.
     let kept = files(person.0.path());
     assert!(kept.iter().any(|file| !file.is_empty()));
     let secret = invitation.as_bytes();

@@ -1,5 +1,4 @@
-//! Rules that cannot be kept, and what fails while they are: each has a clear word in `ps`, and one
-//! in `explain`.
+//! Rules that cannot be satisfied, and failures while they are applied: `ps` and `explain` each report them clearly.
 
 use crate::daemon::{Daemon, until};
 
@@ -13,7 +12,7 @@ fn expect_shown(node: &Daemon, service: &str, ps: &[&str], explain: &[&str]) {
             let said = node.ask(&words).text;
             let all = parts.iter().all(|part| said.contains(part));
             if said != text {
-                // What a test that fails has seen.
+                // Printed to help debug a failing test.
                 println!("{words:?}:\n{said}");
                 text = said;
             }
@@ -58,7 +57,7 @@ fn ps_and_explain_report_what_cannot_be() {
     expect_shown(&node, "huge", &["vacant", room], &["vacant", room]);
 }
 
-/// A quota that is set below what there is stops nothing, and is reported everywhere.
+/// A quota below the current usage stops nothing, and is reported everywhere.
 #[test]
 fn reports_a_quota_below_what_there_is_and_a_scale_that_does_not_fit() {
     let node = Daemon::start("n1", &[]);
@@ -96,7 +95,7 @@ fn reports_a_quota_below_what_there_is_and_a_scale_that_does_not_fit() {
     );
 }
 
-/// What became of an update is reported also while all that runs is well.
+/// A failed update is reported even while all running replicas are healthy.
 #[test]
 fn reports_a_failed_update_while_the_old_one_runs() {
     let node = Daemon::start("n1", &[]);
@@ -130,7 +129,7 @@ fn reports_a_failed_update_while_the_old_one_runs() {
     update("paused", "exit 3", "", "");
     let paused = "rollout paused: 1 of 2 slots failed";
     expect_shown(&node, "paused", &["ready", paused], &[paused]);
-    // Undone by hand, that is what was asked for.
+    // A manual rollback is what the user asked for, so it is no failure.
     node.ask(&["rollback", "paused"]).expect(0, &["2/2 ready"]);
 
     update("undone", "exit 3", back, "");

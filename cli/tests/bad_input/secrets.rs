@@ -1,5 +1,4 @@
-//! A marked secret, from its writer to a replica on another node, and all the places where it must
-//! not be found.
+//! Follows a marked secret from its writer to a replica on another node, and checks that it appears nowhere else.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -18,7 +17,7 @@ use crate::daemon::{Daemon, until};
 const FIRST: &str = "marked-secret-5d1c-one";
 const SECOND: &str = "marked-secret-5d1c-number-two";
 
-/// The service prints the length of its secret, and where it finds it; never what it is.
+/// The service prints the length and location of its secret, never the value.
 const COMPOSE: &str = "\
 services:
   web:
@@ -75,7 +74,7 @@ fn a_secret_reaches_its_replica_and_is_found_nowhere_else() {
 
     let place = rotate(&first, &second, file.path());
 
-    // A replica that is adopted by the next life of the daemon, and one that is started by it.
+    // Checks a replica that the restarted daemon adopts, and one that it starts.
     second.restart(|_| (), &[]);
     until("the adoption", || first.ask(&["ps"]).text.contains("ready"));
     assert!(place.join("pw").exists(), "its files were taken away");
@@ -114,7 +113,7 @@ fn logged(part: &str, node: &Daemon) -> bool {
     node.ask(&["logs", "web"]).text.contains(part)
 }
 
-/// Gives the secret another value. Answers with the directory in which the replica finds it.
+/// Changes the secret's value. Returns the directory in which the replica finds it.
 fn rotate(first: &Daemon, second: &Daemon, file: &Path) -> PathBuf {
     let path = file.display().to_string();
     fs::write(file, SECOND).expect("it is written");
@@ -144,7 +143,7 @@ fn rotate(first: &Daemon, second: &Daemon, file: &Path) -> PathBuf {
     place
 }
 
-/// The replica moves to a node that has never had the secret: its key follows, and goes where it was.
+/// Moves the replica to a node that has never had the secret: the new node gets the key, and the old node loses it.
 fn follow(first: &Daemon, second: &Daemon, ticket: &str) -> Daemon {
     let third = Daemon::start("n3", &["--join", ticket]);
     until("the third", || first.sees(3) && third.sees(3));
@@ -165,19 +164,18 @@ fn follow(first: &Daemon, second: &Daemon, ticket: &str) -> Daemon {
     third
 }
 
-/// Whether a node keeps the key of a secret, sealed to itself.
+/// Whether a node stores the secret's key, encrypted for that node.
 fn holds_a_key(node: &Daemon) -> bool {
     let kept = fs::read_to_string(node.directory.join("secret-keys.json"));
     kept.is_ok_and(|text| text.contains("db_pw"))
 }
 
-/// Looks at what every process of this host was started with. How many of them are replicas with
-/// secrets.
+/// Checks the environment and command line of every process on this host. Returns how many are replicas with secrets.
 fn environments_are_clean() -> usize {
     let mut replicas = 0;
     for entry in fs::read_dir("/proc").expect("a directory").flatten() {
         for name in ["environ", "cmdline"] {
-            // It may have ended, or be somebody else's.
+            // The process may have exited, or belong to another user.
             let Ok(bytes) = fs::read(entry.path().join(name)) else {
                 continue;
             };
@@ -189,7 +187,7 @@ fn environments_are_clean() -> usize {
     replicas
 }
 
-/// What the API says of everything that has to do with the secret.
+/// The output of every command that concerns the secret.
 fn answers(nodes: &[&Daemon]) -> Vec<String> {
     let mut answers = Vec::new();
     for node in nodes {
@@ -208,7 +206,7 @@ fn answers(nodes: &[&Daemon]) -> Vec<String> {
     answers
 }
 
-/// Looks through every packet of this host while it passes. Only root may.
+/// Inspects every packet on this host. Needs root.
 struct Capture {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<usize>,
@@ -224,7 +222,7 @@ impl Capture {
             eprintln!("skipped: packets are captured by root only");
             return None;
         };
-        // Best effort: what does not fit is not looked at.
+        // Best effort: packets that do not fit in the buffer are missed.
         let _ = set_socket_recv_buffer_size(&socket, 8 << 20);
         let pause = Some(Duration::from_millis(100));
         set_socket_timeout(&socket, Timeout::Recv, pause).expect("a timeout");
@@ -252,7 +250,7 @@ impl Capture {
     }
 }
 
-/// Looks through all files below a directory; how many there are.
+/// Checks all files below a directory, and returns their number.
 fn scan(directory: &Path) -> usize {
     let mut found = 0;
     for entry in fs::read_dir(directory).expect("a directory").flatten() {
@@ -268,7 +266,7 @@ fn scan(directory: &Path) -> usize {
     found
 }
 
-/// The marked part must not be there: as it is, in hexadecimal, or in base 64 at any offset.
+/// Asserts that the marker is absent: in plain text, in hexadecimal, and in base64 at any offset.
 fn clean(place: &str, bytes: &[u8]) {
     let mark = b"marked-secret-5d1c";
     let hex = data_encoding::HEXLOWER.encode(mark);
@@ -276,7 +274,7 @@ fn clean(place: &str, bytes: &[u8]) {
     for offset in 0..3 {
         let shifted = [&vec![b'x'; offset][..], mark].concat();
         let text = data_encoding::BASE64.encode(&shifted);
-        // The first and last groups depend on what stands around it.
+        // The first and last groups depend on the surrounding bytes.
         forms.push(text.as_bytes()[4..20].to_vec());
     }
     for form in forms {

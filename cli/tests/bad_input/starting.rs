@@ -56,7 +56,7 @@ fn a_ticket_must_be_whole_and_for_this_cluster() {
     )
     .expect(6, &["belongs to cluster", "--data-dir", "dunlin leave"]);
     ours.restart(|_| (), &[]);
-    // A ticket starts with its cluster.
+    // A ticket starts with its cluster's id.
     let cluster = |ticket: &str| ticket[..30].to_owned();
     let after = ours.ticket();
     assert_eq!(
@@ -117,7 +117,7 @@ fn reports_a_socket_without_permission() {
     let mut other = std::process::Command::new("setpriv");
     other.args(["--reuid=65534", "--regid=65534", "--clear-groups", "true"]);
     if !other.status().is_ok_and(|status| status.success()) {
-        return; // Only root can become somebody else.
+        return; // Only root can switch to another user.
     }
     let program = base(&[]).get_program().to_owned();
     let mut command = std::process::Command::new("setpriv");
@@ -125,7 +125,7 @@ fn reports_a_socket_without_permission() {
     command.arg(program).args(["-H", &node.host(), "ps"]);
     let answer = said(command);
     if answer.text.contains("failed to execute") {
-        return; // The program itself lies where others may not go.
+        return; // Other users cannot access the program itself.
     }
     answer.expect(3, &["api.sock"]);
 }

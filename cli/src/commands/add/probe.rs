@@ -1,4 +1,4 @@
-//! What a host is, before anything is changed there.
+//! Inspects a host before anything is changed there.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -6,11 +6,11 @@ use std::path::Path;
 
 use crate::failure::Failure;
 
-/// Each line of the answer begins so: a login shell may print lines of its own.
+/// The prefix of each line of the answer; a login shell may print lines of its own.
 const MARK: &str = "dunlin-host:";
 
-/// Asks for everything at once. There is no single quote and no backslash in it, so that every login shell
-/// passes it on as it is.
+/// The script that collects all facts at once. It has no single quote and no backslash, so that every login shell
+/// passes it on unchanged.
 pub(super) const QUESTION: &str = "\
 m=dunlin-host:; echo $m system=$(uname -s); echo $m machine=$(uname -m); echo $m user=$(id -u); \
 if [ -e /usr/lib/systemd/system/dunlin.service ]; then echo $m packaged=yes; fi; \
@@ -72,7 +72,7 @@ impl Host {
     }
 }
 
-/// For which processors a program is made, by the head of its file.
+/// Reads a program's architecture from its ELF header.
 pub(super) fn machine_of(program: &Path) -> Result<&'static str, Failure> {
     let mut head = [0; 20];
     File::open(program)

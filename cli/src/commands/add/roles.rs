@@ -1,7 +1,8 @@
-//! Which of the added hosts may administer.
+//! Decides which of the added hosts become admins.
 //!
-//! Hosts join as nodes, and get their role when they are members: so the same holds for those that were members
-//! already, and the cluster counts its admins by itself, also when several people add hosts at the same time.
+//! Hosts join with the role `node` and get their final role once they are members. Hosts that were already members are
+//! thus treated the same, and the cluster counts its admins itself, even when several people add hosts at the same
+//! time.
 
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{RoleRequest, RoleResponse};
@@ -15,9 +16,9 @@ use crate::failure::Failure;
 /// How the added hosts get their role.
 pub(super) enum Giving {
     AfterJoining,
-    /// By their ticket: the daemon that is asked is older than roles that change.
+    /// From their ticket, for example because the connected daemon is too old to change roles.
     ByTicket(String),
-    /// They run workloads only, for this reason.
+    /// They keep the role `node` and only run workloads. The text says why.
     Nothing(String),
 }
 
@@ -35,7 +36,7 @@ pub(super) async fn ask(client: &Client, wanted: Option<&str>) -> Result<Giving,
     let this = client.node().await?.node;
     if this.role.is_empty() {
         let role = wanted.unwrap_or("node");
-        // One for another role than node says whether that is allowed.
+        // Creating a ticket shows whether the user may grant this role.
         ticket(role, client).await?;
         return Ok(Giving::ByTicket(role.to_owned()));
     }
@@ -62,7 +63,7 @@ fn in_words(error: &ClientError) -> String {
     }
 }
 
-/// Gives the hosts that have joined their role, in the order in which they were named.
+/// Sets the role of each joined host, in command-line order.
 pub(super) async fn give(
     outcomes: &mut [Outcome],
     args: &super::AddArgs,
@@ -103,7 +104,7 @@ pub(super) async fn give(
                 context
                     .out
                     .note(format!("{name} runs workloads only: {reason}"))?;
-                // Who has asked for a role does not get less without an error.
+                // If the user asked for a role, failing to grant it is an error.
                 outcome.error = args.role.is_some().then_some(reason);
             }
         }

@@ -1,7 +1,6 @@
-//! The system's `ssh`: its settings, its keys and its questions are those that people know.
+//! Runs the system's `ssh`, so that the user's own settings, keys and prompts apply.
 //!
-//! A first connection to each host stays open, and all later commands go through it, so that a password is
-//! asked for once.
+//! The first connection to each host stays open and all later commands reuse it, so ssh asks for a password only once.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -21,7 +20,7 @@ use super::probe::{Host, QUESTION};
 use crate::environment::variable;
 use crate::failure::Failure;
 
-/// The exit code by which ssh says that the connection failed, and not the command.
+/// The exit code of ssh when the connection failed, as opposed to the remote command.
 const NO_CONNECTION: i32 = 255;
 
 /// Path of the program in the distribution's package.
@@ -32,7 +31,7 @@ pub(super) struct Ssh {
     _sockets: Sockets,
 }
 
-/// Where the sockets of open connections are; for this user alone.
+/// The directory of ssh's control sockets, accessible to this user only.
 struct Sockets(PathBuf);
 
 impl Sockets {
@@ -49,7 +48,7 @@ impl Sockets {
 
 impl Drop for Sockets {
     fn drop(&mut self) {
-        // Nothing depends on its end.
+        // A failed removal does no harm.
         let _gone = fs::remove_dir_all(&self.0);
     }
 }
@@ -87,7 +86,7 @@ impl Ssh {
             format!("ControlPath={}/%C", sockets.0.display()),
             "ControlPersist=60".to_owned(),
         ];
-        // The first of two values counts for ssh.
+        // If an option is given twice, ssh uses the first value.
         all.extend(more.iter().cloned());
         all.push("ConnectTimeout=10".to_owned());
         all.push("ServerAliveInterval=10".to_owned());
@@ -101,7 +100,7 @@ impl Ssh {
         })
     }
 
-    /// Connects, which may ask the person, and finds out what the host is.
+    /// Connects, which may prompt the user, and inspects the host.
     pub(super) async fn meet(&self, host: &str) -> Result<Host, String> {
         let output = self.command(host, QUESTION).output().await;
         let output = output.map_err(cannot_run)?;
@@ -111,8 +110,8 @@ impl Ssh {
         }
     }
 
-    /// Installs this program and starts it, with a ticket as a member. A host with the distribution's package
-    /// keeps that.
+    /// Installs and starts this program; with a ticket, the host joins the cluster. A host that has the distribution's
+    /// package keeps it.
     pub(super) async fn install(
         &self,
         to: &Reached,
@@ -135,7 +134,7 @@ impl Ssh {
         read_answer::<Answer>(&output).map(|answer| answer.node)
     }
 
-    /// Finds out whether sudo takes the password, before anything else stands where it reads one.
+    /// Checks that sudo accepts the password. Otherwise sudo would later read other input as a second attempt.
     pub(super) async fn check_password(&self, to: &Reached) -> Result<(), String> {
         let output = self.as_root(to, "true", "", "", "").await?;
         match output.status.success() {
@@ -157,7 +156,7 @@ impl Ssh {
             .map_err(|bad: dunlin_trust::BadTicket| bad.to_string())
     }
 
-    /// Gives a member a role, at another one that may do so.
+    /// Sets a member's role by running the command on a member that is allowed to.
     pub(super) async fn set_role(
         &self,
         at: &Reached,
@@ -195,7 +194,7 @@ if cat >$f && chmod 700 $f && $f --version >/dev/null; then echo dunlin-copy:$f;
         })
     }
 
-    /// Runs Dunlin as root. Secrets go by standard input, where no other user sees them.
+    /// Runs Dunlin as root. Secrets are passed on standard input, where other users cannot see them.
     async fn as_root(
         &self,
         to: &Reached,
@@ -204,7 +203,7 @@ if cat >$f && chmod 700 $f && $f --version >/dev/null; then echo dunlin-copy:$f;
         end: &str,
         input: &str,
     ) -> Result<Output, String> {
-        // With a password, sudo reads that as the first line, also when it would not have asked.
+        // With a password, sudo always reads it as the first line, even if it would not have asked.
         let (sudo, password) = match (to.met.is_root, &to.password) {
             (true, _) => ("", String::new()),
             (false, None) => ("sudo -n ", String::new()),
@@ -214,7 +213,7 @@ if cat >$f && chmod 700 $f && $f --version >/dev/null; then echo dunlin-copy:$f;
         let mut command = self.command(&to.host, &script);
         let mut child = command.stdin(Stdio::piped()).spawn().map_err(cannot_run)?;
         if let Some(mut stdin) = child.stdin.take() {
-            // One that has ended says why.
+            // If the command has already exited, its output says why.
             let _gone = stdin
                 .write_all(format!("{password}{input}").as_bytes())
                 .await;
@@ -226,7 +225,7 @@ if cat >$f && chmod 700 $f && $f --version >/dev/null; then echo dunlin-copy:$f;
         for host in hosts {
             let mut command = Command::new("ssh");
             command.args(&self.options).args(["-O", "exit", "--", host]);
-            // One that was never made cannot be ended.
+            // Fails if the connection was never opened.
             let _ended = command.stdin(Stdio::null()).output().await;
         }
     }
@@ -244,7 +243,7 @@ if cat >$f && chmod 700 $f && $f --version >/dev/null; then echo dunlin-copy:$f;
     }
 }
 
-/// Where the program is on a host that is a member.
+/// The path of the program on a member.
 fn installed(host: &Reached) -> &'static str {
     match host.met.packaged {
         true => PACKAGED,
@@ -252,7 +251,7 @@ fn installed(host: &Reached) -> &'static str {
     }
 }
 
-/// The JSON that a command has printed, behind what a login shell may print.
+/// Parses the JSON that a command printed, skipping any earlier output of the login shell.
 fn read_answer<T: DeserializeOwned>(output: &Output) -> Result<T, String> {
     let said = String::from_utf8_lossy(&output.stdout);
     let mut beginnings = said.match_indices(['{', '[']).map(|(at, _)| at);
@@ -276,10 +275,10 @@ fn read_answer<T: DeserializeOwned>(output: &Output) -> Result<T, String> {
     })
 }
 
-/// What a program said last, without what could move the cursor.
+/// The last line of a program's output, without control characters.
 fn last_line(bytes: &[u8], otherwise: &str) -> String {
     let text = String::from_utf8_lossy(bytes);
-    // What follows it is about help.
+    // The lines after the error only point to the help.
     let error = text.lines().find(|line| line.starts_with("error: "));
     let line = error.or_else(|| text.lines().rev().find(|line| !line.trim().is_empty()));
     let line = line.unwrap_or(otherwise).trim();

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 use crate::words;
 
-/// What is reported without a rule of a person.
+/// The alerts that need no user-defined rule.
 const BUILT_IN: [(&str, &str); 9] = [
     ("node-lost", "a node does not answer"),
     ("service-unready", "a service lacks ready replicas for 60 s"),
@@ -36,18 +36,18 @@ const BUILT_IN: [(&str, &str); 9] = [
     ),
 ];
 
-/// Words of `dunlin alert rule`.
+/// Arguments of `dunlin alert rule`.
 #[derive(Debug, Args)]
 pub struct RuleArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: RuleCommand,
 }
 
-/// What to do with rules.
+/// Subcommands for alert rules.
 #[derive(Debug, Subcommand)]
 pub enum RuleCommand {
-    /// Add a rule, or change the one of this name: with -n NAMESPACE about its services only
+    /// Add or replace a rule; with -n NAMESPACE it covers only that namespace's services
     #[command(after_help = "Examples:
   dunlin alert rule add hot 'cpu > 90%' --for 10m                       any node
   dunlin alert rule add leak 'memory > 2GB' --service shop/web          any replica of a service
@@ -59,26 +59,26 @@ compared by the second.")]
     Add {
         /// A name for the rule
         name: String,
-        /// A figure and its limit
+        /// A metric and its threshold
         #[arg(value_name = "FIGURE > LIMIT", required_unless_present = "log")]
         figure: Option<Comparison>,
-        /// A regular expression that is found in a line of a log
+        /// A regular expression to search for in log lines
         #[arg(long, value_name = "PATTERN", conflicts_with_all = ["figure", "time"])]
         log: Option<String>,
         /// Only this service
         #[arg(long, value_name = "SERVICE")]
         service: Option<String>,
-        /// How long the figure has to be so
+        /// How long the condition must hold
         #[arg(long = "for", value_name = "TIME", value_parser = words::duration)]
         time: Option<Duration>,
     },
-    /// List the rules, also those that Dunlin has by itself
+    /// List the rules, including the built-in ones
     #[command(visible_alias = "list")]
     Ls,
     /// Remove rules
     #[command(visible_alias = "remove")]
     Rm {
-        /// Which
+        /// The rules
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
@@ -171,7 +171,7 @@ fn sentence(rule: &AlertRule) -> String {
     }
 }
 
-/// Rules of people, with where they stand.
+/// The user-defined rules, each with the key of the config that stores it.
 async fn known(context: &Context) -> Result<Vec<(ItemKey, AlertRule)>, Failure> {
     let query = ItemQuery {
         namespace: context.namespace.clone(),

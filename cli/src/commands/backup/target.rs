@@ -11,7 +11,7 @@ use crate::environment::variable;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Bytes of a file with a passphrase.
+/// The maximum size of a passphrase file, in bytes.
 const MAX_PASSPHRASE: u64 = 4 * 1024;
 
 const EXAMPLES: &str = "\
@@ -22,18 +22,18 @@ Addresses:
   /FOLDER                                               the same files on every node, such as NFS
   node:NAME                                             on the disk of another node";
 
-/// Words of `dunlin backup target`.
+/// Arguments of `dunlin backup target`.
 #[derive(Debug, Args)]
 pub struct TargetArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: TargetCommand,
 }
 
-/// What to do with backup targets.
+/// Subcommands for backup targets.
 #[derive(Debug, Subcommand)]
 pub enum TargetCommand {
-    /// Add a place for backups, and print the passphrase that opens it
+    /// Add a backup target and print its passphrase
     Add(AddArgs),
     /// List the backup targets
     Ls,
@@ -41,22 +41,22 @@ pub enum TargetCommand {
     Rm(RmArgs),
 }
 
-/// Words of `dunlin backup target add`.
+/// Arguments of `dunlin backup target add`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct AddArgs {
-    /// Its name in the cluster
+    /// The target's name in the cluster
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// Where it is
+    /// The target's address
     #[arg(value_name = "ADDRESS")]
     pub address: String,
-    /// A file with the passphrase of the repository that is there, or - for standard input
+    /// A file with the passphrase of an existing repository, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }
 
-/// Words of `dunlin backup target rm`.
+/// Arguments of `dunlin backup target rm`.
 #[derive(Debug, Args)]
 pub struct RmArgs {
     /// The backup targets

@@ -1,5 +1,5 @@
-//! Archives on this host: packed, unpacked, and given other names on their way. All that waits for a disk is
-//! for threads of its own.
+//! Packs and unpacks archives on this host, and renames their entries in transit. Functions that block on disk I/O run
+//! on their own threads.
 
 use std::fs;
 use std::io::{self, BufWriter, Read, Write};
@@ -15,20 +15,20 @@ use tokio::sync::mpsc;
 
 use super::name::Found;
 
-/// Before the names of extended attributes in archives.
+/// The prefix of extended attribute names in archives.
 const EXTENDED: &str = "SCHILY.xattr.";
 
-/// Other names for the entries of an archive.
+/// A rule for renaming the entries of an archive.
 #[derive(Debug, Default)]
 pub(super) struct Names {
-    /// Whether the first part of each name goes.
+    /// Whether the first path component is dropped.
     pub(super) has_top: bool,
-    /// What comes in its place.
+    /// The new first path component.
     pub(super) name: Option<String>,
 }
 
 impl Names {
-    /// None for the directory itself, which is there.
+    /// The new path of an entry. `None` for the destination directory itself, which already exists.
     fn of(&self, path: &Path) -> Option<PathBuf> {
         let parts = path.components();
         let parts = parts.filter(|part| !matches!(part, Component::CurDir | Component::RootDir));
@@ -42,13 +42,13 @@ pub(super) fn look(path: &Path) -> Found {
     match fs::metadata(path) {
         Ok(found) if found.is_dir() => Found::Directory,
         Ok(_) => Found::File,
-        // A link that leads nowhere can be copied too.
+        // A dangling symlink can be copied too.
         Err(_) if path.is_symlink() => Found::File,
         Err(_) => Found::Nothing,
     }
 }
 
-/// Packs a file or a directory under this name, or what is in a directory.
+/// Packs a file or directory under this name, or without a name the directory's content.
 pub(super) fn pack(path: &Path, name: Option<String>, to: mpsc::Sender<Piece>) {
     pipe(to, |builder| {
         if let Some(name) = name {
@@ -69,7 +69,7 @@ fn append(builder: &mut Builder<impl Write>, path: &Path, name: &Path) -> io::Re
     }
 }
 
-/// Passes an archive on with other names.
+/// Forwards an archive with its entries renamed.
 pub(super) fn rename(from: mpsc::Receiver<Piece>, names: &Names, to: mpsc::Sender<Piece>) {
     pipe(to, |builder| {
         let mut archive = open(PieceReader::new(from))?;
@@ -80,8 +80,8 @@ pub(super) fn rename(from: mpsc::Receiver<Piece>, names: &Names, to: mpsc::Sende
     });
 }
 
-/// Passes an archive on as it is. One that is cut ends with an error: what unpacks it would take a part for
-/// the whole.
+/// Forwards an archive unchanged. A truncated archive ends with an error, because the receiver could otherwise take it
+/// as complete.
 pub(super) fn check(from: mpsc::Receiver<Piece>, to: mpsc::Sender<Piece>) {
     let mut passing = Passing {
         from: PieceReader::new(from),
@@ -89,14 +89,14 @@ pub(super) fn check(from: mpsc::Receiver<Piece>, to: mpsc::Sender<Piece>) {
     };
     let checked = match open(&mut passing) {
         Ok(mut archive) => read_all(&mut archive).and_then(|()| finish(archive)),
-        // Container engines unpack these too.
+        // Forwarded unchecked: container engines can unpack more formats.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             io::copy(&mut passing, &mut io::sink()).map(drop)
         }
         Err(error) => Err(error),
     };
     if let Err(error) = checked {
-        // The other side may have ended it.
+        // The receiver may have closed the channel.
         let _gone = to.blocking_send(Err(error));
     }
 }
@@ -105,7 +105,7 @@ fn read_all(archive: &mut Archive<impl Read>) -> io::Result<()> {
     archive.entries()?.try_for_each(|entry| entry.map(drop))
 }
 
-/// Hands on all that is read.
+/// A reader that forwards every byte it reads.
 struct Passing {
     from: PieceReader,
     to: PieceWriter,
@@ -142,7 +142,7 @@ fn pass(
     let link = entry.link_name()?.map(std::borrow::Cow::into_owned);
     match (header.entry_type(), link) {
         (EntryType::Symlink, Some(link)) => to.append_link(&mut header, path, link),
-        // It names another entry.
+        // A hard link names another entry, so its target is renamed too.
         (EntryType::Link, Some(link)) => {
             let link = names.of(&link).unwrap_or(link);
             to.append_link(&mut header, path, link)
@@ -154,8 +154,8 @@ fn pass(
     }
 }
 
-/// Unpacks an archive into an existing directory. The files belong to the user who runs the command. Until all
-/// of it has come, what is there stays as it is.
+/// Unpacks an archive into an existing directory. The files belong to the user who runs the command. Existing files
+/// stay untouched until the whole archive has arrived.
 pub(super) fn unpack(from: mpsc::Receiver<Piece>, directory: &Path) -> io::Result<()> {
     let directory = fs::canonicalize(directory)?;
     let new = directory.join(format!(".dunlin-cp-{}", std::process::id()));
@@ -172,7 +172,7 @@ fn unpack_new(from: mpsc::Receiver<Piece>, directory: &Path) -> io::Result<()> {
     finish(archive)
 }
 
-/// Moves what is in a directory into one that may have some of it, below `root`.
+/// Merges a directory's content into another directory, staying below `root`.
 fn merge(from: &Path, to: &Path, root: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -188,7 +188,7 @@ fn merge(from: &Path, to: &Path, root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Hands on what comes, to its end.
+/// Forwards the input in chunks until it ends.
 pub(super) async fn take(mut from: impl AsyncRead + Unpin, to: mpsc::Sender<Piece>) {
     loop {
         let mut buffer = vec![0; PIECE];
@@ -217,7 +217,7 @@ pub(super) async fn give(
     to.flush().await
 }
 
-/// Builds an archive on its way to the other side, which learns why it ends too soon.
+/// Builds an archive and streams it to the receiver, which also gets the error if building fails.
 fn pipe(
     to: mpsc::Sender<Piece>,
     fill: impl FnOnce(&mut Builder<Output<BufWriter<PieceWriter>>>) -> io::Result<()>,
@@ -228,7 +228,7 @@ fn pipe(
         fill(builder)
     });
     if let Err(error) = built {
-        // The other side may have ended it.
+        // The receiver may have closed the channel.
         let _gone = to.blocking_send(Err(error));
     }
 }

@@ -1,6 +1,6 @@
-//! Where a copy goes and what it is called there, by the rules of `docker cp`.
+//! Decides the destination directory and name of a copy, by the rules of `docker cp`.
 
-/// What is at a path; links are followed.
+/// The kind of file at a path; symlinks are followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
     Nothing,
@@ -12,13 +12,13 @@ pub(super) enum Found {
 /// A path to copy from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Source<'a> {
-    /// Its last part; none where only the content counts: `/etc/.`.
+    /// The last path component; `None` if only the content is copied, as with `/etc/.`.
     name: Option<&'a str>,
-    /// Whether all entries of its archive are below one that has its name.
+    /// Whether all entries of the archive are below a top entry with this name.
     pub(super) has_top: bool,
 }
 
-/// The directory that gets the copy, and its name there; without one, the content goes there.
+/// The destination directory and the copy's name in it; without a name, only the content is copied.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) directory: String,
@@ -38,7 +38,7 @@ impl<'a> Source<'a> {
 }
 
 impl Target {
-    /// Where it goes when this is at the path that was named.
+    /// Decides the destination, given the kind of file that exists at `path`.
     pub(super) fn new(
         source: &Source<'_>,
         is_directory: bool,
@@ -65,7 +65,7 @@ impl Target {
     }
 }
 
-/// The path by which an archive is asked for. A link to a directory is followed only with a slash at its end.
+/// The path to request an archive of. A symlink to a directory is followed only if the path ends with a slash.
 pub(super) fn asked(path: &str) -> String {
     match path.ends_with('/') {
         true => format!("{path}."),
@@ -73,7 +73,7 @@ pub(super) fn asked(path: &str) -> String {
     }
 }
 
-/// The directory in which `tar` works, and what it packs there.
+/// The working directory of `tar`, and the name that it packs there.
 pub(super) fn parts(asked: &str) -> (&str, &str) {
     match asked.strip_suffix("/.") {
         Some("") => ("/", "."),
@@ -82,7 +82,7 @@ pub(super) fn parts(asked: &str) -> (&str, &str) {
     }
 }
 
-/// The directory above, and the last part without slashes and dots at its end.
+/// Splits a path into its parent and its last component, ignoring trailing slashes and `/.`.
 fn split(path: &str) -> (&str, &str) {
     let path = path.strip_suffix("/.").unwrap_or(path);
     let path = path.trim_end_matches('/');

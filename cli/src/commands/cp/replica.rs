@@ -1,4 +1,5 @@
-//! The end of a copy that is in a replica: commands beside it, which its container engine knows better.
+//! The replica's end of a copy. Each step is a command to run in the replica, plus a [`FileAct`] that a container
+//! engine can perform directly instead.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +16,10 @@ use crate::failure::Failure;
 use crate::words;
 use dunlin_node::runtime::archive::Piece;
 
-/// Says what is at a path.
+/// A script that prints the kind of file at a path.
 const LOOK: &str = "if [ -d \"$1\" ]; then echo directory; elif [ -e \"$1\" ] || [ -L \"$1\" ]; then echo file; fi";
 
-/// The most that is kept of what a command complains about.
+/// The most bytes kept of a command's error output.
 const COMPLAINT: usize = 4 * 1024;
 
 pub(super) struct Replica {
@@ -28,7 +29,7 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// The replica that is named, or the only one.
+    /// Finds the named replica, or the service's only replica.
     pub(super) async fn find(text: &str, context: &mut Context) -> Result<Self, Failure> {
         let (name, slot) = words::service_and_slot(text);
         let service = context.service(name).await?;
@@ -59,7 +60,7 @@ impl Replica {
         })
     }
 
-    /// Hands on an archive of what is at the path, to its end. Returns what the node says of it.
+    /// Streams an archive of the path to `to`. Returns the node's message about it.
     pub(super) async fn read(
         &self,
         path: &str,
@@ -75,7 +76,7 @@ impl Replica {
             () = ping(&mut input) => Ok(String::new()),
         };
         if read.is_err() {
-            // What has come must not pass for the whole.
+            // The receiver must not take a partial archive as complete.
             let _gone = to.send(Err(std::io::ErrorKind::UnexpectedEof.into())).await;
         }
         read
@@ -98,7 +99,7 @@ impl Replica {
                     Ok(None) => break,
                     Err(_elapsed) => ExecFrame::Ping,
                 };
-                // If the node has stopped reading, its answer says why.
+                // If the node has stopped reading, its response says why.
                 if !input.send(&frame).await {
                     break;
                 }
@@ -161,14 +162,13 @@ async fn ping(input: &mut ExecInput) {
     loop {
         ping.tick().await;
         if !input.send(&ExecFrame::Ping).await {
-            // The other direction says why.
+            // The response stream reports the error.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Hands on what a command prints until it has ended, or until it is not taken any more. Returns what it has
-/// said beside that.
+/// Passes a command's output to `take` until the command exits or `take` returns false. Returns the error output.
 async fn finish(
     output: &mut ExecOutput,
     mut take: impl AsyncFnMut(Bytes) -> bool,

@@ -11,7 +11,7 @@ fn distinguishes_a_place_in_a_replica_from_a_path_of_this_host() {
     }
 }
 
-/// What `docker cp` documents.
+/// The cases that `docker cp` documents.
 #[test]
 fn copies_go_where_docker_puts_them() {
     use Found::{Directory, File, Nothing};

@@ -1,8 +1,8 @@
-//! Services whose image is built from a folder of the project, as `docker compose up` does it.
+//! Builds service images from the project's folders, as `docker compose up` does.
 //!
-//! The user's `docker` command builds, so its cache, its builders and its rights are those that people know. The node
-//! that is asked gets the image unless it has the same engine, and gives it to the nodes that need it. Its tag
-//! identifies its content: who changes a file and deploys again gets new replicas, and who does not, does not.
+//! The user's `docker` command builds, so the user's own cache, builders and permissions apply. The connected node
+//! receives the image unless it uses the same engine, and passes it on to the nodes that need it. The tag identifies
+//! the image's content: a deploy replaces the replicas only if a file has changed.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd as _;
@@ -21,7 +21,7 @@ use super::{images, send};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Builds the images that no registry has, and gives them to the cluster.
+/// Builds the images that no registry has, and sends them to the cluster.
 pub(super) async fn images(
     project: &Project,
     snapshot: &Snapshot,
@@ -64,10 +64,10 @@ pub(super) async fn images(
     Ok(images)
 }
 
-/// The services in the order in which they are built: those whose images others build on come first.
+/// Orders the services for building: a service comes before those that build on its image.
 fn order(project: &Project) -> Vec<usize> {
     let mut order: Vec<usize> = Vec::new();
-    // Each round adds those that wait for nothing any more; in a circle all others come last.
+    // Each round adds the services with no pending dependency. Services in a cycle come last.
     for _round in 0..project.services.len() {
         for (index, service) in project.services.iter().enumerate() {
             let contexts = service
@@ -90,7 +90,7 @@ fn order(project: &Project) -> Vec<usize> {
     order.into_iter().chain(rest).collect()
 }
 
-/// Names the images of services that a build uses as contexts, as the `docker` command takes them.
+/// Rewrites build contexts that refer to a service as image references that `docker` accepts.
 fn name_contexts(build: &mut Build, project: &Project) {
     for context in build.additional_contexts.values_mut() {
         let of = context.strip_prefix(CONTEXT_OF_SERVICE);
@@ -101,11 +101,11 @@ fn name_contexts(build: &mut Build, project: &Project) {
     }
 }
 
-/// An image of the `docker` command here.
+/// An image in the engine of the local `docker` command.
 pub(in crate::commands) struct LocalImage {
-    /// Of the engine here.
+    /// The image id in the local engine.
     id: String,
-    /// What it [holds](ImageRef::content).
+    /// The image's [content id](ImageRef::content).
     pub(in crate::commands) content: String,
     layers: Vec<String>,
     arch: Option<String>,
@@ -128,7 +128,7 @@ impl LocalImage {
         built.ok_or_else(|| failed(std::io::Error::other(text)))
     }
 
-    /// Gives it to the engine of the node, unless that has it.
+    /// Sends the image to the node's engine, unless that engine already has it.
     pub(in crate::commands) async fn send(
         &self,
         namespace: &str,
@@ -141,14 +141,15 @@ impl LocalImage {
         send::image(&sent, namespace, context).await
     }
 
-    /// The same image, as references name it.
+    /// Whether a reference's digest names this image.
     fn is(&self, digest: &str) -> bool {
         let name = digest.strip_prefix(ImageRef::LOCAL);
         name.is_some_and(|name| name == self.id || name == self.content)
     }
 }
 
-/// Makes sure that the node has an image, and returns how it names it. Daemons of earlier releases cannot.
+/// Makes sure that the node has an image, and returns the node's digest for it. `None` with a daemon of an earlier
+/// release.
 async fn give(
     image: &str,
     built: &LocalImage,
@@ -175,17 +176,17 @@ async fn give(
     let sent = ImageRef::pinned(image, &format!("{}{}", ImageRef::LOCAL, built.content));
     let answer = look_up(context, sent).await?;
     let digest = answer.and_then(|answer| answer.digest);
-    // An earlier release finds it by the engine's id only.
+    // An earlier release finds the image only by the engine's id.
     let by_id = || format!("{}{}", ImageRef::LOCAL, built.id);
     Ok(Some(digest.unwrap_or_else(by_id)))
 }
 
-/// Whether the file wants it built although a registry has it.
+/// Whether the file asks to build the image even if a registry has it.
 fn builds_always(service: &ProjectService) -> bool {
     service.written.pull.as_deref() == Some("build")
 }
 
-/// This machine's node, which has the image alone.
+/// This machine's node, the only one that has the image.
 fn this_node(image: &str, snapshot: &Snapshot, context: &Context) -> Result<NodeId, Failure> {
     let local = context.client.host().socket().is_some();
     let this = snapshot.nodes.iter().find(|node| node.this && local);
@@ -199,13 +200,13 @@ fn this_node(image: &str, snapshot: &Snapshot, context: &Context) -> Result<Node
     })
 }
 
-/// Whether a registry has the image, which is then what Docker Compose takes too.
+/// Tries to pull the image. Like Docker Compose, a deploy prefers a registry's image to a build.
 async fn is_fetched(image: &str) -> Result<bool, Failure> {
     let pull = command(&["pull", "--quiet", image]).output().await;
     Ok(pull.map_err(failed)?.status.success())
 }
 
-/// The first platform of the file, unless this machine's own is there too.
+/// The first platform in the file, unless the file also lists this machine's platform.
 fn foreign_platform<'b>(build: &'b Build, machine: &str) -> Option<&'b str> {
     let own = match machine {
         "x86_64" => "linux/amd64",
@@ -293,7 +294,7 @@ fn words(build: &Build, name: &str) -> Vec<String> {
     words
 }
 
-/// Builds, and shows what the command says where it disturbs no output of ours.
+/// Runs the build. Its output goes to standard error, so that it does not mix with this program's output.
 async fn run(build: &Build, name: &str) -> Result<(), Failure> {
     let words = words(build, name);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();

@@ -1,4 +1,4 @@
-//! A deploy, decided on this machine: finds out what [`decide`] asks for, until nothing is open.
+//! Decides a deploy on this machine: collects the facts that [`decide`] asks for until it has them all.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use super::{build, files, images, items, logins, snapshot};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// A project, and all that its deploy is decided on.
+/// A project and all inputs for deciding its deploy.
 pub(in crate::commands) struct Decider {
     project: Project,
-    /// Where the project comes from, unless from the words of a command.
+    /// The project's Compose files; `None` if it was built from command-line arguments.
     file: Option<FileArgs>,
     options: Options,
     facts: Facts,
@@ -55,7 +55,7 @@ impl Decider {
         })
     }
 
-    /// Decides, and says what people should know.
+    /// Decides the deploy and prints its notes.
     pub(in crate::commands) async fn decide(
         &mut self,
         context: &mut Context,
@@ -85,7 +85,7 @@ impl Decider {
                     self.facts.built.extend(built);
                 }
                 Err(Undecided::Images(lookup)) => {
-                    // Private images are looked up with them.
+                    // Looking up private images needs the logins.
                     let namespace = &lookup.namespace;
                     self.bring_logins(namespace, &lookup.registries, context)
                         .await?;
@@ -96,14 +96,14 @@ impl Decider {
         }
     }
 
-    /// Makes all that the services need to be there before them. What secrets contain may change the services.
+    /// Creates everything that must exist before the services do. The content of secrets may change the services.
     pub(in crate::commands) async fn prepare(
         &mut self,
         deployment: Deployment,
         context: &mut Context,
     ) -> Result<Deployment, Failure> {
         for folder in &deployment.folders {
-            // Who may not make it leaves that to the engine, which is root.
+            // If the user may not create the folder, the engine does; it runs as root.
             let _not_permitted = std::fs::create_dir_all(folder);
         }
         let namespace = &deployment.project.namespace;
@@ -118,11 +118,11 @@ impl Decider {
         self.settle(context).await
     }
 
-    /// Decides once more, on the cluster as it is by now.
+    /// Decides again on a fresh snapshot of the cluster.
     pub(super) async fn renew(&mut self, context: &mut Context) -> Result<Deployment, Failure> {
         let now = snapshot::take(&self.project.namespace, context).await?;
         let before = std::mem::replace(&mut self.snapshot, now);
-        // This deploy has changed them already, and services follow from what they had before.
+        // This deploy has already changed the secrets and configs, but the decision depends on their earlier content.
         self.snapshot.secrets = before.secrets;
         self.snapshot.configs = before.configs;
         let deployment = self.settle(context).await?;

@@ -1,4 +1,4 @@
-//! Which Compose files a command reads, and what they ask for.
+//! Finds and loads the Compose files of a command.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,33 +9,32 @@ use dunlin_compose::{self as compose, Choice, ComposeError, Project};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Which file, and what it depends on.
+/// Arguments that select the Compose files and their variables.
 #[derive(Debug, Clone, Default, Args)]
 pub struct FileArgs {
-    /// The Compose file, '-' for standard input; by default those that COMPOSE_FILE names, or
-    /// compose.yaml, compose.yml, docker-compose.yml or docker-compose.yaml here or above, with their
-    /// override
+    /// The Compose file, or '-' for standard input; by default the files in COMPOSE_FILE, or compose.yaml, compose.yml,
+    /// docker-compose.yml or docker-compose.yaml in this or a parent folder, plus its override file
     #[arg(value_name = "FILE", conflicts_with = "file")]
     pub path: Option<PathBuf>,
-    /// What commands with other words take as well.
+    /// The options shared with commands that have other positional arguments.
     #[command(flatten)]
     pub options: FileOptions,
-    /// The services that the command is about; without it all.
+    /// The selected services; `None` means all.
     #[arg(skip)]
     pub choice: Option<Choice>,
 }
 
-/// The same without a word for the file itself.
+/// The options of [`FileArgs`] without the positional file argument.
 #[derive(Debug, Clone, Default, Args)]
 pub struct FileOptions {
-    /// The Compose file; given several times, later ones change what earlier ones say
+    /// The Compose file; if repeated, later files override earlier ones
     #[arg(short, long, value_name = "FILE")]
     pub file: Vec<PathBuf>,
-    /// Take variables from this file instead of .env beside the Compose file; given several times, later
-    /// ones go before earlier ones. By default those that COMPOSE_ENV_FILES names
+    /// Read variables from this file instead of the .env next to the Compose file; if repeated, later files override
+    /// earlier ones. By default the files in COMPOSE_ENV_FILES
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<PathBuf>,
-    /// Also take services with this profile, and '*' for all; goes before COMPOSE_PROFILES
+    /// Also include services with this profile, or '*' for all; overrides COMPOSE_PROFILES
     #[arg(long, value_name = "NAME")]
     pub profile: Vec<String>,
     /// Name of the project, which overrides `name:` in the file and the folder's name
@@ -44,7 +43,7 @@ pub struct FileOptions {
 }
 
 impl FileArgs {
-    /// The same file for some of its services, and those that they need if that is wanted. No names mean all.
+    /// Selects some services of the file, optionally with their dependencies. An empty list selects all.
     pub(super) fn only(&self, names: &[String], with_needed: bool) -> Self {
         let choice = Choice {
             names: names.to_vec(),
@@ -57,8 +56,7 @@ impl FileArgs {
     }
 }
 
-/// Reads the chosen services as they stand in the files, without what these say of secrets and the like, which may be
-/// absent here.
+/// Reads the selected services without loading secrets and similar files, which may be missing on this machine.
 pub(in crate::commands) fn look(
     args: &FileArgs,
     context: &mut Context,
@@ -71,8 +69,8 @@ pub(in crate::commands) fn look(
     Ok(project)
 }
 
-/// Reads the files, or prints all their faults. Names that say no namespace are in `namespace`, or in that of
-/// the project.
+/// Reads the files, or prints all their errors. Unqualified names belong to `namespace`, or else to the project's
+/// namespace.
 pub(super) fn read(
     args: &FileArgs,
     namespace: Option<&str>,
@@ -114,7 +112,7 @@ fn load(
     compose::load(&files, &asked, &variables).map_err(|faults| refuse(first, &faults, context))
 }
 
-/// The namespace of the project whose folder this is, if there is one and its files can be read.
+/// The namespace of the project in the current folder, if there is one and its files can be read.
 pub(crate) fn namespace_here() -> Option<String> {
     let variables = variables();
     let env_files = env_files(&[], &variables);
@@ -129,15 +127,14 @@ pub(crate) fn namespace_here() -> Option<String> {
     Some(project.namespace)
 }
 
-/// The environment, without variables that are no UTF-8: these cannot stand in a specification.
+/// The environment without variables that are not UTF-8, which a specification cannot hold.
 fn variables() -> BTreeMap<String, String> {
     std::env::vars_os()
         .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
         .collect()
 }
 
-/// The files that take the place of `.env`: those on the command line, or else those in `COMPOSE_ENV_FILES`, which
-/// has commas between them.
+/// The files that replace `.env`: those on the command line, or else the comma-separated list in `COMPOSE_ENV_FILES`.
 fn env_files(given: &[PathBuf], variables: &BTreeMap<String, String>) -> Vec<PathBuf> {
     if !given.is_empty() {
         return given.to_vec();

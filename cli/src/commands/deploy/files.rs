@@ -1,4 +1,4 @@
-//! What only this machine knows of a deploy: the files of its bind mounts.
+//! Collects the facts of a deploy that only this machine knows: the files of its bind mounts.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,7 +15,7 @@ pub(super) fn facts(project: &Project, context: &Context) -> Facts {
     let mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
     let binds = mounts.filter(|mount| mount.is_bind());
     Facts {
-        // A socket is that of a daemon on this host.
+        // A Unix socket means that the daemon runs on this host.
         is_node: context.client.host().socket().is_some(),
         home: variable("HOME").map(PathBuf::from),
         paths: binds

@@ -1,4 +1,4 @@
-//! Asks the node what tags of images mean.
+//! Asks the node to resolve image tags to digests.
 
 use clap::{Args, ValueEnum};
 use dunlin_api::client::ClientError;
@@ -10,22 +10,22 @@ use crate::failure::Failure;
 /// Most images in one request.
 const MAX_IMAGES: usize = 500;
 
-/// Words about images.
+/// Arguments for the pull policy.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct PullArgs {
-    /// When registries are asked what tags mean: 'always' finds those that were pushed again
+    /// When to resolve tags at the registry; 'always' finds tags that were pushed again
     #[arg(long, value_enum, value_name = "WHEN")]
     pub pull: Option<Pull>,
 }
 
-/// When registries are asked.
+/// The pull policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Pull {
-    /// Also for tags that are deployed already
+    /// Also for tags that are already deployed
     Always,
-    /// For tags that are new here, and that the node asked does not have
+    /// For tags that are not deployed yet and that the connected node does not have
     Missing,
-    /// Never: what the node asked does not have is refused
+    /// Never; an image that the connected node does not have is refused
     Never,
 }
 
@@ -39,7 +39,7 @@ impl PullArgs {
     }
 }
 
-/// The questions with their answers. A daemon of an earlier release has none.
+/// Pairs each question with its answer. A daemon of an earlier release gives no answers.
 pub(super) async fn answers(
     namespace: &str,
     questions: Vec<ImageQuestion>,

@@ -1,4 +1,4 @@
-//! The secrets and configs that a project brings.
+//! Stores the secrets and configs of a project.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use dunlin_state::model::{ContentId, ItemKey, ItemKind};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Creates them, or gives them their content. Returns how the cluster names the content of secrets.
+/// Creates or updates the items. Returns the cluster's content ids of the secrets.
 pub(super) async fn put(
     items: &[ProjectItem],
     context: &Context,
@@ -41,7 +41,7 @@ async fn put_one(item: &ProjectItem, client: &Client) -> Result<(), ClientError>
     Ok(())
 }
 
-/// Has the cluster keep the project's files, so that people can open them in the panel.
+/// Stores the project's files in the cluster, so that users can open them in the panel.
 pub(super) async fn keep(files: Option<&ProjectItem>, client: &Client) -> Result<(), ClientError> {
     match files {
         Some(files) => put_one(files, client).await,
@@ -49,7 +49,7 @@ pub(super) async fn keep(files: Option<&ProjectItem>, client: &Client) -> Result
     }
 }
 
-/// The deploy itself is done, whatever has become of its files.
+/// Prints a note if storing the files failed; the deploy itself has succeeded.
 pub(super) fn report_kept(
     kept: Result<(), ClientError>,
     context: &mut Context,
@@ -61,7 +61,7 @@ pub(super) fn report_kept(
     Ok(())
 }
 
-/// Removes configs that nothing needs any more.
+/// Removes configs that are no longer used.
 pub(super) async fn sweep(configs: &[ItemKey], context: &Context) {
     for config in configs {
         // A rollback may have just selected it again.

@@ -1,4 +1,4 @@
-//! A command that runs once in a new replica of a service of the file, beside those that are there.
+//! Runs a one-off command in an additional replica of a service of the file.
 
 use dunlin_compose::ProjectService;
 use dunlin_deploy::{Kind, Once, Options};
@@ -9,7 +9,7 @@ use super::{Decider, send_all};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// The services that a service needs, by their names in the file.
+/// The dependencies of a service, by their names in the file.
 pub(in crate::commands) fn needed(
     file: &FileArgs,
     service: &str,
@@ -23,12 +23,12 @@ pub(in crate::commands) fn needed(
     Ok(others.cloned().collect())
 }
 
-/// Whether it is no step that comes before the start of another: a command has none.
+/// Whether this is a full service, not a step that runs before another service starts. One-off commands run no steps.
 fn is_whole(service: &ProjectService) -> bool {
     service.written.step_of.is_none()
 }
 
-/// Has the cluster run it. Returns the name of the job.
+/// Starts the command in the cluster. Returns the name of the job.
 pub(in crate::commands) async fn begin(
     service: &str,
     once: Once,

@@ -1,4 +1,5 @@
-//! Services that have left their project's file: they stop before others go on with their data, and are removed last.
+//! Handles services that have left their project's file: they stop before other services take over their data, and are
+//! removed last.
 
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ use crate::failure::Failure;
 use crate::output::size;
 use crate::progress::{self, Target, WaitArgs};
 
-/// How long services that have left the file go on while those that are in it are not up to date.
+/// How long orphaned services keep running while the file's services are not up to date.
 const REPLACED_WITHIN: Duration = Duration::from_secs(20);
 
-/// Stops services and waits until they have ended. If they do not, they go on.
+/// Stops services and waits until their replicas are gone. On a timeout it starts them again.
 pub(super) async fn stop(
     services: &[ServiceKey],
     timeout: Duration,
@@ -33,7 +34,7 @@ pub(super) async fn stop(
     ended
 }
 
-/// Starts services again that were stopped for a deploy which did not come about.
+/// Restarts services that were stopped for a deploy that failed.
 pub(super) async fn start(services: &[ServiceKey], context: &Context) -> Result<(), Failure> {
     for key in services {
         context.client.start(key).await?;
@@ -41,7 +42,7 @@ pub(super) async fn start(services: &[ServiceKey], context: &Context) -> Result<
     Ok(())
 }
 
-/// Waits until no replica of these services is left; a timeout of 0 waits for ever.
+/// Waits until no replica of these services is left; a timeout of 0 waits forever.
 pub(in crate::commands) async fn ended(
     services: &[ServiceKey],
     timeout: Duration,
@@ -60,7 +61,7 @@ pub(in crate::commands) async fn ended(
     })
 }
 
-/// Copies what new services go on with. Who writes to it has ended.
+/// Copies the volumes that new services take over. The services that write to them have stopped.
 pub(super) async fn hand_on(copies: &[VolumeCopy], context: &mut Context) -> Result<(), Failure> {
     for VolumeCopy { from, to, node } in copies {
         let bytes = transfer::copy(from, to, node, &context.client).await?;
@@ -70,8 +71,9 @@ pub(super) async fn hand_on(copies: &[VolumeCopy], context: &mut Context) -> Res
     Ok(())
 }
 
-/// Removes all that has left the file, once that is up to date or has had its time: until then its
-/// services may still need what left it, and afterwards perhaps its room. Returns what still runs.
+/// Removes orphaned services once the file's services are up to date or [`REPLACED_WITHIN`] has passed. Before that,
+/// the file's services may still depend on the orphans; after it, they may need the orphans' capacity. Returns the
+/// replicas that still run.
 pub(super) async fn remove(
     orphans: &[ServiceKey],
     targets: &[Target],

@@ -1,4 +1,4 @@
-//! An image that was built on this machine, on its way to the engine of the node that is asked.
+//! Sends an image that was built on this machine to the engine of the connected node.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,12 +15,12 @@ use super::transfer::end;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Time for `docker save` to end after its last byte.
+/// Timeout for `docker save` to exit after its last byte.
 const ENDING: Duration = Duration::from_secs(10);
 
-/// An image of the engine here.
+/// An image in the local engine.
 pub(super) struct Sent<'a> {
-    /// Its archive names no tags if this is the id.
+    /// Saving the image by id keeps tags out of the archive.
     pub(super) id: &'a str,
     pub(super) layers: &'a [String],
 }
@@ -34,14 +34,14 @@ pub(super) async fn image(
     let there = context
         .client
         .image_layers(namespace, image.layers.to_vec());
-    // A daemon of an earlier release does not say.
+    // A daemon of an earlier release does not report its layers.
     let there = there.await.unwrap_or_default();
     if there > 0 {
         let (mut child, archive) = save(image.id)?;
         let spared = spared_files(archive, image.layers, there).await;
         ended(&mut child).await?;
         let sent = send(image.id, spared.map_err(failed)?, namespace, context).await;
-        // Not every engine can do without the layers that it has.
+        // Some engines refuse an archive that omits layers, even layers that they have.
         match sent {
             Err(Failure::Client(ClientError::Answered(body)))
                 if body.code == ErrorCode::Refused => {}
@@ -64,7 +64,7 @@ fn save(id: &str) -> Result<(Child, ChildStdout), Failure> {
     Ok((child, archive))
 }
 
-/// A part could pass for the whole: an archive counts only when `docker` has succeeded.
+/// Checks that `docker` succeeded; otherwise a truncated archive could be taken as complete.
 async fn ended(child: &mut Child) -> Result<(), Failure> {
     match timeout(ENDING, child.wait()).await {
         Ok(Ok(status)) if status.success() => Ok(()),
@@ -84,7 +84,7 @@ async fn send(
     let (mut input, mut output) = context.client.load_image(namespace).await?;
     let mut ending = std::pin::pin!(end(&mut output));
     tokio::select! {
-        // It ends first only when it fails.
+        // The response ends first only on failure.
         ended = &mut ending => return Ok(ended?),
         sent = pass(&mut archive, &mut input) => sent.map_err(failed)?,
     }
@@ -100,7 +100,7 @@ async fn pass(archive: &mut SentImage, input: &mut ExecInput) -> io::Result<()> 
             Ok(Some(piece)) => ExecFrame::Input(piece?),
             Err(_elapsed) => ExecFrame::Ping,
         };
-        // If the node has stopped reading, its answer says why.
+        // If the node has stopped reading, its response says why.
         if !input.send(&frame).await {
             return Ok(());
         }

@@ -1,5 +1,5 @@
-//! The cluster at one moment. Nodes of earlier releases show it piece by piece, so that people can deploy during an
-//! upgrade.
+//! Takes a snapshot of the cluster. For a node of an earlier release it is assembled from several requests, so that
+//! deploys work during an upgrade.
 
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{
@@ -9,7 +9,7 @@ use dunlin_state::model::{ItemKind, ServiceKey};
 
 use crate::context::Context;
 
-/// What a deploy into this namespace is decided on.
+/// Takes the snapshot for deciding a deploy into this namespace.
 pub(super) async fn take(namespace: &str, context: &Context) -> Result<Snapshot, ClientError> {
     let past_of = Some(namespace.to_owned());
     match context.client.snapshot(&SnapshotQuery { past_of }).await {
@@ -26,7 +26,7 @@ async fn gather(namespace: &str, context: &Context) -> Result<Snapshot, ClientEr
     for listed in client.services(&ServiceQuery::default()).await? {
         let has_past = listed.service.namespace() == namespace;
         match known(&listed.service, has_past, client).await {
-            // It was removed meanwhile.
+            // The service was removed in the meantime.
             Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchService => {}
             known => services.push(known?),
         }
@@ -118,7 +118,7 @@ mod tests {
         let asked = daemon.asked();
         let mut deploys = asked.iter().filter(|a| a.line == "POST /v1/deploy");
         let deploy = deploys.next().unwrap();
-        // It stays where its replica, and so its files, are.
+        // The service stays on the node that has its replica, and therefore its files.
         let home = format!("node.id == {}", node("n1", 1).id);
         let deploy: dunlin_api::DeployRequest = serde_json::from_str(&deploy.body).unwrap();
         let constraints = &deploy.services[0].spec.placement.constraints;

@@ -1,11 +1,11 @@
-//! A project that runs under Docker Compose on this machine moves to the cluster with its data.
+//! Moves a project that runs under Docker Compose on this machine to the cluster, with its data.
 //!
-//! The first deploy of a project asks the user's `docker` command what Docker Compose has of it, and never
-//! starts an empty volume beside one with data unless a person says so. Taking over stops the old containers,
-//! copies their volumes into those of the cluster, and deploys. The old containers stay, stopped, with their
-//! volumes untouched. If anything fails before the cluster has the services, they run again.
+//! The first deploy of a project asks the user's `docker` command for the project's containers and volumes. It never
+//! starts an empty volume next to one with data unless the user says so. A takeover stops the old containers, copies
+//! their volumes into the cluster's volumes, and deploys. The old containers are kept, stopped, with their volumes
+//! untouched. If anything fails before the cluster has the services, they are started again.
 //!
-//! In the same way a later deploy copies the files of a folder that is a volume in the file now.
+//! In the same way, a later deploy copies the files of a folder that the file has turned into a volume.
 
 mod copy;
 mod docker;
@@ -28,12 +28,11 @@ use docker::docker;
 use find::{Container, Found, Move};
 use interrupts::Interrupts;
 
-/// What becomes of containers and volumes that Docker Compose has made for the project, and of folders that are volumes
-/// now.
+/// Arguments for handling the project's Docker Compose containers and volumes, and folders that are now volumes.
 #[derive(Debug, Clone, Default, Args)]
 pub struct TakeoverArgs {
-    /// Stop the containers that Docker Compose runs for the project here, and copy their volumes to the
-    /// cluster; also the files of folders that are volumes in the file now
+    /// Stop the project's Docker Compose containers on this host and copy their volumes to the cluster; also copy
+    /// folders that the file has turned into volumes
     #[arg(long, conflicts_with = "fresh")]
     pub take_over: bool,
     /// Leave containers, volumes and folders alone, and start with empty volumes
@@ -45,7 +44,7 @@ pub struct TakeoverArgs {
 #[derive(Debug, Default)]
 pub(super) struct Takeover(Option<Found>);
 
-/// What was taken over, to be given back if the deploy fails.
+/// A takeover in progress, to be undone if the deploy fails.
 #[derive(Debug, Default)]
 pub(super) struct TakenOver(Option<Holding>);
 
@@ -57,7 +56,7 @@ struct Holding {
     interrupts: Interrupts,
 }
 
-/// Finds what Docker Compose has of the project, and asks what to do with it. Changes nothing.
+/// Finds the project's Docker Compose containers and volumes, and asks the user what to do with them. Changes nothing.
 pub(super) async fn offer(
     project: &Project,
     (args, snapshot): (&TakeoverArgs, &Snapshot),
@@ -78,7 +77,7 @@ pub(super) async fn offer(
     let is_here = |volume: &VolumeId| known.iter().any(|known| known.volume == *volume);
     let (old, new): (Vec<&Move>, Vec<&Move>) = found.moves.iter().partition(|m| is_here(&m.to));
     if new.is_empty() && !found.is_running() {
-        // It was taken over before, or there is nothing to take.
+        // The project was taken over before, or there is nothing to take over.
         return Ok(Takeover::default());
     }
     if !found.others.is_empty() {
@@ -138,7 +137,7 @@ impl Takeover {
         self.0.as_ref().map_or(&[], |found| &found.services)
     }
 
-    /// Stops the old containers and copies their volumes. When that fails they run again.
+    /// Stops the old containers and copies their volumes. On failure it starts the containers again.
     pub(super) async fn begin(self, context: &mut Context) -> Result<TakenOver, Failure> {
         let Some(found) = self.0 else {
             return Ok(TakenOver::default());
@@ -148,7 +147,7 @@ impl Takeover {
             copied: Vec::new(),
             interrupts: Interrupts::hold()?,
         };
-        // A stop that was begun cannot be taken back, so an interruption waits for its end.
+        // A stop cannot be cancelled, so an interrupt waits for it to finish.
         let moved = match holding.found.stop().await {
             Ok(()) => holding.copy(context).await,
             Err(failure) => Err(failure),
@@ -171,7 +170,7 @@ impl TakenOver {
             return Ok(());
         };
         for volume in &holding.copied {
-            // One that never came into its place is not there.
+            // The volume does not exist if its copy never completed.
             let target = VolumeTarget {
                 now: true,
                 ..VolumeTarget::default()
@@ -193,7 +192,7 @@ impl TakenOver {
         Ok(())
     }
 
-    /// The cluster has the services: says what is left of the old ones.
+    /// Completes the takeover once the cluster has the services, and reports what is kept of the old ones.
     pub(super) fn keep(self, context: &mut Context) -> Result<(), Failure> {
         let Some(holding) = self.0 else {
             return Ok(());
@@ -217,7 +216,7 @@ impl Holding {
         let image = copy::image().await?;
         let mut copied = Ok(());
         for one in &self.found.moves {
-            // Also one that fails may have come into its place.
+            // Even a failed copy may have created the volume.
             self.copied.push(one.to.clone());
             copied = tokio::select! {
                 copied = copy::volume(&image, one, context) => copied,
@@ -233,7 +232,7 @@ impl Holding {
 }
 
 impl Found {
-    /// What there is, the question about it, and what flags answer.
+    /// Returns a description of the findings, the question for the user, and a hint at the flags that answer it.
     fn offer(&self) -> (String, &'static str, &'static str) {
         match self.is_ours {
             true => (
@@ -255,7 +254,7 @@ impl Found {
         for step in &self.containers {
             each(&["stop"], step.iter().filter(|c| c.running)).await?;
         }
-        // What restarts always would come back with the engine, beside what the cluster runs.
+        // A container with a restart policy would come back when the engine restarts, next to the cluster's replicas.
         each(
             &["update", "--restart", "no"],
             self.all().filter(|c| c.restarts()),

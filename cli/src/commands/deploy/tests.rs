@@ -200,21 +200,21 @@ volumes: {kept: {external: true}}
     let home = "node.hostname == n1".parse().unwrap();
     said.placement.constraints.push(home);
     let daemon = daemon(vec![
-        // Its node is gone from the list of replicas, and still has the files.
+        // The service has no replica listed, but its node still has the files.
         ("db", said.clone(), "nowhere"),
         ("old", bound("/srv/old"), "n1"),
         ("named", said, "n1"),
-        // It has had other files.
+        // This service mounted another path before.
         ("moved", bound("/srv/old"), "n1"),
     ]);
     let ran = deploy(&daemon, &project).await;
     let specs = sent(&daemon, &ran);
-    // What an earlier release has stored stays as it is, so that nothing restarts.
+    // A constraint stored by an earlier release stays unchanged, so that nothing restarts.
     assert_eq!(constraints(&specs[0]), ["node.hostname == n1"]);
     assert_eq!(constraints(&specs[1]), [on("n1")]);
     assert_eq!(constraints(&specs[2]), ["node.hostname == n1"]);
     assert_eq!(constraints(&specs[3]), [on("n6")]);
-    // It follows the data of its named volume, and the last one the Compose file.
+    // The first service follows the data of its named volume; the last follows the Compose file.
     assert_eq!(constraints(&specs[4]), [on("n1")]);
     assert_eq!(constraints(&specs[5]), [on("n6")]);
 }
@@ -230,7 +230,7 @@ services:
     let ran = deploy(&new, &project).await;
     let both = ["node.labels.disk == ssd".to_owned(), on("n1")];
     assert_eq!(constraints(&sent(&new, &ran)[0]), both);
-    // Its files are on the other one.
+    // The service's files are on the other node.
     let known = daemon(vec![("db", bound("/srv/pg"), "n6")]);
     let ran = deploy(&known, &project).await;
     assert_eq!(ran.exit, Exit::Refused, "{}", ran.err);
@@ -260,7 +260,7 @@ services:
     assert!(web.volumes.is_empty() && !places.any(|place| place.names_nodes()));
     assert_eq!(web.configs[0].target, "/etc/web/site.conf");
     assert!(web.configs[0].source.starts_with("site.conf."));
-    // Of the options only what says who may read it is left.
+    // Only the mount options that control read access remain.
     let mounts = &web.container.as_ref().expect("options").mounts;
     assert_eq!(mounts.keys().collect::<Vec<_>>(), ["/etc/web/users"]);
     let secret = &web.secrets[0];
@@ -269,7 +269,7 @@ services:
         ("/etc/web/users", Some(0o400))
     );
     assert!(secret.uid.is_some());
-    // One that stays here anyway sees changes of the file at once.
+    // A service that stays on this host anyway keeps its bind mounts, and sees file changes at once.
     assert_eq!((specs[1].volumes.len(), specs[1].configs.len()), (2, 0));
     let asked = daemon.asked();
     let put = |kind: ItemKind| {
@@ -309,7 +309,7 @@ services:
     assert!(faulty.path().join("new").is_dir());
 }
 
-/// A service whose file names `node`, and whose files are on n1.
+/// Deploys a service that is constrained to `node` but has its files on n1.
 async fn deploy_to(node: &str, path: &str) -> (FakeDaemon, Ran) {
     let text = format!(
         "
@@ -334,7 +334,7 @@ async fn a_host_without_the_files_is_refused() {
     assert!(ran.err.contains(&text), "{}", ran.err);
     let mut asked = daemon.asked().into_iter();
     assert!(asked.all(|asked| asked.line.starts_with("GET")));
-    // An empty folder is not them.
+    // An empty folder does not count as the files.
     std::fs::create_dir(&path).unwrap();
     assert_eq!(deploy_to("n6", &path).await.1.exit, Exit::Refused);
     std::fs::write(folder.path().join("pg/rows"), "1").unwrap();

@@ -1,10 +1,10 @@
-//! Archives of volumes on their way from one place of the cluster to another.
+//! Streams the archive of one cluster volume into another.
 
 use dunlin_api::client::{Client, ClientError, ExecInput, ExecOutput, ExecReply};
 use dunlin_api::{ExecFrame, VolumeTarget};
 use dunlin_state::model::VolumeId;
 
-/// Copies the data of a volume into another one on the same node. Returns how long the archive was.
+/// Copies a volume's data into another volume on the same node. Returns the archive's size in bytes.
 pub(super) async fn copy(
     from: &VolumeId,
     to: &VolumeId,
@@ -15,12 +15,12 @@ pub(super) async fn copy(
         node: Some(node.to_owned()),
         ..VolumeTarget::default()
     };
-    // Kept to the end: a request that has ended ends the answer.
+    // The request stream must stay open: closing it ends the response.
     let (_asked, mut archive) = client.export_volume(from, &target).await?;
     let (mut input, mut output) = client.import_volume(to, &target).await?;
     let mut ending = std::pin::pin!(end(&mut output));
     tokio::select! {
-        // It ends first only when it fails.
+        // The import ends first only on failure.
         ended = &mut ending => ended.map(|()| 0),
         passed = pass(&mut archive, &mut input) => {
             let bytes = passed?;
@@ -30,7 +30,8 @@ pub(super) async fn copy(
     }
 }
 
-/// Hands the archive on. Its end is sent only when it has come whole: a part could pass for it.
+/// Forwards the archive. The end frame is sent only after all of it has arrived; otherwise a truncated archive could be
+/// taken as complete.
 async fn pass(from: &mut ExecOutput, to: &mut ExecInput) -> Result<u64, ClientError> {
     let mut bytes = 0;
     loop {
@@ -42,14 +43,14 @@ async fn pass(from: &mut ExecOutput, to: &mut ExecInput) -> Result<u64, ClientEr
             ExecReply::Exit(_) => (ExecFrame::InputEnd, true),
             ExecReply::Error(_) | ExecReply::Alive => (ExecFrame::Ping, false),
         };
-        // If the node has stopped reading, its answer says why.
+        // If the node has stopped reading, its response says why.
         if !to.send(&next).await || last {
             return Ok(bytes);
         }
     }
 }
 
-/// Waits until the node has taken all.
+/// Waits until the node has finished the import.
 pub(super) async fn end(output: &mut ExecOutput) -> Result<(), ClientError> {
     loop {
         if let ExecReply::Exit(_) = output.reply().await? {

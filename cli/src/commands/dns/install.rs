@@ -1,7 +1,7 @@
 //! `dunlin dns install` and `dunlin dns uninstall`
 //!
-//! What is to be done is planned first, from what the host is, so that `--dry-run` shows exactly what
-//! would happen. Everything written carries a mark, and only what carries it is removed.
+//! The steps are planned first from the state of the host, so that `--dry-run` shows exactly what would happen. Every
+//! written file carries a marker, and only files with the marker are removed.
 
 use std::fs;
 use std::io;
@@ -15,27 +15,27 @@ use dunlin_api::{DnsStatus, Exit};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// The first line of what this command writes.
+/// The first line of every file that this command writes.
 const MARK: &str = "# Written by `dunlin dns install`; `dunlin dns uninstall` undoes it.";
 
-/// Where systemd-resolved keeps its state while it runs.
+/// The runtime directory of systemd-resolved.
 const RESOLVED: &str = "/run/systemd/resolve";
-/// A server of its own for a domain, which systemd-resolved knows since this version.
+/// Delegates one domain to its own server; systemd-resolved supports this since version [`WITH_DELEGATES`].
 const DELEGATE: &str = "/etc/systemd/dns-delegate.d/dunlin.dns-delegate";
 const WITH_DELEGATES: u32 = 258;
-/// Earlier ones have servers for all names only. They ask this one for others too, which passes that on.
+/// For older versions, which only have global servers. They send other queries to Dunlin too, which forwards them.
 const DROP_IN: &str = "/etc/systemd/resolved.conf.d/dunlin.conf";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// What was there before; a daemon finds the host's resolvers in it.
+/// The backup of the original file; the daemon reads the host's resolvers from it.
 const BEFORE: &str = "/etc/resolv.conf.before-dunlin";
 
 /// The port that resolv.conf implies, as it cannot name one.
 const PORT: u16 = 53;
 
-/// Words of `dunlin dns install` and `uninstall`.
+/// Arguments of `dunlin dns install` and `uninstall`.
 #[derive(Debug, Args)]
 pub struct InstallArgs {
-    /// Say what would be done, and do nothing
+    /// Show what would be done, and change nothing
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -58,7 +58,7 @@ pub(super) async fn install(args: &InstallArgs, context: &mut Context) -> Result
     carry_out(&steps, args.dry_run, context)
 }
 
-/// Has the host ask whom it asked before. Needs no daemon.
+/// Restores the host's previous resolvers. Needs no daemon.
 pub(super) fn uninstall(args: &InstallArgs, context: &mut Context) -> Result<Exit, Failure> {
     let steps = plan_uninstall(Path::new("/"));
     if steps.is_empty() {
@@ -265,7 +265,7 @@ mod tests {
             plan_uninstall(&root),
             [Step::Remove(at(&root, DROP_IN)), RELOAD]
         );
-        // An upgrade of systemd lets it ask for the services' names alone.
+        // After an upgrade of systemd, only queries for the cluster's names go to Dunlin.
         assert_eq!(version_in("systemd 258 (258.1-1)\n+PAM"), 258);
         do_all(&plan_install(&root, &server("127.0.0.1:5300"), 258).unwrap());
         let written = fs::read_to_string(at(&root, DELEGATE)).unwrap();

@@ -14,12 +14,12 @@ use crate::demo::resolve::{ResolveError, ask};
 use crate::failure::Failure;
 use crate::output::{Cell, Table};
 
-/// Words of `dunlin dns query`.
+/// Arguments of `dunlin dns query`.
 #[derive(Debug, Args)]
 pub struct QueryArgs {
     /// A name, such as web, tasks.web, web.shop, example.com or web.default.dunlin.internal
     pub name: String,
-    /// What is asked for: A, AAAA, SRV, PTR, ANY, …
+    /// The record type: A, AAAA, SRV, PTR, ANY, …
     #[arg(default_value = "A", value_name = "TYPE")]
     pub kind: String,
 }
@@ -33,23 +33,23 @@ struct Row {
     data: String,
 }
 
-/// The namespace of the replica for which is asked: that of the service that is named.
+/// The namespace to query from: the given one, or else that of the named service.
 async fn namespace(name: &str, context: &mut Context) -> Result<String, Failure> {
     if let Some(namespace) = &context.namespace {
         return Ok(namespace.clone());
     }
     let name = name.trim_end_matches('.');
-    // `tasks.web` is about `web` too.
+    // `tasks.web` also refers to `web`.
     let label = name.rsplit('.').next().unwrap_or(name);
     match context.service(label).await {
         Ok(key) => Ok(key.namespace().to_owned()),
         Err(ambiguous) if label == name && ambiguous.exit() == Exit::Refused => Err(ambiguous),
-        // Any other name is asked for as it is.
+        // Any other name is looked up unchanged.
         Err(_) => Ok(ServiceKey::DEFAULT_NAMESPACE.to_owned()),
     }
 }
 
-/// Asks, trying the search domains of a replica in the namespace first where a replica would.
+/// Looks up a name, using the search domains that a replica in the namespace would use.
 pub(super) async fn run(args: &QueryArgs, context: &mut Context) -> Result<Exit, Failure> {
     let kind: RecordType = args
         .kind
@@ -122,7 +122,7 @@ fn show(
     Ok(Exit::Ok)
 }
 
-/// What a resolver with these search domains and `ndots:2` asks for, in its order.
+/// The names that a resolver with these search domains and `ndots:2` tries, in order.
 fn candidates(name: &str, namespace: &str, suffix: &str) -> Vec<String> {
     if let Some(whole) = name.strip_suffix('.') {
         return vec![whole.to_owned()];

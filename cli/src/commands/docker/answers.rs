@@ -1,4 +1,4 @@
-//! Commands of Docker and kubectl that Dunlin does not have, and what does the same.
+//! Suggests replacements for Docker and kubectl commands that Dunlin does not have.
 
 /// Docker and kubectl commands, each with its equivalent in Dunlin.
 const ANSWERS: &[(&[&str], &str)] = &[
@@ -74,7 +74,7 @@ const ANSWERS: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// What does the same as a command that does not exist: the word that is unknown, and the one before it.
+/// The replacement for an unknown command, looked up by the unknown word and the word before it.
 pub(crate) fn instead_of(before: Option<&str>, unknown: &str) -> Option<&'static str> {
     let whole = before.map(|before| format!("{before} {unknown}"));
     let name = whole.as_deref().unwrap_or(unknown);

@@ -1,4 +1,4 @@
-//! `dunlin compose`: the words of `docker compose`.
+//! `dunlin compose`: accepts the syntax of `docker compose`.
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, stdin, stdout};
@@ -15,57 +15,57 @@ use crate::commands::sharing::ShareArgs;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin compose`.
+/// Arguments of `dunlin compose`.
 #[derive(Debug, Args)]
 pub struct ComposeArgs {
-    /// The file.
+    /// The Compose file options.
     #[command(flatten)]
     pub file: FileOptions,
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: ComposeCommand,
 }
 
-/// What to do with a project.
+/// Subcommands for a project.
 #[derive(Debug, Subcommand)]
 pub enum ComposeCommand {
-    /// Create or change the project's services (`dunlin deploy`)
+    /// Create or update the project's services (`dunlin deploy`)
     Up(UpArgs),
     /// Remove the project (`dunlin down`)
     Down(DownArgs),
-    /// List its replicas (`dunlin ps`)
+    /// List the project's replicas (`dunlin ps`)
     Ps(PsArgs),
-    /// Show what its replicas write (`dunlin logs`)
+    /// Show the logs of the project's replicas (`dunlin logs`)
     Logs(LogsArgs),
     /// List all projects
     Ls,
-    /// Run a command beside a replica (`dunlin exec`)
+    /// Run a command in a replica (`dunlin exec`)
     Exec(ExecArgs),
     /// Copy files between this host and replicas (`dunlin cp`)
     Cp(CpArgs),
-    /// Run a command once in a new replica of a service, as a job of its own
+    /// Run a one-off command in a new replica of a service, as a separate job
     Run(Box<super::once::RunArgs>),
-    /// Stop its services and keep them (`dunlin stop`)
+    /// Stop the project's services without removing them (`dunlin stop`)
     Stop(SomeServices),
-    /// Start its stopped services (`dunlin start`)
+    /// Start the project's stopped services (`dunlin start`)
     Start(SomeServices),
-    /// Restart its services (`dunlin restart`)
+    /// Restart the project's services (`dunlin restart`)
     Restart(SomeServices),
     /// Remove services (`dunlin rm`)
     Rm(RmArgs),
-    /// Show what the file means (`dunlin deploy --dry-run --format compose`)
+    /// Print the parsed Compose file (`dunlin deploy --dry-run --format compose`)
     Config(ConfigArgs),
-    /// List the images that its services use
+    /// List the images that the project's services use
     Images,
     /// Show where a service's port is published
     Port(super::port::PortArgs),
-    /// Show what its replicas use (`dunlin stats`)
+    /// Show the resource usage of the project's replicas (`dunlin stats`)
     Stats,
     /// Show the versions (`dunlin version`)
     Version,
 }
 
-/// Words of `dunlin compose up`.
+/// Arguments of `dunlin compose up`.
 #[derive(Debug, Args)]
 pub struct UpArgs {
     /// Return when the services are up, and show no logs
@@ -77,44 +77,44 @@ pub struct UpArgs {
     /// Has no effect: a deploy waits until services are up
     #[arg(long)]
     pub wait: bool,
-    /// Remove services that are not in the file any more
+    /// Remove services that are no longer in the file
     #[arg(long)]
     pub remove_orphans: bool,
-    /// When registries are asked what tags mean
+    /// When to resolve tags at the registry
     #[arg(long, value_name = "WHEN")]
     pub pull: Option<String>,
     /// Change how many replicas a service has
     #[arg(long, value_name = "SERVICE=N")]
     pub scale: Vec<String>,
-    /// Leave out what the named services need
+    /// Leave out the dependencies of the named services
     #[arg(long, requires = "services")]
     pub no_deps: bool,
-    /// Restart services that have not changed too
+    /// Also restart services that have not changed
     #[arg(long)]
     pub force_recreate: bool,
-    /// Data.
+    /// Confirmation of shared volumes.
     #[command(flatten)]
     pub share: ShareArgs,
     /// Has no effect: nodes fetch images quietly
     #[arg(long)]
     pub quiet_pull: bool,
-    /// Start only these services and those that they need; others stay as they are
+    /// Start only these services and their dependencies; other services stay as they are
     #[arg(value_name = "SERVICE")]
     pub services: Vec<String>,
 }
 
-/// Words of `dunlin compose down`.
+/// Arguments of `dunlin compose down`.
 #[derive(Debug, Args)]
 pub struct DownArgs {
-    /// Delete its volumes too, with their data
+    /// Also delete the project's volumes and their data
     #[arg(short, long)]
     pub volumes: bool,
-    /// Has no effect: all services of the project go
+    /// Has no effect: all services of the project are removed
     #[arg(long)]
     pub remove_orphans: bool,
 }
 
-/// Words of `dunlin compose ps`.
+/// Arguments of `dunlin compose ps`.
 #[derive(Debug, Args)]
 pub struct PsArgs {
     /// Has no effect: all replicas are listed
@@ -126,40 +126,40 @@ pub struct PsArgs {
     /// List services
     #[arg(long)]
     pub services: bool,
-    /// Only replicas like this, as `dunlin ps` takes it
+    /// Only replicas that match this filter, as in `dunlin ps`
     #[arg(long, value_name = "KEY=VALUE")]
     pub filter: Vec<String>,
     /// Only replicas in this state, such as running or exited
     #[arg(long, value_name = "STATE")]
     pub status: Vec<String>,
-    /// Print each by this template of Go, or as 'json'
+    /// Format each replica with this Go template, or as 'json'
     #[arg(long, value_name = "TEMPLATE")]
     pub format: Option<String>,
     /// Only replicas of this service
     pub service: Option<String>,
 }
 
-/// Words of `dunlin compose logs`.
+/// Arguments of `dunlin compose logs`.
 #[derive(Debug, Args)]
 pub struct LogsArgs {
-    /// Go on with lines as they are written
+    /// Keep printing new lines
     #[arg(short, long)]
     pub follow: bool,
     /// Only the last lines of each replica
     #[arg(long, value_name = "N")]
     pub tail: Option<String>,
-    /// Only lines since then
+    /// Only lines since this time
     #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
     /// Begin each line with its time
     #[arg(short, long)]
     pub timestamps: bool,
-    /// The services; all of the project by default
+    /// The services; by default all of the project
     #[arg(value_name = "SERVICE")]
     pub services: Vec<String>,
 }
 
-/// Words of `dunlin compose exec`.
+/// Arguments of `dunlin compose exec`.
 #[derive(Debug, Args)]
 pub struct ExecArgs {
     /// Give the command no terminal
@@ -184,15 +184,15 @@ pub struct ExecArgs {
 /// Some of the project's services.
 #[derive(Debug, Args)]
 pub struct SomeServices {
-    /// The services; all of the project by default
+    /// The services; by default all of the project
     #[arg(value_name = "SERVICE")]
     pub services: Vec<String>,
 }
 
-/// Words of `dunlin compose rm`.
+/// Arguments of `dunlin compose rm`.
 #[derive(Debug, Args)]
 pub struct RmArgs {
-    /// Has no effect: nothing is asked
+    /// Has no effect: there is no confirmation prompt
     #[arg(short, long)]
     pub force: bool,
     /// Has no effect: services are stopped before they are removed
@@ -203,10 +203,10 @@ pub struct RmArgs {
     pub services: Vec<String>,
 }
 
-/// Words of `dunlin compose config`.
+/// Arguments of `dunlin compose config`.
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
-    /// Say only whether the file is right
+    /// Only validate the file
     #[arg(short, long)]
     pub quiet: bool,
     /// Print the names of the services
@@ -226,7 +226,7 @@ pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Fail
         ComposeCommand::Up(up) => bring_up(up, args, file, context).await,
         ComposeCommand::Down(down) => {
             let volumes = if down.volumes { "--volumes" } else { "" };
-            // Docker never asks; scripts rely on it, and people are better asked.
+            // Docker never asks for confirmation and scripts rely on that, so only a user at a terminal is asked.
             let unasked = match down.volumes && !stdin().is_terminal() {
                 true => "--yes",
                 false => "",
@@ -253,14 +253,14 @@ pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Fail
             if all.is_empty() && !matches!(other, ComposeCommand::Ps(_)) {
                 enter_existing(&name, context).await?;
             }
-            // A job that has ended is done, and `restart` means what goes on running.
+            // `restart` applies to long-running services only: a finished job stays finished.
             let with_jobs = !matches!(other, ComposeCommand::Restart(_));
             run_as(vec![inside(other, names(&all, with_jobs))], context).await
         }
     }
 }
 
-/// The Dunlin command that replaces one of `docker compose`.
+/// Translates a `docker compose` command to a Dunlin command.
 fn inside(command: &ComposeCommand, all: Vec<String>) -> Words {
     let chosen = |some: &[String]| match some {
         [] => all.clone(),
@@ -301,7 +301,7 @@ fn inside(command: &ComposeCommand, all: Vec<String>) -> Words {
         ComposeCommand::Images => words(["images"], &[]),
         ComposeCommand::Port(port) => port.words(),
         ComposeCommand::Stats => words(["stats"], &[]),
-        // They are about the whole project, or about none.
+        // The caller handles these: they apply to the whole project, or to no project.
         ComposeCommand::Up(_)
         | ComposeCommand::Down(_)
         | ComposeCommand::Config(_)
@@ -312,7 +312,7 @@ fn inside(command: &ComposeCommand, all: Vec<String>) -> Words {
 }
 
 impl ConfigArgs {
-    /// What is asked for of a project, each once.
+    /// The requested names (services, images or volumes), without duplicates.
     fn names(&self, project: &Project) -> BTreeSet<String> {
         let services = project.services.iter();
         let of_project = format!("{}_", project.name);
@@ -433,7 +433,7 @@ pub(super) fn of_file(options: &FileOptions) -> Words {
     line
 }
 
-/// The project's name: as it is given, or as the file or its folder says.
+/// The project's name: from the command line, else from the file or its folder.
 fn project(args: &ComposeArgs, context: &mut Context) -> Result<String, Failure> {
     if let Some(name) = &args.file.project_name {
         return Ok(name.clone());
@@ -456,7 +456,7 @@ mod tests {
     use super::*;
     use crate::args::{Cli, Command};
 
-    /// What stands for a line, where all services are `web` and `db`.
+    /// The translation of a command line, for a project with the services `web` and `db`.
     fn stands_for(line: &str) -> String {
         let cli = Cli::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{line}: {e}"));
         let Command::Compose(args) = cli.command else {

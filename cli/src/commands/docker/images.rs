@@ -11,13 +11,13 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table};
 
-/// Words of `dunlin images`.
+/// Arguments of `dunlin images`.
 #[derive(Debug, Args)]
 pub struct ImagesArgs {
     /// Print images only
     #[arg(short, long)]
     pub quiet: bool,
-    /// Ask registries which images were pushed again under the same tag, and show only these; nothing is changed
+    /// Show only images that were pushed again under the same tag; this asks the registries and changes nothing
     #[arg(long)]
     pub updates: bool,
 }
@@ -29,7 +29,7 @@ struct Image<'a> {
     services: Vec<String>,
 }
 
-/// Lists the images of services. Those that lie on hosts are the container engines' own affair.
+/// Lists the images that services use, not the images that container engines store on hosts.
 pub async fn run(args: &ImagesArgs, context: &mut Context) -> Result<Exit, Failure> {
     let namespace = context.namespace.clone();
     let services = context
@@ -75,16 +75,16 @@ pub async fn run(args: &ImagesArgs, context: &mut Context) -> Result<Exit, Failu
     Ok(Exit::Ok)
 }
 
-/// A service whose tag means something else by now.
+/// A service with an image tag that now resolves to another digest.
 #[derive(Debug, Serialize)]
 struct Update<'a> {
     service: String,
     image: &'a str,
-    /// What it runs.
+    /// The digest that the service runs.
     digest: Option<&'a str>,
-    /// What the tag means now, if its registry says so.
+    /// The tag's current digest, if the registry gave one.
     newest: Option<String>,
-    /// Why it does not.
+    /// Why the registry gave no digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
 }

@@ -16,18 +16,18 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::words::pair;
 
-/// How often is asked whether the command has ended: a person does not notice less.
+/// The interval of polling for the command's end; a user would not notice a shorter one.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Words of `dunlin compose run`.
+/// Arguments of `dunlin compose run`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The command gets no input. For a shell use `dunlin exec -it SERVICE sh`, which runs it beside a replica.")]
 pub struct RunArgs {
-    /// Return at once, with the name of the job that runs it
+    /// Return at once and print the name of the job that runs the command
     #[arg(short, long)]
     pub detach: bool,
-    /// Has no effect: it is removed when it has ended
+    /// Has no effect: the replica is always removed when the command ends
     #[arg(long)]
     pub rm: bool,
     /// Has no effect: the command gets no terminal
@@ -36,7 +36,7 @@ pub struct RunArgs {
     /// Has no effect: images of `build:` are always built
     #[arg(long)]
     pub build: bool,
-    /// Do not deploy what the service needs before
+    /// Do not deploy the service's dependencies first
     #[arg(long)]
     pub no_deps: bool,
     /// Set a variable for the command
@@ -56,12 +56,12 @@ pub struct RunArgs {
     pub service_ports: bool,
     /// The service
     pub service: String,
-    /// The program and its arguments, in place of the service's own
+    /// The program and its arguments, instead of the service's own
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub command: Vec<String>,
 }
 
-/// Runs the command to its end, and ends with its exit code.
+/// Runs the command to completion and exits with its exit code.
 pub async fn run(
     args: &RunArgs,
     options: &FileOptions,
@@ -108,7 +108,7 @@ pub async fn run(
     ended.unwrap_or(Ok(Exit::Interrupted))
 }
 
-/// Prints what the command writes until it has ended.
+/// Prints the command's output until it has ended.
 async fn attend(job: &ServiceKey, context: &mut Context) -> Result<Exit, Failure> {
     let begun = loop {
         match newest(job, context).await? {
@@ -139,7 +139,7 @@ async fn attend(job: &ServiceKey, context: &mut Context) -> Result<Exit, Failure
             }
         }
     };
-    // Its last lines may have been on their way.
+    // The last lines may still have been in transit.
     query.follow = false;
     let mut lines = context.client.logs(&replicas, &query).await?;
     let mut known = shown;
@@ -161,7 +161,7 @@ async fn newest(job: &ServiceKey, context: &Context) -> Result<Option<JobRun>, F
     Ok(jobs.pop().and_then(|mut job| job.runs.pop()))
 }
 
-/// Returns how many lines of the command it was.
+/// Prints a record. Returns how many lines of the command's output it held (0 or 1).
 fn print(record: &LogRecord, context: &mut Context) -> Result<usize, Failure> {
     match record {
         LogRecord::Line { text, .. } => {

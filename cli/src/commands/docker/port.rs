@@ -8,7 +8,7 @@ use super::{Words, words};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin port`.
+/// Arguments of `dunlin port`.
 #[derive(Debug, Args)]
 pub struct PortArgs {
     /// The service
@@ -63,7 +63,7 @@ pub async fn run(args: &PortArgs, context: &mut Context) -> Result<Exit, Failure
     Ok(Exit::Ok)
 }
 
-/// A port of replicas, and where hosts have it, as Docker writes them.
+/// Pairs a container port with each address where it is published, in Docker's format.
 fn places(port: &PortSpec) -> Vec<(String, String)> {
     let protocol = match port.protocol {
         Protocol::Tcp => "tcp",

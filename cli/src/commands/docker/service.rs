@@ -1,4 +1,4 @@
-//! `dunlin service`: the words of `docker service`.
+//! `dunlin service`: accepts the syntax of `docker service`.
 
 use clap::{Args, Subcommand};
 use dunlin_api::{DeployRequest, DeployService, Exit, ImageLook, ImageQuestion};
@@ -12,15 +12,15 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
 
-/// Words of `dunlin service`.
+/// Arguments of `dunlin service`.
 #[derive(Debug, Args)]
 pub struct ServiceArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: ServiceCommand,
 }
 
-/// What to do with services.
+/// Subcommands for services.
 #[derive(Debug, Subcommand)]
 pub enum ServiceCommand {
     /// List the services (`dunlin ls`)
@@ -28,7 +28,7 @@ pub enum ServiceCommand {
     Ls(ls::LsArgs),
     /// List the replicas of a service (`dunlin ps`)
     Ps(ps::PsArgs),
-    /// Show what replicas write (`dunlin logs`)
+    /// Show the logs of replicas (`dunlin logs`)
     Logs(logs::LogsArgs),
     /// Show services in full (`dunlin inspect`)
     Inspect(inspect::InspectArgs),
@@ -36,16 +36,16 @@ pub enum ServiceCommand {
     Scale(scale::ScaleArgs),
     /// Create a service without a file (`dunlin run`)
     Create(Box<create::RunArgs>),
-    /// Give a service another image, or start it again
+    /// Change a service's image, or restart it
     Update(UpdateArgs),
-    /// Go back to an earlier specification (`dunlin rollback`)
+    /// Return to an earlier revision (`dunlin rollback`)
     Rollback(rollout::RollbackArgs),
     /// Remove services (`dunlin rm`)
     #[command(visible_alias = "remove")]
     Rm(rm::RmArgs),
 }
 
-/// Words of `dunlin service update`.
+/// Arguments of `dunlin service update`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Anything else is changed in the Compose file, and deployed with `dunlin deploy`. The next deploy of a file that still
@@ -57,13 +57,13 @@ pub struct UpdateArgs {
     /// The new number of replicas
     #[arg(long, value_name = "N")]
     pub replicas: Option<u32>,
-    /// Restart it although nothing has changed (`dunlin restart`)
+    /// Restart the service even if nothing has changed (`dunlin restart`)
     #[arg(long)]
     pub force: bool,
-    /// Data.
+    /// Confirmation of shared volumes.
     #[command(flatten)]
     pub share: ShareArgs,
-    /// Waiting.
+    /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
     /// The service
@@ -106,7 +106,7 @@ impl UpdateArgs {
             line.push(format!("{}={replicas}", self.service));
             line
         });
-        // A new image has started it anew already.
+        // A new image has already restarted the service.
         let restart = (self.force && self.image.is_none()).then(|| {
             let mut line = words(["restart", "--no-pull"], &wait);
             line.push(self.service.clone());

@@ -1,4 +1,4 @@
-//! `dunlin stack`: the words of `docker stack`.
+//! `dunlin stack`: accepts the syntax of `docker stack`.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,18 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Words of `dunlin stack`.
+/// Arguments of `dunlin stack`.
 #[derive(Debug, Args)]
 pub struct StackArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: StackCommand,
 }
 
-/// What to do with projects.
+/// Subcommands for projects.
 #[derive(Debug, Subcommand)]
 pub enum StackCommand {
-    /// Create or change the services of a project (`dunlin deploy -p NAME`)
+    /// Create or update the services of a project (`dunlin deploy -p NAME`)
     #[command(visible_alias = "up")]
     Deploy(DeployArgs),
     /// Remove projects (`dunlin down NAME`)
@@ -39,19 +39,19 @@ pub enum StackCommand {
     Services(Name),
 }
 
-/// Words of `dunlin stack deploy`.
+/// Arguments of `dunlin stack deploy`.
 #[derive(Debug, Args)]
 pub struct DeployArgs {
     /// The Compose file
     #[arg(short = 'c', long, value_name = "FILE")]
     pub compose_file: Vec<String>,
-    /// Remove services that are not in the file any more
+    /// Remove services that are no longer in the file
     #[arg(long)]
     pub prune: bool,
-    /// Data.
+    /// Confirmation of shared volumes.
     #[command(flatten)]
     pub share: ShareArgs,
-    /// Has no effect: logins to registries are taken along
+    /// Has no effect: registry logins are always sent
     #[arg(long)]
     pub with_registry_auth: bool,
     /// Do not wait until the services are up

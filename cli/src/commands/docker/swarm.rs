@@ -1,4 +1,4 @@
-//! `dunlin swarm`: the words of `docker swarm`.
+//! `dunlin swarm`: accepts the syntax of `docker swarm`.
 
 use clap::{Args, Subcommand, ValueEnum};
 use dunlin_api::Exit;
@@ -9,45 +9,45 @@ use crate::commands::{join, leave};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin swarm`.
+/// Arguments of `dunlin swarm`.
 #[derive(Debug, Args)]
 pub struct SwarmArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     pub command: SwarmCommand,
 }
 
-/// What to do with the cluster.
+/// Subcommands for the cluster.
 #[derive(Debug, Subcommand)]
 pub enum SwarmCommand {
-    /// Say how others join: a daemon alone is a cluster already
+    /// Show how other hosts join: a single daemon is already a cluster
     Init,
     /// Join a cluster (`dunlin join`)
     Join(JoinArgs),
-    /// Print a ticket with which others join (`dunlin ticket`)
+    /// Print a ticket that lets other hosts join (`dunlin ticket`)
     JoinToken(TokenArgs),
     /// Take this node out of its cluster (`dunlin leave`)
     Leave(LeaveArgs),
 }
 
-/// Words of `dunlin swarm join`.
+/// Arguments of `dunlin swarm join`.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
     /// The ticket
     #[arg(long, value_name = "TICKET")]
     pub token: String,
-    /// Has no effect: the ticket says where members are
+    /// Has no effect: the ticket contains the members' addresses
     #[arg(value_name = "HOST:PORT")]
     pub address: Option<String>,
 }
 
-/// Words of `dunlin swarm join-token`.
+/// Arguments of `dunlin swarm join-token`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
     /// Print the ticket only
     #[arg(short, long)]
     pub quiet: bool,
-    /// What joins
+    /// The role of the joining node
     pub role: SwarmRole,
 }
 
@@ -56,7 +56,7 @@ pub struct TokenArgs {
 pub enum SwarmRole {
     /// A node that runs workloads
     Worker,
-    /// One that may also change services and let others in
+    /// A node that may also change services and add nodes
     Manager,
 }
 

@@ -1,4 +1,4 @@
-//! Docker's words against a daemon that notes what it is asked.
+//! Tests of the Docker-style commands against a mock daemon that records requests.
 
 use dunlin_api::fake::{Answer, FakeDaemon};
 use dunlin_api::{ErrorBody, ErrorCode, Exit};

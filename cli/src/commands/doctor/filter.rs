@@ -1,11 +1,11 @@
-//! What a packet filter does with a packet that comes in, by what `iptables -S` says of it.
+//! Predicts the verdict for an incoming packet from the output of `iptables -S`.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use dunlin_state::model::Cidr;
 
-/// Chains that call each other deeper than this do so for ever.
+/// The deepest nesting of chains; anything deeper is taken as a loop.
 pub(super) const MAX_DEPTH: usize = 16;
 
 /// The first packet of a connection to this host.
@@ -28,7 +28,7 @@ pub(super) struct Filter {
 pub(super) enum Fate {
     Accepted,
     Dropped,
-    /// The chain that called this one goes on.
+    /// Evaluation continues in the calling chain.
     Returned,
 }
 
@@ -74,7 +74,7 @@ impl Filter {
                 "DROP" | "REJECT" => Fate::Dropped,
                 "RETURN" => return Fate::Returned,
                 other if self.chains.contains_key(other) => self.pass(other, packet, depth + 1),
-                // It counts, marks or logs.
+                // The target only counts, marks or logs.
                 _ => continue,
             };
             match fate {
@@ -86,8 +86,8 @@ impl Filter {
     }
 }
 
-/// Where a rule sends the packet, and whether it does not come back; `None` when it does not concern it, or
-/// asks for something that nobody can say beforehand.
+/// The rule's target, and whether it is a goto, which does not return. `None` if the rule does not match the packet or
+/// depends on something unpredictable.
 fn target<'a>(rule: &'a [String], packet: Packet<'_>) -> Option<(&'a str, bool)> {
     let mut words = rule.iter().map(String::as_str);
     let mut wanted = true;
@@ -154,7 +154,7 @@ fn has(ports: &str, port: u16) -> bool {
     number(first).is_some_and(|first| first <= port) && number(last).is_some_and(|l| port <= l)
 }
 
-/// The words of a line, of which quotes hold some together.
+/// Splits a line into words, respecting double quotes.
 fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quoted) = (Vec::new(), String::new(), false);
     let mut letters = line.chars();

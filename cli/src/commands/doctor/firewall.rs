@@ -1,5 +1,5 @@
-//! Whether this host's packet filter lets in what Dunlin answers: names and services for containers, other
-//! members, and published ports. With Docker alone published ports pass by such rules, so nobody has any.
+//! Checks that this host's packet filter admits Dunlin's traffic: DNS and services for containers, other members, and
+//! published ports. Docker's own published ports bypass these rules, so hosts usually have no rules for them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,10 +14,10 @@ use super::filter::{Filter, Packet};
 use super::managers::{Step, Tools};
 use super::nft::Ruleset;
 
-/// An address that stands for anybody outside (RFC 5737).
+/// An address that stands for any external client (RFC 5737).
 const ANY_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 
-/// The device of Docker's usual network, and what the names of the others begin with.
+/// The device of Docker's default network, and the name pattern of its other networks' devices.
 const OF_ENGINES: [&str; 2] = ["docker0", "br-+"];
 
 /// The comment of the daemon's rule where the kernel cannot distinguish services from other programs.
@@ -26,8 +26,7 @@ const WIDE: &str = "dunlin: to all programs of this host";
 /// Incoming traffic that the firewall must allow.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
-    /// Containers reach the virtual addresses of services, of which this is the first: there names are
-    /// answered.
+    /// Containers reach the virtual addresses of services. This is the first address, where DNS is served.
     Services(Ipv4Addr, &'static str),
     Port {
         protocol: &'static str,
@@ -36,23 +35,23 @@ pub(super) enum Need {
     },
 }
 
-/// The rules of this host. A packet has to pass all of them.
+/// The firewall rules of this host. A packet must pass all of them.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     pub(super) iptables: Filter,
     pub(super) native: Ruleset,
-    /// Whether containers reach more than services.
+    /// Whether containers can also reach programs other than services.
     pub(super) is_wide: bool,
 }
 
-/// What is kept out, and the steps that let it in.
+/// The blocked traffic, and the steps that allow it.
 #[derive(Debug)]
 pub(super) struct Findings {
     missing: Vec<(Need, Vec<Step>)>,
     is_wide: bool,
 }
 
-/// Looks at the rules of this host; nothing when they cannot be read, as without root.
+/// Checks the rules of this host. `None` if they cannot be read, for example without root.
 pub(super) fn look(status: &NodeStatus, routes: &RouteList) -> Option<Findings> {
     let rules = Rules::read()?;
     Some(judge(&rules, &Tools::find(), needs(status, routes)))
@@ -61,7 +60,7 @@ pub(super) fn look(status: &NodeStatus, routes: &RouteList) -> Option<Findings> 
 impl Rules {
     fn read() -> Option<Self> {
         let iptables = output(&["iptables", "-w", "-S"]).ok();
-        // Its newer kind keeps its rules in tables of nftables.
+        // The `nf_tables` variant of iptables stores its rules in nftables tables.
         let version = output(&["iptables", "-V"]).unwrap_or_default();
         let is_shared = iptables.is_some() && version.contains("nf_tables");
         let native = output(&["nft", "-j", "list", "ruleset"]).ok();
@@ -156,7 +155,7 @@ fn exists(device: &str) -> bool {
 }
 
 impl Need {
-    /// The first packet of it; `outside` is the device that leads to others.
+    /// The first packet of this traffic; `outside` is the device that leads to other hosts.
     fn packet<'a>(&'a self, outside: &'a str) -> Packet<'a> {
         match self {
             Self::Services(first, device) => Packet {
@@ -251,7 +250,7 @@ impl Findings {
         Ok(done)
     }
 
-    /// Whether some of the rules last until the next boot only.
+    /// Whether some of the added rules are lost at the next boot.
     pub(super) fn are_lost_at_boot(&self) -> bool {
         self.missing
             .iter()

@@ -7,13 +7,13 @@ use std::net::Ipv4Addr;
 
 use super::firewall::{Need, output, range};
 
-/// Comment on each added rule, so that people recognise it.
+/// The comment on each added rule, so that users recognise it.
 const MARK: &str = "dunlin-doctor";
 
-/// What Debian's `nftables.service` loads.
+/// The file that Debian's `nftables.service` loads.
 const NFT_FILE: &str = "/etc/nftables.conf";
 
-/// Something that is done to let packets in.
+/// One action that opens the firewall.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     Run {
@@ -33,7 +33,7 @@ impl Step {
         }
     }
 
-    /// Takes in another one if the same call does both: `firewall-cmd` takes a second or more for each.
+    /// Merges another step into this one if a single call can do both: each `firewall-cmd` call takes a second or more.
     pub(super) fn absorb(&mut self, other: &Self) -> bool {
         let (Self::Run { words, .. }, Self::Run { words: more, .. }) = (self, other) else {
             return false;
@@ -88,15 +88,15 @@ impl fmt::Display for Step {
     }
 }
 
-/// The managers that are at work here.
+/// The firewall managers that are active on this host.
 #[derive(Debug, Default)]
 pub(super) struct Tools {
     pub(super) has_ufw: bool,
-    /// The zone of firewalld that the device to the outside is in, unless it is the usual one.
+    /// The firewalld zone of the external device, unless it is the default zone.
     pub(super) zone: Option<String>,
-    /// What [`NFT_FILE`] says, if it is there.
+    /// The content of [`NFT_FILE`], if it exists.
     pub(super) nft_file: String,
-    /// The device that leads to others.
+    /// The device that leads to other hosts.
     pub(super) device: Option<String>,
 }
 
@@ -121,7 +121,7 @@ impl Tools {
         self.device.as_deref().unwrap_or("eth0")
     }
 
-    /// Lets something through the rules of `iptables`.
+    /// The steps that allow the traffic in `iptables`.
     pub(super) fn open_iptables(&self, need: &Need) -> Vec<Step> {
         let step = match (need, self.has_ufw) {
             (Need::Services(first, device), true) => {
@@ -149,7 +149,7 @@ impl Tools {
         vec![step]
     }
 
-    /// Lets something through a chain of nftables: `inet filter input`.
+    /// The steps that allow the traffic in an nftables chain, such as `inet filter input`.
     pub(super) fn open_chain(&self, chain: &str, need: &Need) -> Vec<Step> {
         if chain.split(' ').nth(1) == Some("firewalld") {
             return self.open_firewalld(need);
@@ -170,7 +170,7 @@ impl Tools {
         steps
     }
 
-    /// Its rules of now and those that it loads are two lists.
+    /// firewalld keeps its runtime and permanent rules apart, so both are changed.
     fn open_firewalld(&self, need: &Need) -> Vec<Step> {
         let what = match need {
             Need::Services(first, _) => allow_to(*first),
@@ -194,7 +194,7 @@ fn allow_to(first: Ipv4Addr) -> String {
     format!("--add-rich-rule=rule family=ipv4 destination address={to} accept")
 }
 
-/// The device of the first default route, by `/proc/net/route`.
+/// The device of the first default route in `/proc/net/route`.
 fn way_out(routes: &str) -> Option<String> {
     let mut lines = routes.lines().skip(1);
     lines.find_map(|line| {

@@ -1,4 +1,4 @@
-//! What native nftables do with a packet that comes in, by what `nft -j list ruleset` says of them.
+//! Predicts the verdict for an incoming packet from the output of `nft -j list ruleset`.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,7 +18,7 @@ pub(super) struct Ruleset {
     sets: BTreeMap<String, Value>,
 }
 
-/// A part of a packet that a rule looks at.
+/// A packet field that a rule compares.
 #[derive(Debug, Clone, Copy)]
 enum Part<'a> {
     Word(&'a str),
@@ -27,7 +27,8 @@ enum Part<'a> {
 }
 
 impl Ruleset {
-    /// Reads the output of `nft -j list ruleset`, but not tables of `iptables`, which says itself what they hold.
+    /// Parses the output of `nft -j list ruleset`. Skips the tables of `iptables`, which are read through `iptables`
+    /// itself.
     pub(super) fn read(text: &str, is_of_iptables: impl Fn(&str) -> bool) -> Option<Self> {
         let all: Value = serde_json::from_str(text).ok()?;
         let mut ruleset = Self::default();
@@ -62,7 +63,7 @@ impl Ruleset {
         Some(ruleset)
     }
 
-    /// The chains that keep the packet out: each of them has to let it in.
+    /// The input chains that drop the packet; it must pass all of them.
     pub(super) fn refusing(&self, packet: Packet<'_>) -> Vec<&str> {
         let refuses = |(chain, drops): &&(String, bool)| match self.pass(chain, packet, 0) {
             Fate::Accepted => false,
@@ -87,7 +88,7 @@ impl Ruleset {
         Fate::Returned
     }
 
-    /// What a rule decides; `None` when the next one does.
+    /// The rule's verdict; `None` if evaluation continues with the next rule.
     fn follow(
         &self,
         rule: &[Value],
@@ -123,7 +124,7 @@ impl Ruleset {
                     let verdict = std::slice::from_ref(found?);
                     return self.follow(verdict, table, packet, depth);
                 }
-                // They decide nothing.
+                // These statements give no verdict.
                 "counter" | "log" | "limit" | "mangle" => {}
                 // The result depends on more than the packet, so the verdict is unknown.
                 _ => return None,
@@ -151,7 +152,7 @@ impl Ruleset {
         all.as_array()
     }
 
-    /// Whether a value of a rule is, or holds, that of the packet.
+    /// Whether a rule's value equals or contains the packet's field.
     fn has(&self, value: &Value, part: Part<'_>, table: &str) -> bool {
         if let Some(all) = self.elements(value, table) {
             return all.iter().any(|one| self.has(one, part, table));
@@ -176,7 +177,7 @@ impl Ruleset {
     }
 }
 
-/// Whether packets of IPv4 pass the tables of a family.
+/// Whether IPv4 packets pass through the tables of this family.
 fn is_of_ipv4(family: &str) -> bool {
     matches!(family, "ip" | "inet")
 }
@@ -266,7 +267,7 @@ mod tests {
         Ruleset::read(&text, |table| table == "ip filter").unwrap()
     }
 
-    /// As nftables 1.0.6 writes what people write.
+    /// A typical hand-written ruleset, as nftables 1.0.6 prints it.
     fn by_hand() -> Vec<Value> {
         let port = json!({"payload": {"protocol": "tcp", "field": "dport"}});
         let source = json!({"payload": {"protocol": "ip", "field": "saddr"}});

@@ -1,4 +1,4 @@
-//! `dunlin install --start`: a host that runs the daemon afterwards, or is as it was before.
+//! `dunlin install --start`: afterwards the host either runs the daemon or is unchanged.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt as _;
@@ -19,18 +19,18 @@ use crate::entry;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// How long a daemon may take to answer: it opens its state, and asks a container engine what runs.
+/// Timeout for the daemon to answer: it must open its state and ask the container engine for the running containers.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// Where the daemon writes to when no service manager takes its lines.
+/// The daemon's log file on hosts without a service manager.
 const LOG: &str = "/var/log/dunlin.log";
 
 /// Exists only if systemd manages the host's services (sd_booted(3)).
 const SYSTEMD: &str = "/run/systemd/system";
 
-/// Installs, starts the daemon, and joins where there is a ticket.
+/// Installs and starts the daemon, and joins a cluster if there is a ticket.
 pub(super) fn run(
     own: &Path,
     ticket: Option<&Ticket>,
@@ -45,7 +45,7 @@ pub(super) fn run(
     }
     let before = Before::look()?;
     let files = match before.packaged {
-        // Its program and its unit are there.
+        // The package has already installed the program and the unit.
         true => Vec::new(),
         false => install(Path::new("/"), None, own).inspect_err(|_failure| before.restore(&[]))?,
     };
@@ -83,9 +83,9 @@ pub(super) fn run(
     Ok(Exit::Ok)
 }
 
-/// What the host had before, so that a failure can be taken back.
+/// The host's earlier state, for undoing a failed installation.
 struct Before {
-    /// The program and the unit, each with its second name where there was one.
+    /// The paths of the program and the unit, each with its backup (a hard link) if the file existed.
     kept: Vec<(PathBuf, Option<PathBuf>)>,
     had_data: bool,
     packaged: bool,
@@ -98,7 +98,7 @@ impl Before {
         for file in [PROGRAM, UNIT_FILE] {
             let path = root.join(file);
             let second = path.with_extension("before");
-            // One that a crash has left is older than what is there.
+            // A backup left by a crash is older than the current file.
             let _none = fs::remove_file(&second);
             let second = match path.exists() {
                 true => {
@@ -121,7 +121,7 @@ impl Before {
         !self.packaged && self.kept.iter().all(|(_, second)| second.is_none())
     }
 
-    /// Makes the host what it was. What cannot be taken back is no second failure.
+    /// Restores the host's earlier state, as far as possible; errors are ignored.
     fn restore(&self, files: &[PathBuf]) {
         if self.is_new() {
             let _stopped = match Path::new(SYSTEMD).exists() {
@@ -162,7 +162,7 @@ async fn start(before: &Before, ticket: Option<&Ticket>) -> Result<Started, Fail
     if Path::new(SYSTEMD).exists() {
         systemctl(&["daemon-reload"])?;
         systemctl(&["enable", "--quiet", "dunlin.service"])?;
-        // A daemon that fails at first is started again, and may answer yet.
+        // systemd restarts a daemon that fails at first, so it may still answer.
         let _tried = systemctl(&["restart", "dunlin.service"]);
     } else {
         stop().await?;
@@ -209,7 +209,7 @@ fn systemctl(words: &[&str]) -> Result<(), Failure> {
     }
 }
 
-/// Ends the daemon that runs here with no service manager, if there is one. Its replicas go on.
+/// Stops the daemon that runs here without a service manager, if any. Its replicas keep running.
 async fn stop() -> Result<(), Failure> {
     let Ok(status) = client().node().await else {
         return Ok(());

@@ -102,7 +102,7 @@ fn what_cannot_be_written_is_named() {
     );
 }
 
-/// The file is gone when the host boots, or is another one.
+/// The file may be gone or changed when the host boots, so the ticket itself is stored.
 #[test]
 fn a_file_stands_for_the_ticket_that_it_holds() {
     let root = tempfile::tempdir().unwrap();

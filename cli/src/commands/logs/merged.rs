@@ -1,5 +1,4 @@
-//! Lines of several services as one stream: in the order of their times, or while they are written in that of
-//! their coming.
+//! Merges the logs of several services into one stream: by timestamp, or in arrival order when following.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -21,7 +20,7 @@ pub(super) type Named = (String, bool, LogRecord);
 pub(super) struct Merged {
     sources: Vec<(Source, Option<LogRecord>)>,
     follow: bool,
-    /// Who is asked first, so that a chatty service silences no other.
+    /// The source to poll first; it rotates, so that a busy service cannot starve the others.
     turn: usize,
 }
 
@@ -61,7 +60,7 @@ impl Merged {
             .map(|record| (source.name.clone(), source.prefixed, record)))
     }
 
-    /// Whatever comes first. Nothing is lost of a stream whose wait is given up.
+    /// Returns the first record that is ready. Dropping the pending read of a stream loses no data.
     fn poll_any(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Named>, ClientError>> {
         let count = self.sources.len();
         let mut ended = Vec::new();
@@ -96,7 +95,7 @@ impl Merged {
     }
 }
 
-/// When a record belongs; what has no time is shown at once.
+/// A record's sort key; records without a time come first.
 fn time(record: &LogRecord) -> u64 {
     match record {
         LogRecord::Line { at, .. } => *at,

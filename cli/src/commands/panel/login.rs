@@ -13,19 +13,19 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::words;
 
-/// Words of `dunlin panel login`.
+/// Arguments of `dunlin panel login`.
 #[derive(Debug, Args)]
 pub struct LoginArgs {
     /// The provider, such as https://accounts.example.org; `off` for tickets only
     #[arg(value_name = "ISSUER")]
     pub issuer: String,
-    /// The id that the provider has given the panel. It may lead back to https://HOST/login/return
+    /// The client id that the provider gave the panel. Its redirect URI is https://HOST/login/return
     #[arg(long, value_name = "ID", default_value = "dunlin")]
     pub client: String,
-    /// A file with the secret that the provider has given it, if it did
+    /// A file with the client secret, if the provider gave one
     #[arg(long, value_name = "FILE")]
     pub secret: Option<std::path::PathBuf>,
-    /// The role of a mail address, of `group:NAME`, or of all addresses of a domain: ann@example.org=operator,
+    /// The role of an email address, of `group:NAME`, or of all addresses of a domain: ann@example.org=operator,
     /// @example.org=viewer
     #[arg(long, value_name = "WHO=ROLE", value_parser = words::pair)]
     pub allow: Vec<(String, String)>,

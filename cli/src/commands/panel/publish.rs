@@ -1,4 +1,4 @@
-//! `dunlin panel publish`: the panel by a host name, on every node.
+//! `dunlin panel publish`: serves the panel under a host name on every node.
 
 use clap::Args;
 use data_encoding::BASE64;
@@ -8,10 +8,10 @@ use dunlin_state::model::{ItemKey, ItemKind, PanelSite, is_host};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin panel publish`.
+/// Arguments of `dunlin panel publish`.
 #[derive(Debug, Args)]
 pub struct PublishArgs {
-    /// The host name, such as panel.example.org; it has to lead to one or several nodes
+    /// The host name, such as panel.example.org; it must resolve to one or more nodes
     #[arg(value_name = "HOST")]
     pub site: String,
 }
@@ -56,7 +56,7 @@ pub(super) async fn publish(args: &PublishArgs, context: &mut Context) -> Result
     Ok(Exit::Ok)
 }
 
-/// Where the panel is published now, if it is.
+/// Reads where the panel is published, if it is.
 pub(in crate::commands) async fn read(context: &Context) -> Result<Option<PanelSite>, Failure> {
     let item = match context.client.item(ItemKind::Config, &config()?).await {
         Ok(item) => item,

@@ -1,4 +1,5 @@
-//! The port for a browser of this computer. Who has the link gets a session, and their requests pass to the node.
+//! A local HTTP server for the browser. Opening the link starts a session, and that session's requests are forwarded to
+//! the node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,10 +18,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-/// Connections at a time. A browser has six.
+/// The most concurrent connections. A browser opens six.
 const MAX_CONNECTIONS: usize = 64;
 
-/// Bytes of a form. The largest is that of a Compose file.
+/// The maximum size of a form in bytes. The largest form carries a Compose file.
 const MAX_FORM: usize = 4 << 20;
 
 const HEADER_DEADLINE: Duration = Duration::from_secs(30);
@@ -28,10 +29,10 @@ const HEADER_DEADLINE: Duration = Duration::from_secs(30);
 /// The path of the link, before its secret.
 const ENTER: &str = "/enter/";
 
-/// The session as the node reads it.
+/// The name of the session cookie that the node reads.
 const SESSION: &str = "dunlin-panel";
 
-/// What of a browser's request the node reads.
+/// The request headers that are forwarded to the node.
 const PASSED: [HeaderName; 5] = [
     header::ACCEPT_ENCODING,
     header::CONTENT_TYPE,
@@ -42,10 +43,10 @@ const PASSED: [HeaderName; 5] = [
 
 type Answer = Response<BoxBody<Bytes, hyper::Error>>;
 
-/// Who is let in.
+/// The secrets that admit a browser.
 pub(super) struct Access {
     address: SocketAddr,
-    /// In the link; good for one session.
+    /// The secret in the link; valid for one session.
     key: String,
     is_used: AtomicBool,
     session: String,
@@ -65,12 +66,13 @@ impl Access {
         format!("http://{}{ENTER}{}", self.address, self.key)
     }
 
-    /// Cookies are the same for all ports of an address, so each has a name of its own.
+    /// The cookie's name. It includes the port, because browsers share cookies among all ports of a host.
     fn cookie(&self) -> String {
         format!("{SESSION}-{}", self.address.port())
     }
 
-    /// Whether the request has the session, and is meant for this address: the names of others can lead here too.
+    /// Whether the request has the session cookie and names this address as its host: foreign host names can resolve to
+    /// it too.
     fn knows(&self, headers: &HeaderMap) -> bool {
         let text = |name| {
             headers
@@ -88,7 +90,7 @@ impl Access {
         is_here && cookies.map(str::trim).any(|cookie| cookie == session)
     }
 
-    /// Turns the link into a session, once.
+    /// Exchanges the link for a session, only once.
     fn enter(&self, key: &str) -> Answer {
         if key != self.key || self.is_used.swap(true, Ordering::Relaxed) {
             return refusal(
@@ -122,7 +124,7 @@ pub(super) async fn serve(listener: TcpListener, access: Access, client: &Client
                 Ok((stream, _)) => {
                     connections.spawn(attend(TokioIo::new(stream), Arc::clone(&access), client.passage()));
                 }
-                // Out of descriptors: others have to end first.
+                // Out of file descriptors: wait for other connections to close.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
@@ -138,7 +140,7 @@ async fn attend(stream: TokioIo<tokio::net::TcpStream>, access: Arc<Access>, pas
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_DEADLINE)
         .serve_connection(stream, service);
-    // A browser may go at any time.
+    // The browser may disconnect at any time.
     let _ended = served.await;
 }
 
@@ -162,7 +164,7 @@ async fn pass(
     request: Request<Incoming>,
 ) -> Result<Response<Incoming>, Unpassed> {
     let (head, body) = request.into_parts();
-    // The first page has no path of its own below that of the panel.
+    // The start page is `/panel` itself, with no trailing slash.
     let path = match head.uri.path() {
         "/" => "",
         path => path,

@@ -1,4 +1,4 @@
-//! `dunlin ps --filter` and `--format`, in the words of `docker ps`.
+//! `dunlin ps --filter` and `--format`, with the syntax of `docker ps`.
 
 use std::str::FromStr;
 
@@ -39,7 +39,7 @@ const KEYS: &[(&str, Key)] = &[
     ("ancestor", Key::Image),
 ];
 
-/// How labels of Docker's own tools name services and projects.
+/// The labels that Docker's own tools use for services and projects.
 const LABELS: &[(&str, Key)] = &[
     ("com.docker.compose.service", Key::Service),
     ("com.docker.compose.project", Key::Project),
@@ -73,7 +73,7 @@ impl FromStr for Filter {
     }
 }
 
-/// Whether a replica is wanted: one filter of each key that is given has to hold, as with Docker.
+/// Whether a replica passes the filters: as in Docker, at least one filter of each given key must match.
 pub(super) fn is_chosen(
     filters: &[Filter],
     replica: &Replica,
@@ -114,7 +114,7 @@ fn project<'r>(replica: &'r Replica, service: Option<&'r ServiceSummary>) -> &'r
     }
 }
 
-/// The state of a container, in the words of Docker.
+/// The replica's state under Docker's names for container states.
 fn state(replica: &Replica) -> &'static str {
     match (replica.node_state, replica.phase) {
         (NodeState::Down | NodeState::Left, _) => "dead",
@@ -135,7 +135,7 @@ fn health(replica: &Replica) -> &'static str {
     }
 }
 
-/// A replica with the fields that templates for `docker ps` name.
+/// Describes a replica with the fields that `docker ps` templates use.
 pub(super) fn described(
     replica: &Replica,
     service: Option<&ServiceSummary>,

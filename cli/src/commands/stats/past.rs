@@ -1,4 +1,4 @@
-//! What was used since some time: who used most, and disks that fill up.
+//! Shows past resource usage: the heaviest users, and disks that are filling up.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::output::{Cell, Table, Tone, size};
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Disks that are full within this time are pointed out.
+/// Disks that will be full within this time are pointed out.
 const SOON_MS: u64 = 7 * 24 * HOUR_MS;
 
 pub(super) fn print(records: &[StatsRecord], context: &mut Context) -> Result<(), Failure> {
@@ -58,7 +58,7 @@ pub(super) fn print(records: &[StatsRecord], context: &mut Context) -> Result<()
     Ok(())
 }
 
-/// Replicas, those first that have used most.
+/// The table of replicas, heaviest users first.
 fn replicas(records: &[StatsRecord], context: &Context) -> Table {
     let mut rows = Vec::new();
     for record in records {
@@ -104,7 +104,7 @@ fn replicas(records: &[StatsRecord], context: &Context) -> Table {
     table
 }
 
-/// Nodes, the busiest first.
+/// The table of nodes, busiest first.
 fn hosts(records: &[StatsRecord]) -> Table {
     let mut rows = Vec::new();
     for record in records {
@@ -146,7 +146,7 @@ fn hosts(records: &[StatsRecord]) -> Table {
     table
 }
 
-/// What all replicas of a service have used together.
+/// The total usage of a service's replicas.
 #[derive(Default)]
 struct Service {
     cpu_millis: u64,
@@ -155,7 +155,7 @@ struct Service {
     requests: u64,
 }
 
-/// Services over all nodes, those first that have used most.
+/// The table of services, summed over all nodes, heaviest users first.
 fn services(records: &[StatsRecord], context: &Context) -> Table {
     let mut sums: BTreeMap<&ServiceKey, Service> = BTreeMap::new();
     for record in records {
@@ -198,7 +198,7 @@ fn services(records: &[StatsRecord], context: &Context) -> Table {
     table
 }
 
-/// Values as a curve of text, from nothing to the largest of them.
+/// Draws values as a sparkline, scaled from zero to the largest.
 fn curve(values: &[u64]) -> String {
     const STEPS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let most = values.iter().max().copied().unwrap_or(0).max(1);

@@ -1,4 +1,4 @@
-//! Commands that only ask.
+//! Tests of read-only commands.
 
 use super::*;
 
@@ -100,7 +100,7 @@ web    default  replicated      2/3 (auto 1..10)  nginx:1.27  -      0123456789a
 clock  shop     replicated-job  stopped           date -u     -      0123456789ab
 "
     );
-    // Other commands find these names again.
+    // Other commands accept these names.
     let ran = answered(&list, &["ls", "-q"]).await;
     assert_eq!(ran.out, "blog/web\ndefault/web\nshop/clock\n");
 }

@@ -23,7 +23,7 @@ fn progress(name: &str, ready: u32, wanted: u32) -> ServiceProgress {
     }
 }
 
-/// A daemon that takes every change, and whose services get one replica more per question.
+/// A daemon that accepts every change; its services gain one replica with each poll.
 fn growing(wanted: u32) -> FakeDaemon {
     let asked = AtomicU32::new(0);
     FakeDaemon::start(move |request| {
@@ -104,7 +104,7 @@ async fn deploy_can_be_left_alone_or_tried_dry() {
     assert_eq!(daemon.asked(), []);
 }
 
-/// Takes at most so many services at a time, none of them called `bad`.
+/// A daemon that accepts at most `most` services per request, and none named `bad`.
 fn narrow(most: usize) -> FakeDaemon {
     FakeDaemon::start(move |request| {
         if looks_up(&request.line) {
@@ -145,7 +145,7 @@ async fn a_large_deploy_goes_in_several_changes() {
     assert_eq!(ran.exit, Exit::Refused, "{}", ran.err);
     let message = "200 of 251 services are deployed, the others not";
     assert!(ran.err.contains(message), "{}", ran.err);
-    // Nothing smaller than one service can be tried.
+    // A request with a single service cannot be split further.
     let ran = dunlin(&narrow(0), &["deploy", &path, "-d"]).await;
     assert!(ran.err.contains("too large"), "{}", ran.err);
 }
@@ -361,7 +361,7 @@ async fn rm_and_stop_print_names() {
     let ran = dunlin(&daemon, &["stop", "web", "--json"]).await;
     let json: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
     assert_eq!(json["stopped"][0], "web");
-    // Many go in few requests.
+    // Many services are removed in few requests.
     let daemon = nameless(|_| Answer::json(&ChangeResponse { changed: true }));
     let names: Vec<String> = (0..250).map(|n| format!("s{n}")).collect();
     let mut words = vec!["rm", "--detach"];
@@ -411,7 +411,7 @@ async fn drain_waits_until_the_node_is_empty() {
         let count = left.load(Ordering::Relaxed);
         left.store(count.saturating_sub(1), Ordering::Relaxed);
         let n1 = node("n1", 1);
-        // A job that was done there is remembered there.
+        // A finished job stays listed on its node.
         let mut done = replica(9, &n1);
         done.phase = Phase::Completed;
         let running = (0..count).map(|slot| replica(slot, &n1));

@@ -7,7 +7,7 @@ fn known(services: &'static [&'static str]) -> FakeDaemon {
     answering(services, || Answer::json(&ChangeResponse { changed: true }))
 }
 
-/// The same with one answer to everything else.
+/// Like [`known`], with one answer to all other requests.
 fn answering(services: &'static [&'static str], answer: fn() -> Answer) -> FakeDaemon {
     fake(move |line| {
         if !looks_up(line) {
@@ -46,7 +46,7 @@ async fn plain_names_are_looked_up_in_all_namespaces() {
     assert_eq!(line, "POST /v1/services/blog/web/stop");
     let line = first_line(&daemon, &["-n", "blog", "stop", "--detach", "web"]).await;
     assert_eq!(line, "POST /v1/services/blog/web/stop");
-    // What is not there is asked for as ever, so that the daemon says what comes near.
+    // An unknown name is sent anyway, so that the daemon can suggest similar ones.
     let line = first_line(&daemon, &["stop", "--detach", "other"]).await;
     assert_eq!(line, "POST /v1/services/default/other/stop");
     let line = first_line(&daemon, &["stop", "--detach", "my_app/web"]).await;
@@ -121,7 +121,7 @@ async fn slips_are_answered_with_the_names_that_are_near() {
         let said = format!("dunlin: no service is named '{name}'\n  hint: did you mean {meant}\n");
         assert_eq!(ran.err, said);
     }
-    // Of several names, one that is unknown keeps the others from being used.
+    // If one of several names is unknown, none of them is acted on.
     let daemon = answering(&["shop/api", "shop/web"], missing);
     let ran = dunlin(&daemon, &["rm", "api", "wbe"]).await;
     assert!(ran.err.contains("did you mean 'shop/web'?"), "{}", ran.err);

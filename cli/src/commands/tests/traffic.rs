@@ -1,4 +1,4 @@
-//! What is shown of connections.
+//! Tests of the output about routes and connections.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The words alone.
+//! Tests of argument parsing alone.
 
 use clap::Parser;
 

@@ -1,4 +1,4 @@
-//! Words of `dunlin up` about images.
+//! The image options of `dunlin up`.
 
 use std::time::Duration;
 
@@ -8,19 +8,19 @@ use dunlin_node::runtime::ImageSettings;
 
 use crate::words;
 
-/// Least bytes a second between nodes: with fewer a piece takes so long that the other side gives up.
+/// The lowest rate between nodes in bytes per second: below it, a chunk takes so long that the receiver times out.
 const MIN_RATE: u64 = 64 * 1024;
 
 /// How images are kept and shared.
 #[derive(Debug, Args)]
 pub struct ImageArgs {
-    /// Keep the images that Dunlin has brought so long after nothing needs them any more [default: 7d]
+    /// How long to keep the images that Dunlin fetched after their last use [default: 7d]
     #[arg(long, value_name = "TIME", value_parser = words::duration)]
     pub keep_images: Option<Duration>,
-    /// Remove them sooner when the disk of the container engine is so full [default: 85%]
+    /// Remove unused images sooner when the container engine's disk is this full [default: 85%]
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     pub keep_images_until: Option<u8>,
-    /// Send images to other nodes with at most so many bytes a second in all, such as 20mb
+    /// Limit the total bytes per second for sending images to other nodes, such as 20mb
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub image_rate: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! A file that an archive is written to. Until the archive is whole, what had this name before stays.
+//! The output file of an export. An existing file is replaced only once the archive is complete.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -7,20 +7,20 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 
-/// Added to the name while the archive comes. It is always the same, so that exports which were killed leave
-/// one such file, and the next one uses it.
+/// The suffix of the temporary file. It is fixed, so that killed exports leave at most one such file, which the next
+/// export reuses.
 const PART: &str = ".part";
 
 pub(super) struct Backup {
-    /// Absent for a device or a pipe, which is written to as it is.
+    /// The temporary file; `None` for a device or a pipe, which is written to directly.
     part: Option<PathBuf>,
     path: PathBuf,
 }
 
 impl Backup {
-    /// Opens what the archive is to be written to, readable by its owner alone.
+    /// Opens the output file, readable only by its owner.
     pub(super) fn create(path: &Path) -> io::Result<(Self, File)> {
-        // A link stays, and what it leads to is replaced.
+        // A symlink stays, and its target is replaced.
         let path = fs::canonicalize(path).unwrap_or_else(|_absent| path.to_owned());
         let is_special = fs::metadata(&path).is_ok_and(|found| !found.is_file());
         if is_special {
@@ -43,7 +43,7 @@ impl Backup {
         Ok((Self { part, path }, file))
     }
 
-    /// The archive is whole: it takes the place of what had the name.
+    /// Moves the complete archive into place.
     pub(super) fn keep(mut self, file: &File) -> io::Result<()> {
         let Some(part) = &self.part else {
             return Ok(());
@@ -61,7 +61,7 @@ impl Backup {
 impl Drop for Backup {
     fn drop(&mut self) {
         if let Some(part) = &self.part {
-            // What is left of it is used by the next export.
+            // If the removal fails, the next export reuses the file.
             let _left = fs::remove_file(part);
         }
     }

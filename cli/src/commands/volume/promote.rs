@@ -7,16 +7,16 @@ use super::VolumeName;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin volume promote`.
+/// Arguments of `dunlin volume promote`.
 #[derive(Debug, Args)]
 pub struct PromoteArgs {
     /// The volume
     #[command(flatten)]
     pub name: VolumeName,
-    /// The node whose copy counts from now on; the one with the newest by default
+    /// The node with the copy to use from now on; by default the node with the newest copy
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
-    /// Even if the node with the data answers; its changes since the copy are not used
+    /// Proceed even if the node with the data is reachable; its changes since the copy are not used
     #[arg(short, long)]
     pub force: bool,
 }

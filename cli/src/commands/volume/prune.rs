@@ -9,13 +9,13 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::prompt;
 
-/// Words of `dunlin volume prune`.
+/// Arguments of `dunlin volume prune`.
 #[derive(Debug, Args)]
 pub struct PruneArgs {
-    /// Volumes with a name too, not only those that replicas got because their image wants one
+    /// Also delete named volumes, not only the anonymous ones that images declare
     #[arg(short, long)]
     pub all: bool,
-    /// Delete without a question
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub force: bool,
 }
@@ -49,14 +49,14 @@ pub(super) async fn run(args: &PruneArgs, context: &mut Context) -> Result<Exit,
     }
     let args = RmArgs {
         node: None,
-        // It is the space that is wanted.
+        // The purpose of pruning is to free the space.
         now: true,
         volumes: names,
     };
     remove(&args, context).await
 }
 
-/// With the namespace, so that no other volume is meant.
+/// The volume's name with its namespace, so that it cannot match another volume.
 fn in_full(volume: &VolumeId) -> String {
     let text = volume.to_string();
     match text.contains('/') {
@@ -65,7 +65,7 @@ fn in_full(volume: &VolumeId) -> String {
     }
 }
 
-/// Files of bind mounts belong to their hosts.
+/// The files of bind mounts belong to their hosts and are never pruned.
 fn is_unused(volume: &Volume, with_named: bool) -> bool {
     volume.used_by.is_empty()
         && !volume.volume.is_files()

@@ -10,16 +10,16 @@ use crate::commands::backup;
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Words of `dunlin volume move`.
+/// Arguments of `dunlin volume move`.
 #[derive(Debug, Args)]
 pub struct MoveArgs {
-    /// The volume, or a project for all that its services use
+    /// The volume, or a project for all volumes that its services use
     #[arg(value_name = "VOLUME")]
     pub volume: String,
-    /// The node that gets it
+    /// The destination node
     #[arg(long, value_name = "NODE")]
     pub node: String,
-    /// Send at most this much a second while the services run, such as 20mb
+    /// Limit the bytes per second while the services run, such as 20mb
     #[arg(long, value_name = "SIZE", value_parser = units::bytes)]
     pub limit: Option<u64>,
 }
@@ -36,7 +36,7 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
     let mut all: Vec<VolumeMoved> = Vec::new();
     for volume in &volumes {
         let came_along = all.iter().any(|moved| moved.volumes.contains(volume));
-        // Where a single one is there, the daemon says so.
+        // For a single volume that is already there, the daemon reports that itself.
         if came_along || volumes.len() > 1 && is_there(volume) {
             continue;
         }
@@ -66,7 +66,7 @@ async fn relocate(
         node: args.node.clone(),
         limit: args.limit,
     };
-    // Kept to the end: a request that has ended gives the move up.
+    // The request stream must stay open: closing it aborts the move.
     let (_input, mut output) = context.client.move_volume(volume, &target).await?;
     let mut moved = Vec::new();
     loop {

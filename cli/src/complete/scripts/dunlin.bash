@@ -8,7 +8,7 @@ _dunlin() {
       return
     fi
     line=${line%%$'\t'*}
-    # Bash replaces only what stands after the equals sign.
+    # Bash replaces only the text after the equals sign.
     case ${COMP_WORDS[COMP_CWORD]} in --*=*) ;; *) [[ $line != --*=* ]] || line=${line#*=} ;; esac
     COMPREPLY+=("$line")
   done < <("${COMP_WORDS[0]}" __complete "${COMP_WORDS[@]:1:COMP_CWORD}" 2>/dev/null)

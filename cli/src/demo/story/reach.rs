@@ -1,4 +1,4 @@
-//! Asks every living daemon for the service by its name, and calls its published port.
+//! Resolves the service's name at every surviving daemon, and calls its published port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,11 +15,11 @@ use crate::demo::layout::Member;
 use crate::demo::resolve::{Resolved, name_of, name_of_slot, resolve};
 use crate::output::{Cell, Table, Tone};
 
-/// Calls through each daemon after each step: enough that its proxy comes to every replica of the
-/// usual demo, and over in some milliseconds.
+/// Calls through each daemon after each step: enough for its proxy to reach every replica of the default demo, and done
+/// in milliseconds.
 const CALLS: u32 = 8;
 
-/// Addresses of a name that are shown; more would break the table's lines.
+/// The most addresses shown for a name; more would break the table's lines.
 const SHOWN: usize = 3;
 
 /// How clients reach the services through one daemon.
@@ -37,8 +37,8 @@ struct Calls {
 }
 
 impl Story<'_, '_> {
-    /// Waits until the names of each living daemon give the replicas that run and no others, and
-    /// its published port is open; then calls that port and counts what is not answered.
+    /// Waits until each surviving daemon's DNS returns exactly the running replicas and its published port is open.
+    /// Then calls that port and counts the failures.
     pub(super) async fn reach(
         &mut self,
         service: &ServiceKey,
@@ -95,7 +95,7 @@ impl Story<'_, '_> {
     }
 }
 
-/// What the name gives at this daemon, once that is right and the published port is open.
+/// This daemon's DNS answer for the service, once it is correct and the published port is open.
 async fn stands_open(
     entry: &EntryPoint,
     client: &Client,
@@ -125,14 +125,13 @@ async fn stands_open(
     Ok(found)
 }
 
-/// Whether a name gives all of what it should, and nothing else: these targets, and an address of
-/// its own for each.
+/// Whether the DNS answer has exactly these targets, and one address for each.
 fn agrees(found: &Resolved, expected: &BTreeSet<(String, u16)>) -> bool {
     let whole = found.addresses.len() == expected.len() && found.targets == *expected;
     whole && !found.given.is_empty()
 }
 
-/// Calls through all daemons at a time, through each call by call.
+/// Calls through all daemons concurrently, and through each daemon sequentially.
 async fn call_all<'d>(entries: impl Iterator<Item = &'d EntryPoint>) -> BTreeMap<Member, Calls> {
     let mut running = JoinSet::new();
     for entry in entries {

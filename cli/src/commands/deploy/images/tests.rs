@@ -4,7 +4,7 @@ use dunlin_api::{DeployRequest, Exit, ImageList, ImagesRequest};
 use super::*;
 use crate::testing::dunlin;
 
-/// What the registry of a test says of every image.
+/// The mock registry's answer for every image.
 #[derive(Clone, Copy, PartialEq)]
 enum Registry {
     Has(&'static str),

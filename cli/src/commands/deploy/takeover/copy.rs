@@ -1,8 +1,8 @@
-//! The data of a volume of the engine or of a folder, into a volume of the cluster.
+//! Copies an engine volume or a folder into a cluster volume.
 //!
-//! `docker cp` gives what is in a container, running or not, as an archive. A container that mounts the
-//! data alone is made for it, without a program and never started: one of the project may have more
-//! mounted below that place.
+//! `docker cp` returns a container's files as an archive, whether or not it runs. The copy uses a helper container that
+//! mounts only the data, has no program and is never started. A container of the project would not do, because it may
+//! have other mounts below that path.
 
 use std::process::Stdio;
 use std::time::Instant;
@@ -27,7 +27,7 @@ const PIECE: usize = 32 * 1024;
 /// Where the helper container mounts the volume.
 const PLACE: &str = "/volume";
 
-/// Makes an image with nothing in it, and returns its id.
+/// Creates an empty image and returns its id.
 pub(super) async fn image() -> Result<String, Failure> {
     /// Two empty blocks end an archive.
     const EMPTY: [u8; 1024] = [0; 1024];
@@ -56,7 +56,7 @@ pub(super) async fn image() -> Result<String, Failure> {
     }
 }
 
-/// Removes the image, and the container of a copy that was given up.
+/// Removes the image, and any container left by an aborted copy.
 pub(super) async fn sweep(image: &str) -> Result<(), Failure> {
     let filter = format!("ancestor={image}");
     let left = docker(&["ps", "--all", "--quiet", "--filter", &filter]).await?;
@@ -106,7 +106,7 @@ async fn send(container: &str, one: &Move, context: &Context) -> Result<u64, Fai
         .map_err(|e| failed(&words, e))?;
     let mut ending = std::pin::pin!(end(&mut output));
     tokio::select! {
-        // It ends first only when it fails.
+        // The response ends first only on failure.
         ended = &mut ending => Ok(ended.map(|()| 0)?),
         fed = feed(&mut child, &mut input) => {
             let bytes = fed.map_err(|e| failed(&words, e))?;
@@ -116,8 +116,8 @@ async fn send(container: &str, one: &Move, context: &Context) -> Result<u64, Fai
     }
 }
 
-/// Sends the archive. Its end is sent only when the command has succeeded: a part of it could pass for the
-/// whole.
+/// Sends the archive. The end frame is sent only if the command succeeded; otherwise a truncated archive could be taken
+/// as complete.
 async fn feed(child: &mut Child, to: &mut ExecInput) -> std::io::Result<u64> {
     let mut from = child.stdout.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
     let mut buffer = vec![0; PIECE];
@@ -132,7 +132,7 @@ async fn feed(child: &mut Child, to: &mut ExecInput) -> std::io::Result<u64> {
             Ok(Err(error)) => return Err(error),
             Err(_elapsed) => ExecFrame::Ping,
         };
-        // If the node has stopped reading, its answer says why.
+        // If the node has stopped reading, its response says why.
         if !to.send(&frame).await {
             return Ok(bytes);
         }

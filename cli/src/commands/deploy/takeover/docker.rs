@@ -8,11 +8,11 @@ use tokio::process::Command;
 
 use crate::failure::Failure;
 
-/// Longest wait for the first answer: an engine on another host may not answer at all.
+/// Timeout of the first call: an engine on another host may not answer at all.
 const FIRST: Duration = Duration::from_secs(5);
 
-/// A call of the command, ended when it is dropped. It has a process group of its own, so that what a
-/// terminal sends when somebody presses Ctrl-C reaches this process alone.
+/// Prepares a `docker` process that is killed on drop. It has its own process group, so that Ctrl-C in the terminal
+/// reaches only this process.
 pub(super) fn command(words: &[&str]) -> Command {
     let mut command = Command::new("docker");
     command.args(words).process_group(0).kill_on_drop(true);
@@ -25,7 +25,7 @@ pub(super) async fn docker(words: &[&str]) -> Result<String, Failure> {
     answer(words, output.map_err(|e| failed(words, e))?)
 }
 
-/// The same for the first question. `None` when there is no such command, or no engine behind it.
+/// Like [`docker`], for the first call. `None` if there is no `docker` command or no engine behind it.
 pub(super) async fn first(words: &[&str]) -> Result<Option<String>, Failure> {
     let asked = command(words).stdin(Stdio::null()).output();
     let output = match tokio::time::timeout(FIRST, asked).await {

@@ -1,4 +1,4 @@
-//! What Docker Compose has of a project, and which volumes of the cluster its data belongs to.
+//! Finds a project's Docker Compose containers and volumes, and maps their data to cluster volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,15 +12,15 @@ use crate::failure::Failure;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Found {
-    /// In the order in which they are stopped: each step after those that need it.
+    /// Groups in stop order: a container stops after the containers that depend on it.
     pub(super) containers: Vec<Vec<Container>>,
-    /// Whether these are folders of services of the cluster, and Docker Compose has nothing here.
+    /// Whether the data is in folders of cluster services rather than in Docker Compose.
     pub(super) is_ours: bool,
     /// The services that write to these folders.
     pub(super) services: Vec<ServiceKey>,
     pub(super) moves: Vec<Move>,
-    /// Names of running containers that use these volumes and are not of the project, or of a stack of
-    /// Swarm, which would start them again.
+    /// Names of running containers that block the takeover: they use these volumes and belong to another project, or to
+    /// a Swarm stack, which would restart them.
     pub(super) others: Vec<String>,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Found {
 pub(super) struct Move {
     pub(super) to: VolumeId,
     pub(super) from: String,
-    /// Its name, or where it is if nobody has given it one.
+    /// The name to display; for an anonymous volume, its location.
     pub(super) shown: String,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Move {
 pub(super) struct Container {
     pub(super) id: String,
     pub(super) service: String,
-    /// From 1.
+    /// The container's number in its service, from 1.
     pub(super) number: u32,
     pub(super) running: bool,
     pub(super) restart: String,
@@ -62,7 +62,7 @@ impl Found {
         self.all().any(|container| container.running)
     }
 
-    /// Names what is copied.
+    /// Lists the data to copy, for messages.
     pub(super) fn data(&self) -> String {
         let names: Vec<&str> = self.moves.iter().map(|m| m.shown.as_str()).collect();
         names.join(", ")
@@ -84,7 +84,7 @@ impl Found {
     }
 }
 
-/// Asks the engine. `None` when it has nothing of the project, or there is none.
+/// Queries the engine. `None` if there is no engine or it has nothing of the project.
 pub(super) async fn find(
     project: &Project,
     context: &mut Context,
@@ -115,7 +115,7 @@ pub(super) async fn find(
     };
     let mut mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
     let volumes = match mounts.any(|mount| !mount.is_bind()) {
-        // Also those of containers that `docker compose down` has removed.
+        // Includes the volumes of containers that `docker compose down` has removed.
         true => docker(&["volume", "ls", "--quiet"]).await?,
         false => String::new(),
     };
@@ -218,7 +218,7 @@ pub(super) fn containers(text: &str) -> Result<Vec<Container>, Failure> {
         };
         Container {
             id: one.id,
-            // A command that somebody runs once has the volumes of its service, and none of its own that matter.
+            // A one-off container uses the volumes of its service, and has none of its own that matter.
             service: match label("oneoff").as_deref() {
                 Some("True") => String::new(),
                 Some(_) | None => label("service").unwrap_or_default(),
@@ -245,8 +245,8 @@ pub(super) fn place(target: &str) -> &str {
     }
 }
 
-/// Which data goes where: named volumes by their names, or by the place where a folder was, and those without one by
-/// container and place.
+/// Maps data to cluster volumes: named volumes by name or by the mount path that a folder had, anonymous volumes by
+/// container and mount path.
 pub(super) fn moves(
     project: &Project,
     docker_name: &str,
@@ -304,14 +304,14 @@ pub(super) fn slot(service: &ProjectService, number: u32) -> SlotId {
     SlotId {
         service: service.key.clone(),
         slot: match service.spec.mode {
-            // The data of a service for every node is named the same on each.
+            // A global service's volume has the same name on every node.
             Mode::Global => Slot::Node(NodeId::from_bytes([0; 32])),
             Mode::Replicated => Slot::Replica(number.saturating_sub(1)),
         },
     }
 }
 
-/// Orders containers so that what needs another one stops before it.
+/// Orders containers so that each stops before its dependencies.
 pub(super) fn steps(project: &Project, containers: Vec<Container>) -> Vec<Vec<Container>> {
     let mut left = containers;
     let mut steps = Vec::new();
@@ -327,7 +327,7 @@ pub(super) fn steps(project: &Project, containers: Vec<Container>) -> Vec<Vec<Co
         let is_needed = |container: &Container| needed.contains(container.service.as_str());
         let (later, now): (Vec<_>, Vec<_>) = left.into_iter().partition(is_needed);
         if now.is_empty() {
-            // A circle, which no Compose file has.
+            // A dependency cycle, which a valid Compose file cannot have.
             steps.push(later);
             break;
         }

@@ -1,7 +1,7 @@
-//! Folders of this host that have become volumes in the file.
+//! Finds folders of this host that the file has turned into volumes.
 //!
-//! `./postgres:/var/lib/postgresql/data` ties a database to one host, and `postgres:/var/lib/postgresql/data` can be
-//! backed up and moved. Without the files of the folder, the database would begin anew.
+//! `./postgres:/var/lib/postgresql/data` ties a database to one host, while `postgres:/var/lib/postgresql/data` can be
+//! backed up and moved. Without the folder's files, the database would start empty.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -15,7 +15,7 @@ use super::find::{Found, Move, place, slot};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// The folders that deployed services had in the place of new volumes, if they have files.
+/// Finds the non-empty folders that deployed services mount where the file now has new volumes.
 pub(super) fn find(
     project: &Project,
     snapshot: &Snapshot,
@@ -89,7 +89,7 @@ fn is_on(service: &KnownService, snapshot: &Snapshot) -> bool {
     })
 }
 
-/// Of a folder that may not be read, the engine knows what is in it.
+/// A folder that the user may not read counts as non-empty; the engine can read it.
 fn has_files(path: &Path) -> bool {
     match std::fs::read_dir(path) {
         Ok(mut entries) => entries.next().is_some(),

@@ -1,4 +1,4 @@
-//! An interruption must not leave a project that runs nowhere.
+//! Holds back signals during a takeover, so that an interrupt cannot leave the project running nowhere.
 
 use dunlin_api::Exit;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -37,7 +37,7 @@ impl Interrupts {
         }
     }
 
-    /// From now on this process ends as others do. Whoever waits for the deploy heeds Ctrl-C already.
+    /// Lets signals end the process again. The code that waits for the deploy handles Ctrl-C itself.
     pub(super) fn release(self) {
         let (mut terminate, mut hangup) = (self.terminate, self.hangup);
         tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! What is found, and where it goes. Whole takeovers are in `cli/tests/takeover.rs`.
+//! Tests of finding data and mapping it to volumes. Whole takeovers are tested in `cli/tests/takeover.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
