@@ -1,9 +1,8 @@
-//! Benchmarks: Dunlin beside other programs, in the same lab, in turn.
+//! Benchmarks that compare Dunlin with other programs in the same lab.
 //!
-//! `scripts/bench` builds a release, installs the others where it may, and starts the program
-//! `bench`. Each comparison makes its lab, repeats what it measures with Dunlin and with the other
-//! one after the other, and leaves its samples in `docs/benchmarks/results.json`. The page and the
-//! plots are made from that file.
+//! `scripts/bench` builds a release, installs the other programs where it can, and starts the program `bench`. Each
+//! comparison sets up its lab, repeatedly measures Dunlin and the other program in turn, and writes its samples to
+//! `docs/benchmarks/results.json`. The page and the plots are generated from that file.
 
 pub mod comparisons;
 mod containers;
@@ -27,9 +26,9 @@ pub struct Bench {
     /// Folder of the other compiled programs.
     pub built: PathBuf,
     pub root: PathBuf,
-    /// Samples that `scripts/soak` has left, instead of a run of it.
+    /// Samples from an earlier run of `scripts/soak`, to use instead of a new run.
     pub soak: Option<PathBuf>,
-    /// Few samples: enough to see that everything runs, and roughly where things stand.
+    /// Take few samples: enough for a smoke test and rough figures.
     pub quick: bool,
 }
 

@@ -1,10 +1,9 @@
-//! Hostile input: every decoder that sees bytes from another host, fed with what it should refuse.
+//! Fuzzes every decoder that reads bytes from another host.
 //!
-//! Each [`Target`] takes any bytes and must neither panic nor run long. Its corpus, under
-//! `fuzz/corpus/`, holds real encodings ([`seeds`]) and whatever was found to hurt. A test replays
-//! the corpora and mutates them the same way at each run ([`mutate`]); the binary `fuzz` does so for
-//! a given time; and `fuzz/` has one target of cargo-fuzz each, which runs the same
-//! functions guided by coverage.
+//! Each [`Target`] accepts arbitrary bytes and must neither panic nor run long. Its corpus, under `fuzz/corpus/`, holds
+//! real encodings ([`seeds`]) and the inputs that once caused failures. A test replays the corpora and mutates them
+//! deterministically ([`mutate`]); the binary `fuzz` does so for a given time; and `fuzz/` has one cargo-fuzz target
+//! for each, which runs the same functions guided by coverage.
 
 pub mod mutate;
 pub mod seeds;
@@ -18,8 +17,8 @@ pub fn target(name: &str) -> Option<&'static Target> {
     TARGETS.iter().find(|target| target.name == name)
 }
 
-/// Runs one input for cargo-fuzz, whose panic hook ends the process even for panics that the program
-/// contains on purpose (automerge's). One that is not contained still ends it.
+/// Runs one input for cargo-fuzz. The cargo-fuzz panic hook ends the process even for panics that the program catches
+/// on purpose (automerge's), so this replaces it. An uncaught panic still ends the process.
 pub fn run_contained(target: &Target, bytes: &[u8]) {
     static QUIET: std::sync::Once = std::sync::Once::new();
     QUIET.call_once(|| std::panic::set_hook(Box::new(|_contained| {})));

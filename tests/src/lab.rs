@@ -1,10 +1,9 @@
-//! Labs: real daemons, each in a network namespace of its own, looked at from outside.
+//! Labs: real daemons, each in its own network namespace, observed from outside.
 //!
-//! A lab needs root and Debian's iproute2. It makes a bridge and as many namespaces as it has
-//! hosts, all with names and addresses of its own, and removes them at the end, also after a
-//! failure. Labs of containers need Debian's docker.io and busybox-static too: each host has an
-//! engine of its own, and an image that is made on the spot. What a lab checks it sees through the API sockets, over the replicas' own ports and in the
-//! process table; it never looks into a daemon.
+//! A lab needs root and Debian's iproute2. It creates a bridge and one namespace per host, all with unique names and
+//! addresses, and removes them at the end, even after a failure. Container labs also need Debian's docker.io and
+//! busybox-static: each host has its own engine, and an image that is built on the spot. A lab observes only the API
+//! sockets, the replicas' ports and the process table, never a daemon's internals.
 
 mod authority;
 mod cost;
@@ -30,7 +29,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug)]
 pub struct Lab {
-    /// The hosts, the first one being where people ask when it does not matter.
+    /// The hosts. Requests go to the first one when the choice does not matter.
     pub hosts: Vec<Host>,
     pub network: Network,
     folder: PathBuf,
@@ -65,7 +64,7 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Starts a daemon on each host, of which none has data, and waits until all know each other.
+    /// Starts a daemon without data on each host, and waits until all know each other.
     pub async fn found(&mut self) -> Result<(), LabError> {
         self.hosts[0].start(None)?;
         let ticket = self.ticket().await?;
@@ -74,7 +73,7 @@ impl Lab {
             host.start(Some(&ticket))?;
         }
         for host in &self.hosts {
-            // Work goes only to nodes that have said what they are.
+            // Replicas are placed only on nodes that have published their register.
             eventually("every node knows all others", 20, async || {
                 Ok(host.knows_all(count).await)
             })
@@ -85,7 +84,7 @@ impl Lab {
 
     pub async fn ticket(&self) -> Result<String, LabError> {
         let client = self.hosts[0].client();
-        // Labs ask whichever node they like to deploy, to drain and to remove.
+        // Labs deploy, drain and remove through any node, so all nodes are admins.
         let request = dunlin_api::TicketRequest {
             role: Some("admin".to_owned()),
             uses: Some(0),
@@ -106,7 +105,7 @@ impl Lab {
         &self.folder
     }
 
-    /// Prints the end of each daemon's log, for the story of a failure.
+    /// Prints the end of each daemon's log, to help diagnose a failure.
     pub fn print_logs(&self) {
         for host in &self.hosts {
             eprintln!("--- the end of {}'s log", host.name());

@@ -1,5 +1,5 @@
-//! What tests the whole of Dunlin: hostile input for every decoder, labs with real daemons, benchmarks
-//! beside other programs, and (under `tests/`) the test of the architecture.
+//! System tests of Dunlin: hostile input for every decoder, labs with real daemons, benchmarks against other programs,
+//! and (under `tests/`) the architecture test.
 
 pub mod bench;
 pub mod fuzz;

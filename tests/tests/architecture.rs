@@ -1,9 +1,9 @@
-//! The shape of the project, as docs/ARCHITECTURE.md states it, checked against the manifests and
-//! the sources: who depends on whom, crates and the modules in them, where each heavy library is
-//! named, and that what decides has no clock, socket, thread or randomness of its own.
+//! Checks the architecture in docs/ARCHITECTURE.md against the manifests and the sources: the dependencies between
+//! crates and between modules, the places that use each heavy library, and that the decision logic has no clock,
+//! socket, thread or randomness of its own.
 //!
-//! The lists say what is true and not what might be: an arrow that nobody uses any more is a
-//! failure too, so that the lists can be read as the shape.
+//! The lists are exact. A listed dependency that is no longer used also fails the test, so the lists describe the real
+//! structure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -92,15 +92,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Which it uses in its tests besides. Those with features for tests name themselves again.
+/// Additional workspace crates that each crate uses in its tests. A crate with test-only features lists itself.
 const ALLOWED_IN_TESTS: &[(&str, &[&str])] = &[
     ("dunlin-api", &["dunlin-api"]),
     ("dunlin-node", &["dunlin-api"]),
     ("dunlin", &["dunlin-api", "dunlin-dns"]),
 ];
 
-/// The only crate that depends on each library with a job of its own, and the folders whose sources
-/// name it.
+/// For each special-purpose library, the only crate that depends on it and the folders that use it.
 const OWNERS: &[(&str, &str, &[&str])] = &[
     ("automerge", "dunlin-state", &["crdt-state/src/desired"]),
     ("foca", "dunlin-gossip", &["gossip/src/membership"]),
@@ -118,11 +117,10 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("maud", "dunlin-panel", &["node/panel/src"]),
 ];
 
-/// Which of its crate's other modules each module uses, tests left aside. Modules that are not named
-/// use none.
+/// The other modules of its crate that each module uses, excluding tests. Unlisted modules use none.
 const MODULES: &str = include_str!("architecture.txt");
 
-/// Where the sources of each crate are. Integration tests may name any library.
+/// The source folders of each crate. Integration tests may use any library.
 const CRATE_FOLDERS: &[&str] = &[
     "crdt-state/trust/src",
     "crdt-state/model/src",
@@ -144,7 +142,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "tests/src",
 ];
 
-/// Crates whose whole dependency tree must be free of anything that talks to the world.
+/// Crates that must have no I/O library anywhere in their dependency tree.
 const PURE_CRATES: &[&str] = &[
     "dunlin-trust",
     "dunlin-model",
@@ -307,7 +305,7 @@ fn sources_that_decide_name_no_clock_socket_or_chance() {
     }
 }
 
-/// The functions that docs/ARCHITECTURE.md says a deploy passes are where it says.
+/// The functions that docs/ARCHITECTURE.md lists for a deploy exist in the files that it names.
 #[test]
 fn a_deploy_passes_the_functions_that_are_named() {
     let text = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).expect("a readable page");
@@ -328,7 +326,7 @@ fn a_deploy_passes_the_functions_that_are_named() {
     assert!(seen > 20, "{seen} functions are named");
 }
 
-/// A deploy can be followed: to the stored change it passes few files, and none of them twice.
+/// A deploy is easy to follow: up to the stored change it passes through few files, and none twice.
 #[test]
 fn a_deploy_passes_few_files() {
     let text = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).expect("a readable page");
@@ -354,9 +352,9 @@ fn only_tests_and_comments_are_passed_over() {
     assert_eq!(named_modules(&shown, false), set(&["a", "b", "c"]));
 }
 
-/// What a file does, without comments and tests. Lines keep their numbers.
+/// A file's code without comments and tests. Lines keep their numbers.
 fn code(text: &str) -> String {
-    // Tests in the same file are its end; those elsewhere are only named.
+    // An inline test module is at the end of the file. Tests in other files are only declared here.
     let code = text.split("#[cfg(test)]\nmod tests {").next();
     let code = code.unwrap_or_default();
     let lines = code
@@ -365,7 +363,7 @@ fn code(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Whether a source names a library, and not merely something that ends as its name does.
+/// Whether a source names a library, and not merely an identifier with the same suffix.
 fn names(text: &str, word: &str) -> bool {
     let whole = |at: usize| {
         let before = text[..at].chars().next_back();
@@ -374,7 +372,7 @@ fn names(text: &str, word: &str) -> bool {
     text.match_indices(word).any(|(at, _)| whole(at))
 }
 
-/// The first names of all paths that begin at the crate's root.
+/// The first segments of all paths that begin at the crate's root.
 fn named_modules(code: &str, top: bool) -> BTreeSet<String> {
     let roots: &[&str] = if top {
         &["crate::", "super::"]
@@ -390,7 +388,7 @@ fn named_modules(code: &str, top: bool) -> BTreeSet<String> {
     found
 }
 
-/// The first name of a path, or of each path in a list of some.
+/// The first segment of a path, or of each path in a `{…}` list.
 fn first_names(path: &str) -> Vec<String> {
     let name = |text: &str| -> String {
         let letters = text.trim_start().chars();
@@ -467,7 +465,7 @@ fn assert_same(who: &str, used: &BTreeSet<String>, said: &BTreeSet<String>) {
     );
 }
 
-/// Each workspace crate with the names of its dependencies of a kind; the usual ones have none.
+/// Each workspace crate with the names of its dependencies of one kind. Normal dependencies have the kind `None`.
 fn manifests(kind: Option<&str>) -> Vec<(String, Vec<String>)> {
     let metadata = cargo(&[
         "metadata",

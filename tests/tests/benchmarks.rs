@@ -1,4 +1,4 @@
-//! That docs/benchmarks.md and its plots are made from the samples beside them, and from nothing else.
+//! Checks that docs/benchmarks.md and its plots are generated solely from the samples beside them.
 
 use std::collections::BTreeSet;
 use std::fs;

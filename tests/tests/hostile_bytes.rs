@@ -1,4 +1,4 @@
-//! Every decoder of remote bytes, over its corpus and the same mutations of it at each run.
+//! Runs every decoder of remote bytes over its corpus and over deterministic mutations of it.
 
 use dunlin_tests::fuzz::mutate::Mutator;
 use dunlin_tests::fuzz::{TARGETS, corpus, corpus_directory, seeds};

@@ -1,5 +1,4 @@
-//! The licences of all that is linked, against `deny.toml`; and that docs/security.md names no test
-//! that does not exist.
+//! Checks the licences of all linked crates against `deny.toml`, and that docs/security.md names only tests that exist.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,11 +18,11 @@ fn allowed() -> BTreeSet<String> {
     quoted.map(str::to_owned).collect()
 }
 
-/// Whether an SPDX expression can be met: one alternative of each part that has to hold.
+/// Whether the allowed licences satisfy an SPDX expression.
 fn is_met(expression: &str, allowed: &BTreeSet<String>) -> bool {
     let expression = expression.replace('/', " OR ");
     let flat = expression.replace(['(', ')'], " ");
-    // Enough for what crates write: AND of ORs, in parentheses, or OR of ANDs without.
+    // Handles the forms that crates use: an AND of parenthesised ORs, or an OR of ANDs without parentheses.
     let grouped = expression.contains('(');
     let (outer, inner) = if grouped {
         (" AND ", " OR ")
@@ -41,7 +40,7 @@ fn is_met(expression: &str, allowed: &BTreeSet<String>) -> bool {
 
 #[test]
 fn every_dependency_has_a_licence_that_is_allowed() {
-    // Of this platform only: what was built is there, the rest would have to be fetched.
+    // Only this platform's crates are available locally; the rest would have to be fetched.
     let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version=1", "--locked"])
@@ -87,7 +86,7 @@ fn expressions_are_read_as_they_are_meant() {
     }
 }
 
-/// Comments at tests say which promise of the security page would be broken without them.
+/// Marker comments on tests name the promise of the security page that each test protects.
 #[test]
 fn every_promise_of_the_security_page_has_a_test() {
     const MARK: &str = "// docs/security.md: ";

@@ -1,4 +1,4 @@
-//! The project as a whole: its shape, licences, and decoders of remote bytes.
+//! Tests of the project as a whole: its architecture, its licences, and its decoders of remote bytes.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 mod architecture;

@@ -1,4 +1,4 @@
-//! Who is notified when something is wrong: receivers, their addresses, and what they have heard of.
+//! Alert receivers, their addresses, and the alerts sent to them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,59 +9,59 @@ use thiserror::Error;
 
 use super::url::{BadUrl, Url};
 
-/// Receivers of alerts, and what is wrong now.
+/// Alert receivers and open alerts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AlertList {
-    /// By name.
+    /// Ordered by name.
     pub receivers: Vec<AlertReceiver>,
-    /// What receivers were notified of that is not solved yet.
+    /// Alerts that receivers were notified of and that are not resolved yet.
     pub open: Vec<OpenAlert>,
 }
 
-/// Somebody who gets messages.
+/// A destination for alert messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AlertReceiver {
     /// The secret that holds the address.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub secret: ItemKey,
-    /// Its name.
+    /// The receiver's name.
     pub name: String,
-    /// Messages are about this namespace only; about everything, when absent.
+    /// Limits alerts to this namespace. If absent, the receiver gets all alerts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// Its address without what is secret in it.
+    /// The address, with its secret parts removed.
     pub address: String,
-    /// Until when it gets no messages, in milliseconds since the Unix epoch.
+    /// When the silence ends, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_until: Option<u64>,
-    /// When the last message was written that it has got, or was to get.
+    /// When the last message for this receiver was written, delivered or not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<u64>,
-    /// Whether the last message did not reach it.
+    /// Whether delivery of the last message failed.
     #[serde(default)]
     pub failing: bool,
 }
 
-/// Something that is wrong.
+/// An unresolved alert.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OpenAlert {
     /// `RULE/SUBJECT`.
     pub name: String,
-    /// In a sentence.
+    /// A one-sentence description.
     pub text: String,
     /// When the message was written, in milliseconds since the Unix epoch.
     pub since: u64,
     /// The name of the receiver.
     pub receiver: String,
-    /// How far the message has come: `failed`, `sending` or `sent`.
+    /// Delivery status: `failed`, `sending` or `sent`.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub stage: NoticeStage,
 }
 
-/// When a receiver gets messages again.
+/// Silences a receiver for a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SilenceRequest {
@@ -69,10 +69,10 @@ pub struct SilenceRequest {
     pub for_ms: u64,
 }
 
-/// What kind of service takes the messages.
+/// The kind of service that receives the messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlertService {
-    /// Any program that takes JSON.
+    /// Any program that accepts JSON.
     Webhook,
     Ntfy,
     Slack,
@@ -93,7 +93,7 @@ impl AlertService {
         Self::Mail,
     ];
 
-    /// The word before an address that names it: `slack+https://…`.
+    /// The scheme prefix that selects this service, as in `slack+https://…`.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Webhook => "webhook",
@@ -107,7 +107,7 @@ impl AlertService {
     }
 }
 
-/// Where messages go: a service, and its URL. It is a secret as a whole, so it shows only its host.
+/// A notification service and its URL. The whole URL is a secret, so only the host is displayed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AlertAddress {
     pub service: AlertService,
@@ -141,12 +141,12 @@ impl FromStr for AlertAddress {
     }
 }
 
-/// The service that is named before the scheme, and the scheme.
+/// Splits a scheme such as `slack+https` into the service and the URL scheme.
 fn named(scheme: &str) -> Result<(Option<AlertService>, String), BadAlertAddress> {
     let known = |word: &str| AlertService::ALL.into_iter().find(|s| s.word() == word);
     let (service, scheme) = match scheme.split_once('+') {
         Some((word, scheme)) => (Some(known(word).ok_or(BadAlertAddress::Scheme)?), scheme),
-        // `ntfy://host/topic` is what its users know.
+        // Users of ntfy are used to `ntfy://host/topic`.
         None => match known(scheme) {
             Some(service) => (Some(service), "https"),
             None => (None, scheme),
@@ -203,14 +203,14 @@ impl AlertAddress {
         }
     }
 
-    /// Who gets the mail.
+    /// The mail recipients, from the `to` parameter.
     pub fn recipients(&self) -> Vec<String> {
         let to = self.url.query("to").unwrap_or_default();
         let all = to.split(',').map(|one| one.trim().to_owned());
         all.filter(|one| is_mail_address(one)).collect()
     }
 
-    /// From whom mail comes: the first recipient, when nobody says.
+    /// The mail sender: the `from` parameter, or else the first recipient.
     pub fn sender(&self) -> String {
         let from = self.url.query("from").filter(|from| is_mail_address(from));
         from.or_else(|| self.recipients().into_iter().next())
@@ -218,7 +218,7 @@ impl AlertAddress {
     }
 }
 
-/// Whether it can stand in a command of SMTP and a header as it is.
+/// Whether the address is safe to put unescaped into an SMTP command and a header.
 fn is_mail_address(text: &str) -> bool {
     let fine =
         |c: char| c.is_ascii_graphic() && !matches!(c, '<' | '>' | ',' | ';' | '"' | '(' | ')');
@@ -228,7 +228,7 @@ fn is_mail_address(text: &str) -> bool {
 }
 
 impl fmt::Display for AlertAddress {
-    /// What may be shown: neither path nor password, which are secrets for many services.
+    /// Omits the path and the password, which are secrets for many services.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.service {
             AlertService::Mail => write!(f, "mail to {}", self.recipients().join(", ")),

@@ -1,4 +1,4 @@
-//! When people are notified, besides what Dunlin finds wrong by itself.
+//! User-defined alert rules, which add to the built-in alerts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,15 +10,15 @@ use thiserror::Error;
 
 use super::metrics::parse_metrics;
 
-/// A rule of a person. It is a config, in the namespace of the receivers that hear of it.
+/// A user-defined rule. It is stored as a config in the namespace of the receivers that it notifies.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AlertRule {
     #[serde(flatten)]
     pub trigger: Trigger,
-    /// Of which service; of all, or of nodes, when absent.
+    /// The service to watch. If absent, the rule covers all services, or the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceKey>,
-    /// Milliseconds for which a figure has to be so.
+    /// Milliseconds for which the condition must hold.
     #[serde(default)]
     pub for_ms: u64,
 }
@@ -27,11 +27,11 @@ pub struct AlertRule {
 #[serde(rename_all = "snake_case")]
 pub enum Trigger {
     Figure(Comparison),
-    /// A regular expression that is found in a line of a log.
+    /// A regular expression to search for in log lines.
     Log(String),
 }
 
-/// A figure beyond a limit, as a person has written it: `cpu > 90%`.
+/// A threshold condition as the user wrote it: `cpu > 90%`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Comparison {
@@ -39,9 +39,9 @@ pub struct Comparison {
     pub figure: String,
     /// Labels that a metric must have.
     pub labels: BTreeMap<String, String>,
-    /// Whether more than the limit is too much, and not less too little.
+    /// Whether the rule fires above the limit rather than below it.
     pub above: bool,
-    /// In bytes, percent, or as metrics have it.
+    /// In bytes, in percent, or in the metric's own unit.
     pub limit: f64,
     pub unit: Unit,
 }
@@ -66,15 +66,15 @@ pub enum BadAlertRule {
 }
 
 impl AlertRule {
-    /// How the names of their configs begin.
+    /// Name prefix of the configs that hold rules.
     const PREFIX: &str = "alert-rule.";
 
-    /// The name that a person has given a rule, if this config is one.
+    /// The rule's name, if this config is a rule.
     pub fn name(config: &ItemKey) -> Option<&str> {
         config.name().strip_prefix(Self::PREFIX)
     }
 
-    /// The name of its config.
+    /// The name of the config that holds the rule `name`.
     pub fn config(name: &str) -> String {
         format!("{}{name}", Self::PREFIX)
     }
@@ -110,7 +110,7 @@ impl FromStr for Comparison {
 
     fn from_str(text: &str) -> Result<Self, BadAlertRule> {
         let bad = || BadAlertRule::Comparison(text.chars().take(80).collect());
-        // Values of labels may have signs in them.
+        // Label values may contain `<` and `>`.
         let labels = text.rfind('}').unwrap_or(0);
         let sign = text[labels..].find(['<', '>']).ok_or_else(bad)? + labels;
         let series = format!("{} 0", text[..sign].trim());

@@ -1,45 +1,45 @@
-//! Backups of volumes, and the places where they are.
+//! Volume backups and backup targets.
 
 use dunlin_model::{ServiceKey, VolumeId};
 use serde::{Deserialize, Serialize};
 
-/// A place with backups.
+/// A location that stores backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupTarget {
-    /// Its name in the cluster.
+    /// The target's name in the cluster.
     pub name: String,
-    /// As `restic` writes it, or `node:NAME`; without what opens it.
+    /// The address in `restic` syntax, or `node:NAME`, without credentials.
     pub address: String,
-    /// Whether the node that answers has what opens it.
+    /// Whether the answering node has the credentials for this target.
     pub opens_here: bool,
 }
 
-/// The places with backups, ordered by name.
+/// The backup targets, ordered by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupTargetList {
-    /// Each of them.
+    /// The targets.
     pub targets: Vec<BackupTarget>,
 }
 
-/// A new place for backups.
+/// A new backup target.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct BackupTargetRequest {
     /// `s3:https://HOST/BUCKET`, `sftp:USER@HOST:/FOLDER`, `rest:https://HOST/`, `/FOLDER` or `node:NAME`.
     pub address: String,
-    /// Opens the repository that is there. A new one gets a new passphrase unless there is one here.
+    /// The passphrase of an existing repository. If absent, a new repository gets a generated passphrase.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub passphrase: Option<String>,
     /// The id of an access key, or the user of a REST server.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub user: String,
-    /// The secret of that.
+    /// The secret of the access key, or the user's password.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub password: String,
-    /// The region of a bucket, where its host name does not say it.
+    /// The bucket's region, if its host name does not include it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub region: String,
 }
@@ -50,18 +50,18 @@ impl std::fmt::Debug for BackupTargetRequest {
     }
 }
 
-/// What became of a new place for backups.
+/// The result of adding a backup target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupTargetAdded {
-    /// Its name in the cluster.
+    /// The target's name in the cluster.
     pub name: String,
-    /// Where it is.
+    /// The target's address.
     pub address: String,
     /// The new passphrase. It is shown here and never again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passphrase: Option<String>,
-    /// Backups that are there already.
+    /// Number of backups that the target already holds.
     pub backups: usize,
 }
 
@@ -69,23 +69,23 @@ pub struct BackupTargetAdded {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Backup {
-    /// Which volume.
+    /// The volume that was backed up.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub volume: VolumeId,
-    /// Its id in the repository, for `restic` too.
+    /// The backup's id in the repository, also valid for `restic`.
     pub id: String,
-    /// The name of the place where it is.
+    /// The name of the target that holds the backup.
     pub target: String,
-    /// When it was made.
+    /// When the backup was made.
     pub at: u64,
-    /// When the schedule asked for it; absent when a person did.
+    /// The scheduled time; absent for a manual backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<u64>,
     /// Number of files.
     pub files: u64,
     /// Size of the files.
     pub bytes: u64,
-    /// What it has added to the repository.
+    /// Bytes that the backup added to the repository.
     pub added: u64,
 }
 
@@ -95,10 +95,10 @@ pub struct Backup {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct BackupQuery {
-    /// Only those of this volume, named `namespace/name`.
+    /// Only backups of this volume, named `namespace/name`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
-    /// Only those in this place.
+    /// Only backups in this target.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
 }
@@ -107,100 +107,100 @@ pub struct BackupQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupList {
-    /// Each of them.
+    /// The backups.
     pub backups: Vec<Backup>,
-    /// Why places could not be read, whose backups are missing here.
+    /// Errors from targets that could not be read. Their backups are missing from the list.
     pub faults: Vec<String>,
 }
 
-/// Where to save a volume.
+/// Selects the target for a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct BackupOrder {
-    /// The name of the place; not needed where there is one only.
+    /// The target's name; optional if there is only one target.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
 }
 
-/// How thoroughly to check a place with backups.
+/// How thoroughly to check a backup target.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct BackupCheck {
-    /// Whether to read every byte, and not only the lists.
+    /// Whether to read all data, not only the metadata.
     pub all: bool,
 }
 
-/// What a check has found.
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupChecked {
-    /// The name of the place.
+    /// The target's name.
     pub target: String,
-    /// What is wrong with it; nothing if it is in order.
+    /// The problems found; empty if the target is intact.
     pub faults: Vec<String>,
 }
 
-/// What to restore of a volume, and where.
+/// Selects the backup to restore and its destination.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct RestoreOrder {
-    /// The name of the place with the backup; all are searched by default.
+    /// The name of the target that holds the backup; all targets are searched by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// The id of the backup, or a unique beginning of it; the newest by default.
+    /// The backup's id or a unique prefix of it; the newest backup by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The newest backup that is not newer than this.
+    /// Selects the newest backup made at or before this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<u64>,
-    /// The node that gets the data; the one that has it, if it answers, or the one that is asked.
+    /// The node to restore to. Defaults to the node that has the volume if it is reachable, or else the answering node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// Only this file or folder of the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// The volume that gets the data, named `namespace/name`, if it is another one.
+    /// Another volume to restore into, named `namespace/name`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
 }
 
-/// What was restored.
+/// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RestoredVolume {
     /// The volume that has the data now.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub volume: VolumeId,
-    /// The node that has it.
+    /// The node that has the volume.
     pub node_name: String,
-    /// The backup that it is from.
+    /// The backup that was restored.
     pub backup: Backup,
     /// Files that were written.
     pub files: u64,
     /// Bytes that were written.
     pub bytes: u64,
-    /// The backup of what was there before, if only a part was restored.
+    /// A backup of the previous data, if only part of the volume was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Backup>,
-    /// Whether what was there before is kept for a day, and comes back with `dunlin rollback VOLUME`.
+    /// Whether the previous data is kept for a day, so that `dunlin rollback VOLUME` can restore it.
     #[serde(default)]
     pub kept: bool,
 }
 
-/// What a new cluster has taken over from a lost one.
+/// The state that a new cluster recovered from the backups of a lost cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Recovered {
     /// Services that were deployed.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub services: Vec<ServiceKey>,
-    /// Volumes that have their data again.
+    /// Volumes that were restored.
     pub volumes: Vec<RestoredVolume>,
     /// Number of secrets, configs and quotas.
     pub items: usize,

@@ -1,9 +1,9 @@
-//! The typed client: one method per route, over HTTP/1.1 on the node's Unix socket, or from another
-//! host over TLS.
+//! The typed client, with one method per route. It uses HTTP/1.1 on the node's Unix socket, or over TLS from another
+//! host.
 //!
-//! Every call opens its own connection, which on a Unix socket costs tens of microseconds and over
-//! TLS two round trips, so that there is no pool to go stale when the daemon restarts. Nothing waits for ever: connecting and
-//! answering have deadlines, and only a stream that follows may be silent for long.
+//! Every call opens its own connection, so there is no pool to go stale when the daemon restarts. A connection costs
+//! tens of microseconds on a Unix socket and two round trips over TLS. Connecting and waiting for a response have
+//! deadlines; only a followed stream may be idle for long.
 
 mod backups;
 mod connection;
@@ -46,11 +46,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// How long a call may take by default: a deploy waits for the node's disk, which on a worn SD
-    /// card can be seconds.
+    /// The default timeout of a call. A deploy waits for the node's disk, which can take seconds on a worn SD card.
     pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// A client of the node at `host`, such as `unix:///run/dunlin/api.sock`. Nothing is contacted.
+    /// Creates a client for the node at `host`, such as `unix:///run/dunlin/api.sock`. Does not connect yet.
     pub fn from_host(host: &str) -> Result<Self, ClientError> {
         Ok(Self::new(host.parse()?))
     }
@@ -64,7 +63,7 @@ impl Client {
         }
     }
 
-    /// The same with a key and a certificate, which nodes on other hosts ask for.
+    /// Adds a key and a certificate, which remote nodes require.
     #[must_use]
     pub fn with_credentials(mut self, credentials: Credentials) -> Self {
         self.credentials = Some(credentials);
@@ -96,7 +95,7 @@ impl Client {
         Ok(list.nodes)
     }
 
-    /// All nodes, and how the one that answers reaches them.
+    /// Lists all nodes, with their usage and the network path from the answering node to each.
     pub async fn nodes_and_paths(&self) -> Result<Vec<Node>, ClientError> {
         let query = NodeQuery {
             paths: true,
@@ -106,8 +105,7 @@ impl Client {
         Ok(list.nodes)
     }
 
-    /// Cordons, drains or re-activates a node, named by its id, a unique beginning of that, or its
-    /// name.
+    /// Cordons, drains or re-activates a node, given by id, unique id prefix or name.
     pub async fn set_availability(
         &self,
         node: &str,
@@ -127,7 +125,7 @@ impl Client {
         self.post(&path, request).await
     }
 
-    /// Changes what a member may do, and waits until it has heard of it.
+    /// Changes a member's role, and waits until the member has received the change.
     pub async fn set_role(
         &self,
         node: &str,
@@ -151,7 +149,7 @@ impl Client {
         self.post(routes::DEPLOY, request).await
     }
 
-    /// Deploys a Compose file from an archive of it and of the files that it names.
+    /// Deploys a Compose project from an archive of the Compose file and the files that it references.
     pub async fn deploy_project(
         &self,
         query: &ProjectQuery,
@@ -164,7 +162,7 @@ impl Client {
         serde_json::from_slice(&answer).map_err(|error| self.garbled(&error))
     }
 
-    /// What a deploy is decided on.
+    /// Returns the cluster state from which a deploy is planned.
     pub async fn snapshot(&self, query: &SnapshotQuery) -> Result<Snapshot, ClientError> {
         self.get(&with_query(routes::SNAPSHOT, query)).await
     }
@@ -196,8 +194,7 @@ impl Client {
         self.post(routes::REBALANCE, request).await
     }
 
-    /// Removes services, all or none.
-    /// Desired state with all secrets.
+    /// Exports the desired state, including all secrets.
     pub async fn state(&self) -> Result<SavedState, ClientError> {
         self.get(routes::STATE).await
     }
@@ -243,7 +240,7 @@ impl Client {
         self.scale_as(service, &request).await
     }
 
-    /// The same with all that can be said of it.
+    /// Scales a service, with all options of [`ScaleRequest`].
     pub async fn scale_as(
         &self,
         service: &ServiceKey,
@@ -283,7 +280,7 @@ impl Client {
         self.get(&routes::item(kind, key)).await
     }
 
-    /// Creates a secret or config, or gives it another content or labels.
+    /// Creates a secret or config, or updates its content or labels.
     pub async fn put_item(
         &self,
         kind: ItemKind,
@@ -303,12 +300,12 @@ impl Client {
         self.call("DELETE", &routes::item(kind, key), None).await
     }
 
-    /// Lists receivers of alerts, and what is wrong now.
+    /// Lists alert receivers and open alerts.
     pub async fn alerts(&self) -> Result<AlertList, ClientError> {
         self.get(routes::ALERTS).await
     }
 
-    /// Sends a message to the receiver whose address is in this secret.
+    /// Sends a test message to the receiver at the address in this secret.
     pub async fn test_alert(&self, secret: &ItemKey) -> Result<ChangeResponse, ClientError> {
         let path = routes::alert(routes::ALERT_TEST, secret);
         self.post(&path, &Empty {}).await
@@ -323,7 +320,7 @@ impl Client {
         self.post(&path, &request).await
     }
 
-    /// Sends a line to the target of logs whose address is in this secret.
+    /// Sends a test line to the log target at the address in this secret.
     pub async fn test_log_target(&self, secret: &ItemKey) -> Result<ChangeResponse, ClientError> {
         let path = routes::log_target(routes::LOG_TARGET_TEST, secret);
         self.post(&path, &Empty {}).await
@@ -354,7 +351,7 @@ impl Client {
         self.post(&path, &Empty {}).await
     }
 
-    /// Ends a run of a job, or keeps it from beginning.
+    /// Stops a run of a job, or prevents it from starting.
     pub async fn cancel_run(
         &self,
         job: &ServiceKey,
@@ -402,8 +399,8 @@ impl Client {
         self.stream(&with_query(&path, query)).await
     }
 
-    /// Runs a command beside a replica. The first frame of the output is [`ExecFrame::Started`];
-    /// the command ends when the output is dropped.
+    /// Runs a command in a replica's environment. The first output frame is [`ExecFrame::Started`]. Dropping the output
+    /// ends the command.
     pub async fn exec(
         &self,
         service: &ServiceKey,
@@ -429,7 +426,7 @@ impl Client {
         self.get(&with_query(routes::ROUTES, query)).await
     }
 
-    /// What the node counts, as Prometheus reads it; [`parse_metrics`] reads it too.
+    /// Returns the node's metrics in the Prometheus text format, which [`parse_metrics`] parses.
     pub async fn metrics(&self) -> Result<String, ClientError> {
         let bytes = self.bytes("GET", routes::METRICS, None).await?;
         String::from_utf8(bytes.into()).map_err(|error| self.garbled(&error))
@@ -462,8 +459,8 @@ impl Client {
         self.get(routes::DOCTOR).await
     }
 
-    /// Turns a ticket for a person into a certificate, with the key of the credentials. Answers
-    /// with the cluster's root key and the certificates that lead to the key, both verified.
+    /// Exchanges a user ticket for a certificate for the credentials' key. Returns the cluster's root key and the
+    /// certificate chain, both verified.
     pub async fn redeem(&self, ticket: &dunlin_trust::Ticket) -> Result<Redeemed, ClientError> {
         tokio::time::timeout(self.timeout, redeem::redeem(self, ticket))
             .await
@@ -526,6 +523,6 @@ impl Client {
     }
 }
 
-/// The body of requests that say all by their path: `{}`.
+/// The body of requests that have no parameters outside their path: `{}`.
 #[derive(Serialize)]
 struct Empty {}

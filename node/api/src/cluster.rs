@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::Maintenance;
 
-/// What software answers.
+/// The daemon's version and platform.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VersionInfo {
     /// Version of the daemon, by semantic versioning.
     pub version: String,
-    /// Version of this contract: `v1`.
+    /// Version of this API: `v1`.
     pub api: String,
     /// Operating system: `linux`.
     pub os: String,
@@ -25,7 +25,7 @@ pub struct VersionInfo {
 impl VersionInfo {
     pub const API: &'static str = "v1";
 
-    /// What a program of this version that runs here says of itself.
+    /// Version information for a program of this version on this host.
     pub fn of_this_host(version: &str) -> Self {
         let arch = match std::env::consts::ARCH {
             "x86_64" => "amd64",
@@ -41,11 +41,11 @@ impl VersionInfo {
     }
 }
 
-/// The node that answers, in detail.
+/// Detailed status of the answering node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeStatus {
-    /// Everything that other nodes can say of it too.
+    /// The information that other nodes also have about this node.
     pub node: Node,
     /// Identity of the cluster.
     pub cluster: String,
@@ -61,12 +61,12 @@ pub struct NodeStatus {
     pub uptime_ms: u64,
     /// Resident memory of the daemon in bytes.
     pub rss: u64,
-    /// Where it answers DNS queries, if it does.
+    /// The node's DNS server, if enabled.
     #[serde(default)]
     pub dns: Option<DnsStatus>,
     /// The desired-state document.
     pub document: DocumentStatus,
-    /// How much of everything there is.
+    /// Numbers of nodes, services, replicas and connections.
     pub counts: Counts,
     /// Whether an admin has removed this node from its cluster.
     #[serde(default)]
@@ -78,12 +78,12 @@ pub struct NodeStatus {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct DnsStatus {
-    /// Where it answers, over UDP and TCP.
+    /// Listen addresses, for UDP and TCP.
     pub addresses: Vec<String>,
     /// The domain of service names, such as `dunlin.internal`.
     pub suffix: String,
-    /// The address of the server as replicas here get it; absent when they get none,
-    /// because it answers on another port than 53 or on a loopback address only.
+    /// The server address given to replicas on this node. Absent if they get none, because the server listens on a port
+    /// other than 53 or only on loopback.
     pub for_replicas: Option<String>,
 }
 
@@ -92,22 +92,22 @@ pub struct DnsStatus {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct DocumentStatus {
-    /// Its identity: `epoch-root`, the same on all nodes that agree.
+    /// The document's id, `epoch-root`: the same on all nodes that agree.
     pub id: String,
     /// Digest of its newest changes: the same on all nodes that have the same state.
     pub heads: String,
-    /// Changes it holds.
+    /// Number of changes in the document.
     pub changes: u64,
 }
 
-/// How much of everything this node sees.
+/// Totals as this node sees them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct Counts {
-    /// Members that answer, this one included.
+    /// Members that are alive, including this node.
     pub alive: u32,
-    /// All members it remembers.
+    /// All known members.
     pub nodes: u32,
     /// Services.
     pub services: u32,
@@ -119,7 +119,7 @@ pub struct Counts {
     pub connections: u32,
 }
 
-/// What else to say of nodes.
+/// Optional details for the node list.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(default)]
@@ -128,7 +128,7 @@ pub struct NodeQuery {
     /// Measure how the answering node reaches the others, which takes up to a second.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paths: bool,
-    /// Ask the nodes what their hosts use now.
+    /// Ask the nodes for the current resource usage of their hosts.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub usage: bool,
 }
@@ -137,7 +137,7 @@ pub struct NodeQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodePath {
-    /// Where its datagrams come from. Behind NAT that is not its own address.
+    /// The source address of that node's datagrams. Behind NAT it differs from the node's own address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub from: Option<SocketAddr>,
@@ -158,37 +158,37 @@ pub struct NodeList {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Node {
-    /// Its identity.
+    /// The node's id.
     pub id: NodeId,
-    /// Its name; not necessarily unique.
+    /// The node's name; not necessarily unique.
     pub name: String,
-    /// Whether it is the one that answers.
+    /// Whether this is the answering node.
     pub this: bool,
-    /// What is believed of it.
+    /// Membership state.
     pub state: NodeState,
-    /// What may be done there: `node` runs workloads only. Empty from an older daemon.
+    /// The node's role; `node` only runs workloads. Empty from an older daemon.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub role: String,
-    /// Whether the root key of the cluster lies there in plain text.
+    /// Whether the node stores the cluster's root key unencrypted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_root_key: bool,
-    /// Whether it takes replicas.
+    /// Whether the node accepts replicas.
     pub availability: Availability,
-    /// When it is worked on.
+    /// Maintenance windows.
     #[serde(default)]
     pub maintenance: Maintenance,
     /// Its membership address.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub address: Option<SocketAddr>,
-    /// Labels, those from the cluster winning over those from its command line.
+    /// Labels. Cluster labels override those from the node's command line.
     pub labels: BTreeMap<String, String>,
-    /// Its fingerprint.
+    /// Detected properties of the host.
     pub facts: Facts,
-    /// What its replicas may use in total.
+    /// Total resources available to replicas.
     pub capacity: Resources,
-    /// What they have reserved.
+    /// Resources that replicas have reserved.
     pub reserved: Resources,
-    /// GPUs that replicas have for themselves.
+    /// GPUs that replicas have reserved exclusively.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub reserved_gpus: u32,
     /// Runtimes it offers: `process`, `docker`.
@@ -199,14 +199,14 @@ pub struct Node {
     pub replicas: u32,
     /// Version of its daemon.
     pub version: String,
-    /// How often it has started.
+    /// How many times the daemon has started.
     pub boot: u64,
-    /// When it started.
+    /// When the daemon started.
     pub started_at: u64,
-    /// What its host uses now, with everything that runs there, if that was asked for.
+    /// Current usage of the whole host, including other programs, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_use: Option<Resources>,
-    /// How the answering node reaches it, if that was asked for.
+    /// The network path from the answering node, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<NodePath>,
 }
@@ -216,26 +216,26 @@ fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 
-/// What membership believes of a node.
+/// A node's membership state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It answers.
+    /// The node responds to probes.
     Alive,
-    /// It misses probes; it gets no traffic, and nothing has moved yet.
+    /// The node misses probes. It gets no traffic, but its replicas have not moved yet.
     Suspect,
-    /// It is believed gone, and its replicas are re-homed.
+    /// The node is considered failed, and its replicas move to other nodes.
     Down,
-    /// It said goodbye.
+    /// The node has announced that it left.
     Left,
 }
 
-/// Asks a node to take replicas, keep what it has, or hand everything over.
+/// Activates, cordons or drains a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AvailabilityRequest {
-    /// What it shall do.
+    /// The new availability.
     pub availability: Availability,
 }
 
@@ -250,18 +250,18 @@ pub struct LabelsRequest {
     pub remove: Vec<String>,
 }
 
-/// Asks for a ticket with which another host may join, or a person may use the API from afar.
+/// Requests a ticket with which a host can join or a user can access the API remotely.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct TicketRequest {
-    /// For how many milliseconds it shall be good; the node's own rule when absent.
+    /// Validity in milliseconds; the node's default if absent.
     pub ttl_ms: Option<u64>,
-    /// What its bearer becomes: `node` when absent, `operator`, `operator:NAMESPACE[,…]`, `viewer`
-    /// or `admin`. All but `node` need an admin's node, now and when the ticket is used.
+    /// The role that the ticket grants: `node` (default), `operator`, `operator:NAMESPACE[,…]`, `viewer` or `admin`.
+    /// All but `node` need an admin node, both now and when the ticket is used.
     pub role: Option<String>,
-    /// How many may use it, 0 for any number. When absent, any number of hosts, and one for other
-    /// roles than `node`.
+    /// How often the ticket can be used; 0 for unlimited. Defaults to unlimited for the role `node` and to 1 for other
+    /// roles.
     pub uses: Option<u32>,
 }
 
@@ -271,9 +271,9 @@ pub struct TicketRequest {
 pub struct Ticket {
     /// The text for `dunlin up --join`.
     pub ticket: String,
-    /// When it lapses.
+    /// When the ticket expires.
     pub expires_at: Option<u64>,
-    /// What its bearer becomes.
+    /// The role that the ticket grants.
     pub role: String,
 }
 
@@ -282,21 +282,21 @@ pub struct Ticket {
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(default)]
 pub struct RemoveQuery {
-    /// Also when it is the node that is asked, or is known by nothing but its id.
+    /// Allow removing the answering node, or a node known only by its id.
     pub force: bool,
     /// The reason, recorded with the removal.
     pub reason: Option<String>,
 }
 
-/// What the removal of a node has changed.
+/// The result of removing a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct RemovalResponse {
-    /// Whether it belonged to the cluster.
+    /// Whether the node belonged to the cluster.
     pub changed: bool,
-    /// Whether it had the key of the certificate authority that people have their devices trust: the cluster replaces
-    /// it, and devices have to trust the new one.
+    /// Whether the node had the key of the certificate authority that users' devices trust. The cluster then replaces
+    /// the authority, and devices must trust the new one.
     pub had_authority: bool,
 }
 
@@ -304,23 +304,23 @@ pub struct RemovalResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditEntry {
-    /// Milliseconds since the Unix epoch, by the clock of the node that took it.
+    /// Milliseconds since the Unix epoch, by the clock of the node that accepted the change.
     pub at: u64,
-    /// What was written: a key of desired state.
+    /// The desired-state key that was written.
     pub what: String,
-    /// Whether it was removed by this.
+    /// Whether the change removed the key.
     pub removed: bool,
-    /// The person or program, as the node that took it knew it.
+    /// The user or program, as identified by the node that accepted the change.
     pub author: String,
-    /// The key that signed it.
+    /// The key that signed the change.
     pub key: Option<String>,
-    /// What that key may do.
+    /// The role of the signing key.
     pub role: Option<String>,
-    /// Whether it counts for nothing, because its signer had been removed.
+    /// Whether the change is ignored because its signer had been removed.
     pub void: bool,
 }
 
-/// Who changed what, newest first.
+/// The audit log, newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditList {
@@ -328,24 +328,24 @@ pub struct AuditList {
     pub entries: Vec<AuditEntry>,
 }
 
-/// Asks for the role that a ticket stands for, with the key of the TLS connection.
+/// Requests a ticket's role for the key of the TLS connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RedeemRequest {
-    /// Which ticket: its invite key, in base32.
+    /// The ticket's invite key, in base32.
     pub invite: String,
-    /// The invite key's signature over cluster, asking key and answering node, in hexadecimal.
+    /// The invite key's signature over the cluster, the client's key and the answering node, in hexadecimal.
     pub proof: String,
 }
 
-/// What a person becomes who has redeemed a ticket.
+/// The role and certificates that a user gets for a ticket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Membership {
     /// The role: `viewer`, `operator`, `operator:NAMESPACE[,NAMESPACE…]` or `admin`.
     pub role: String,
-    /// The certificates from the cluster's root key to the asking key, in hexadecimal.
+    /// The certificate chain from the cluster's root key to the client's key, in hexadecimal.
     pub chain: String,
-    /// Until when they are valid.
+    /// When the certificates expire.
     pub expires_at: u64,
 }

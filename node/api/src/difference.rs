@@ -1,4 +1,4 @@
-//! What differs between two specifications of a service.
+//! Compares two specifications of a service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +10,9 @@ use serde_json::Value;
 pub struct Difference {
     /// Its path, such as `reservation.memory`.
     pub field: String,
-    /// Absent when the older one does not set it.
+    /// Absent if the older specification does not set the field.
     pub before: Option<Value>,
-    /// Absent when the newer one does not set it.
+    /// Absent if the newer specification does not set the field.
     pub after: Option<Value>,
 }
 

@@ -1,4 +1,4 @@
-//! What goes wrong, in a form that programs can branch on and people can read.
+//! API errors, with codes for programs and messages for people.
 
 use std::fmt;
 
@@ -6,22 +6,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{AnswerChoice, FileFault};
 
-/// The body of every answer that is not a success.
+/// The body of every error response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[error("{message}")]
 pub struct ErrorBody {
-    /// What kind of failure it is; fixed for programs to branch on.
+    /// The kind of failure; stable, so that programs can branch on it.
     pub code: ErrorCode,
-    /// What happened, for a person.
+    /// A human-readable description.
     pub message: String,
-    /// What to do about it, when something can be done.
+    /// A suggested fix, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// When it is a question: its answers.
+    /// The possible answers, if the error asks the user a question.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub choices: Vec<AnswerChoice>,
-    /// The faults of a Compose file, each by itself.
+    /// The individual errors in a Compose file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<FileFault>,
 }
@@ -51,8 +51,7 @@ impl ErrorBody {
 pub enum ErrorCode {
     /// The request cannot be read: malformed JSON, a bad name, a bad query.
     BadRequest,
-    /// The request can be read and asks for something that makes no sense, such as a limit below
-    /// its reservation.
+    /// The request is well-formed but invalid, such as a limit below its reservation.
     Invalid,
     /// The caller may not do this.
     Forbidden,
@@ -66,27 +65,27 @@ pub enum ErrorCode {
     NoSuchSlot,
     /// No such secret, config or volume.
     NoSuchItem,
-    /// The text names more than one thing; the message lists the candidates.
+    /// The name matches more than one object; the message lists the candidates.
     Ambiguous,
-    /// It contradicts what is there.
+    /// The request conflicts with the current state.
     Conflict,
-    /// It is understood and refused, for a reason that the message states.
+    /// The request is valid but refused; the message gives the reason.
     Refused,
-    /// Several replicas would write to data that one alone has had; `share_data` allows it.
+    /// Several replicas would write to data that only one has used so far; `share_data` allows it.
     SharedData,
     /// The body is larger than the node accepts.
     TooLarge,
     /// The node's disk did not accept the change; nothing has changed.
     NotDurable,
-    /// The node has too much to do; nothing has changed and it may be tried again.
+    /// The node is overloaded. Nothing has changed, and the request may be retried.
     Busy,
     /// The node is starting or stopping; nothing has changed.
     Unavailable,
-    /// Another node, which had to be asked, did not answer.
+    /// Another node that the request needs did not respond.
     PeerUnreachable,
-    /// The answer did not come in time; the change may or may not have happened.
+    /// The request timed out; the change may or may not have happened.
     Timeout,
-    /// A defect of the node.
+    /// A bug in the node.
     #[serde(other)]
     Internal,
 }
@@ -114,7 +113,7 @@ impl ErrorCode {
         Self::Internal,
     ];
 
-    /// The HTTP status that goes with it.
+    /// The HTTP status for this code.
     pub const fn status(self) -> u16 {
         match self {
             Self::BadRequest => 400,
@@ -168,18 +167,18 @@ impl fmt::Display for ErrorCode {
     }
 }
 
-/// The exit codes of the command line. Scripts rely on them, so that they never change meaning.
+/// The exit codes of the command line. Scripts rely on them, so their meanings never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Exit {
-    /// It worked.
+    /// Success.
     Ok,
-    /// Something went wrong that has no code of its own.
+    /// Any other error.
     Failed,
-    /// The words on the command line, or the file they name, make no sense.
+    /// Invalid arguments or invalid file.
     Usage,
-    /// The daemon, or a node that had to be asked, does not answer.
+    /// The daemon, or another node that the request needs, does not respond.
     Unreachable,
-    /// What was asked for is under way and was not reached in time.
+    /// The operation is in progress but did not finish in time.
     TimedOut,
     /// No such service, node, slot, secret or config.
     NotFound,
@@ -187,7 +186,7 @@ pub enum Exit {
     Refused,
     /// The caller may not do this, or one side does not trust the other's certificate.
     Forbidden,
-    /// Ctrl-C ended the waiting; what was asked for goes on. As shells count: 128 + SIGINT.
+    /// Ctrl-C ended the wait; the operation continues. 128 + SIGINT, as in shells.
     Interrupted,
     /// The exit code of the command that `dunlin exec` ran; 128 + n for signal n.
     Command(u8),

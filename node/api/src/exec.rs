@@ -1,12 +1,11 @@
-//! Commands beside a replica: what travels both ways while one runs.
+//! The frame protocol for running a command in a replica's environment.
 //!
-//! The request and the answer of [`crate::routes::SERVICE_EXEC`] are both streams of frames, at the
-//! same time: one byte says what a frame is, four bytes (big-endian) how long its content is, at
-//! most [`MAX_FRAME`]. The first frame of the request is [`ExecFrame::Start`]; the answer begins
-//! with [`ExecFrame::Started`] once the replica was found, and ends with [`ExecFrame::Exit`] or
-//! [`ExecFrame::Failed`]. A side from which nothing was heard for [`SILENCE`] is taken for gone, so
-//! each sends [`ExecFrame::Ping`] every [`PING_EVERY`]. Closing the connection, or ending the request,
-//! ends the command; so the request goes on until the last frame of the answer was read.
+//! The request and the response of [`crate::routes::SERVICE_EXEC`] are concurrent streams of frames. A frame has one
+//! byte for its type, four bytes (big-endian) for the content length, and at most [`MAX_FRAME`] bytes of content. The
+//! request starts with [`ExecFrame::Start`]. The response starts with [`ExecFrame::Started`] once the replica is found,
+//! and ends with [`ExecFrame::Exit`] or [`ExecFrame::Failed`]. A peer that is silent for [`SILENCE`] is considered
+//! dead, so each side sends [`ExecFrame::Ping`] every [`PING_EVERY`]. Closing the connection or ending the request ends
+//! the command, so the client keeps the request open until it has read the last response frame.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,12 +23,12 @@ pub const EXEC_TYPE: &str = "application/vnd.dunlin.exec";
 /// Limit of a frame's content, in bytes.
 pub const MAX_FRAME: usize = 64 * 1024;
 
-/// Bytes of a frame before its content.
+/// Size of the frame header in bytes.
 const HEAD: usize = 5;
 
 pub const PING_EVERY: Duration = Duration::from_secs(3);
 
-/// Silence after which the other side is taken for gone: some pings may be late.
+/// Idle timeout after which the peer is considered dead. It allows for several late pings.
 pub const SILENCE: Duration = Duration::from_secs(30);
 
 /// Which command to run, and how.
@@ -37,42 +36,42 @@ pub const SILENCE: Duration = Duration::from_secs(30);
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct ExecStart {
-    /// Beside which replica: its slot, or the name of its node; any that runs when absent.
+    /// The replica's slot or node name; any running replica if absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot: Option<String>,
-    /// The program and its arguments; no shell reads them.
+    /// The program and its arguments; not interpreted by a shell.
     pub command: Vec<String>,
-    /// Whether input will come; the command reads nothing otherwise.
+    /// Whether the client will send input; otherwise the command's input is empty.
     pub stdin: bool,
     /// Gives the command a terminal of this size.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terminal: Option<TerminalSize>,
-    /// Variables beyond those of the replica.
+    /// Environment variables in addition to the replica's.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub environment: BTreeMap<String, String>,
     /// `user[:group]` instead of the replica's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// A directory instead of the replica's.
+    /// A working directory instead of the replica's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub working_dir: Option<String>,
-    /// What the command does with files. In containers the engine does that instead, so that their
-    /// images need no such programs.
+    /// The file operation that the command performs. For containers the engine performs it instead, so images need no
+    /// extra tools.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<FileAct>,
 }
 
-/// What to do with files of a replica.
+/// An operation on a replica's files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum FileAct {
-    /// Print what is at this path: `directory`, `file` (all else), or nothing when nothing is there.
+    /// Print the type of this path: `directory`, `file` (any other type), or nothing if the path does not exist.
     Look(String),
-    /// Print what is at this path as a tar archive, named as the last part of the path; with `/.` at
-    /// its end, the content of that directory.
+    /// Print this path as a tar archive, named after the path's last component. With a trailing `/.`, the archive holds
+    /// the directory's content.
     Read(String),
-    /// Unpack the tar archive that comes as input into this directory.
+    /// Unpack the tar archive from standard input into this directory.
     Write(String),
 }
 
@@ -86,7 +85,7 @@ pub struct TerminalSize {
     pub columns: u16,
 }
 
-/// Beside which replica the command runs.
+/// The replica in which the command runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ExecStarted {
@@ -100,25 +99,25 @@ pub struct ExecStarted {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExecFrame {
-    /// To the command: what to run.
+    /// Client to node: the command to run.
     Start(Box<ExecStart>),
-    /// To the command: input.
+    /// Client to node: standard input.
     Input(Bytes),
-    /// To the command: no more input comes.
+    /// Client to node: end of input.
     InputEnd,
-    /// To the command: the terminal has another size.
+    /// Client to node: the terminal's new size.
     Resize(TerminalSize),
-    /// Either way: shows that the other side is alive.
+    /// Either direction: keepalive.
     Ping,
-    /// From the command: it is about to run.
+    /// Node to client: the command is about to run.
     Started(Box<ExecStarted>),
-    /// From the command: standard output, or all output with a terminal.
+    /// Node to client: standard output, or all output with a terminal.
     Output(Bytes),
-    /// From the command: standard error.
+    /// Node to client: standard error.
     Error(Bytes),
-    /// From the command: its exit code, 128 + n for signal n. Nothing follows.
+    /// Node to client: the exit code, 128 + n for signal n. This is the last frame.
     Exit(i32),
-    /// From the command: it could not be run, or not to its end. Nothing follows.
+    /// Node to client: the command could not start or could not finish. This is the last frame.
     Failed(ErrorBody),
 }
 
@@ -144,8 +143,7 @@ const EXIT: u8 = 9;
 const FAILED: u8 = 10;
 
 impl ExecFrame {
-    /// As it travels. Input and output must not be longer than [`MAX_FRAME`]; whoever reads the
-    /// frame refuses it otherwise.
+    /// Encodes the frame for the wire. The receiver rejects input or output longer than [`MAX_FRAME`].
     pub fn encode(&self) -> Bytes {
         let json =
             |value: Result<Vec<u8>, serde_json::Error>| Bytes::from(value.unwrap_or_default());
@@ -193,8 +191,7 @@ fn read<T: for<'a> Deserialize<'a>>(content: &[u8]) -> Result<T, BadFrame> {
     serde_json::from_slice(content).map_err(|error| BadFrame::Content(error.to_string()))
 }
 
-/// Finds the frames in bytes that come in pieces. It holds at most one frame and what it was given
-/// with the last piece.
+/// Splits a byte stream into frames. It buffers at most one frame plus the last chunk pushed.
 #[derive(Debug, Default)]
 pub struct FrameReader {
     buffer: BytesMut,
@@ -205,10 +202,10 @@ impl FrameReader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next frame, once it is whole.
+    /// Returns the next frame once it is complete.
     ///
     /// # Errors
-    /// When the bytes are no frame; nothing that follows can be read then.
+    /// If the bytes are not a valid frame. The rest of the stream is then unreadable.
     pub fn take(&mut self) -> Result<Option<ExecFrame>, BadFrame> {
         let Some((head, _)) = self.buffer.split_first_chunk::<HEAD>() else {
             return Ok(None);

@@ -1,5 +1,5 @@
-//! A daemon of canned answers on a temporary socket, for tests of the client and of whoever uses
-//! it. It speaks real HTTP over a real socket, so that only the answers are false.
+//! A fake daemon with canned responses on a temporary socket, for tests of the client and its users. It speaks real
+//! HTTP over a real socket; only the responses are fake.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -61,7 +61,7 @@ pub struct FakeDaemon {
 }
 
 impl FakeDaemon {
-    /// Starts one that answers every request by `script`. Needs a running tokio runtime.
+    /// Starts a daemon that answers every request with `script`. Needs a running tokio runtime.
     pub fn start(
         script: impl Fn(&Asked) -> Answer + Send + Sync + 'static,
     ) -> std::io::Result<Self> {
@@ -102,7 +102,7 @@ async fn serve(listener: UnixListener, script: Arc<Script>, asked: Arc<Mutex<Vec
         let (script, asked) = (Arc::clone(&script), Arc::clone(&asked));
         connections.spawn(async move {
             let service = service_fn(|request| answer(request, &*script, &asked));
-            // A client that hangs up early is its own affair.
+            // A client that disconnects early is not an error here.
             let _ = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
                 .await;

@@ -1,4 +1,4 @@
-//! The HTTP proxy of a node: where it answers HTTP, and what it leads where.
+//! Status of a node's HTTP proxy: its ports and routes.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct HttpProxyStatus {
     /// Its ports.
     pub ports: Vec<HttpPort>,
-    /// What it leads to services, ordered by host.
+    /// Routes to services, ordered by host.
     pub hosts: Vec<HttpProxyRoute>,
     /// The certificate of the cluster's own authority, in PEM.
     pub authority: Option<String>,
@@ -24,32 +24,32 @@ pub struct HttpProxyStatus {
 pub struct HttpPort {
     /// `http` or `https`.
     pub scheme: String,
-    /// Where it is, or should be.
+    /// The configured listen address.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub address: SocketAddr,
-    /// Whether it answers there.
+    /// Whether the proxy listens on the address.
     pub open: bool,
-    /// Why it does not, although services name hosts.
+    /// Why the port is closed although services declare hosts.
     pub failure: Option<String>,
 }
 
-/// Requests for a host that a service gets.
+/// A route from a host and path to a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HttpProxyRoute {
     /// The host; any when empty.
     pub host: String,
-    /// What the path begins with; any when empty.
+    /// The path prefix; any path when empty.
     pub path: String,
     /// The service.
     pub service: ServiceKey,
-    /// Its port; absent while no replica listens on one.
+    /// The service's port; absent while no replica listens on one.
     pub port: Option<u16>,
-    /// The certificate that is shown for the host.
+    /// The certificate served for the host.
     pub certificate: Option<HttpCertificate>,
-    /// Why there is no new certificate.
+    /// Why a new certificate could not be obtained.
     pub problem: Option<String>,
-    /// Answers since the daemon started, by the first digit of their status from 1 to 5.
+    /// Response counts since the daemon started, by status class from 1xx to 5xx.
     pub answers: Vec<u64>,
 }
 
@@ -57,8 +57,8 @@ pub struct HttpProxyRoute {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HttpCertificate {
-    /// Who has signed it: `acme`, `internal` or `secret`.
+    /// The certificate's source: `acme`, `internal` or `secret`.
     pub by: String,
-    /// When it ends.
+    /// When the certificate expires.
     pub until: u64,
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use dunlin_model::RegistryLogin;
 use serde::{Deserialize, Serialize};
 
-/// Asks what tags of images mean.
+/// Resolves image tags to digests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImagesRequest {
@@ -17,75 +17,76 @@ pub struct ImagesRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImageQuestion {
-    /// Its reference.
+    /// The image reference.
     pub image: String,
-    /// Where it is looked up.
+    /// Where to look up the tag.
     #[serde(default)]
     pub look: ImageLook,
-    /// What follows the `@` in the service that has it already: the answer is the same while the tag means that.
+    /// The digest (the part after `@`) that the service already has. It is returned as long as the tag refers to that
+    /// content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known: Option<String>,
 }
 
-/// Where it is looked up what a tag means.
+/// Where to resolve a tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum ImageLook {
-    /// Only on the node that answers.
+    /// Only on the answering node.
     Node,
     /// In the registry, if the node does not have the image.
     #[default]
     NodeFirst,
-    /// On the node, if the registry does not say.
+    /// On the node, if the registry gives no result.
     RegistryFirst,
 }
 
-/// The answer to an [`ImagesRequest`].
+/// The response to an [`ImagesRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImageList {
-    /// What was asked for, in order.
+    /// The results, in request order.
     pub images: Vec<ImageContent>,
 }
 
-/// What the tag of an image means.
+/// The content that an image tag resolves to.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImageContent {
-    /// Its reference, as asked.
+    /// The image reference from the request.
     pub image: String,
-    /// Names the content, as it follows the `@` of a reference; absent when nobody could say.
+    /// The digest, as it follows the `@` of a reference; absent if the tag could not be resolved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// Whether no registry has it: it was built or loaded on the node that answers.
+    /// Whether the image is in no registry because it was built or loaded on the answering node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local: bool,
-    /// Whether its registry has said that it does not have it, and no node has it either.
+    /// Whether the registry reported the image as missing and no node has it either.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub absent: bool,
-    /// The architectures that it is for, such as `arm64`, where nodes differ in that and it is known.
+    /// The image's architectures, such as `arm64`, if they are known and the nodes differ in architecture.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub archs: Vec<String>,
-    /// Why nobody could say.
+    /// Why the tag could not be resolved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Asks how many layers of an image a node has, so that the others only are sent.
+/// Asks how many layers of an image a node has, so that only the missing layers are sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LayersRequest {
-    /// The digests of its uncompressed layers, the lowest first.
+    /// The digests of the uncompressed layers, base layer first.
     pub layers: Vec<String>,
 }
 
-/// The answer to a [`LayersRequest`].
+/// The response to a [`LayersRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LayersFound {
-    /// How many of them are there, from the lowest on: an archive of the image may lack these.
+    /// Number of layers present, starting from the base layer. An archive of the image may omit them.
     pub there: usize,
 }
 
@@ -93,7 +94,7 @@ pub struct LayersFound {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StoredImageList {
-    /// By the names of the nodes.
+    /// Ordered by node name.
     pub nodes: Vec<StoredImages>,
 }
 
@@ -104,9 +105,9 @@ pub struct StoredImageList {
 pub struct StoredImages {
     /// The node.
     pub node: String,
-    /// Its images, or those that were removed.
+    /// The node's images or, after pruning, the removed images.
     pub images: Vec<StoredImage>,
-    /// Why it did not answer.
+    /// Why the node did not respond.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
@@ -116,35 +117,35 @@ pub struct StoredImages {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StoredImage {
-    /// How its container engine identifies it.
+    /// The image's id in the container engine.
     pub id: String,
-    /// Its tags, or else the names by which it was fetched.
+    /// The image's tags, or else the references by which it was pulled.
     pub names: Vec<String>,
-    /// Bytes, with layers that other images have too.
+    /// Size in bytes, including layers shared with other images.
     pub size: u64,
-    /// Whether Dunlin brought it. Others are never removed.
+    /// Whether Dunlin pulled or loaded the image. Other images are never removed.
     pub brought: bool,
-    /// Whether a service needs it, also a stopped one, or one of its last three versions.
+    /// Whether a service, even a stopped one, or one of its last three versions needs the image.
     pub needed: bool,
-    /// Since when nothing needs it, if Dunlin may remove it: milliseconds since the Unix epoch.
+    /// When the image became unused, in milliseconds since the Unix epoch, if Dunlin may remove it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unneeded: Option<u64>,
 }
 
-/// Removes images on all nodes that Dunlin brought and that nothing needs.
+/// Removes unused images that Dunlin pulled or loaded, on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PruneImages {
-    /// Keep those that were needed within so many milliseconds.
+    /// Keep images that were needed within this many milliseconds.
     pub keep_ms: u64,
 }
 
-/// Asks whether a login opens a registry.
+/// Checks a login against a registry.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LoginCheck {
-    /// The registry, as references of images name it.
+    /// The registry, as named in image references.
     pub registry: String,
     /// The login.
     pub login: RegistryLogin,
@@ -156,14 +157,14 @@ impl fmt::Debug for LoginCheck {
     }
 }
 
-/// The answer to a [`LoginCheck`].
+/// The response to a [`LoginCheck`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LoginVerdict {
-    /// Whether it opens it; absent when the registry could not be asked.
+    /// Whether the registry accepts the login; absent if the registry could not be queried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub opens: Option<bool>,
-    /// Why not, or why that is not known.
+    /// Why the login was rejected or could not be checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

@@ -1,55 +1,55 @@
-//! Answers to "why": explanations, history, progress, health of a node.
+//! Diagnostics: explanations, history, progress and node health.
 
 use dunlin_model::{Networks, NodeId, Phase, ServiceKey, Slot};
 use serde::{Deserialize, Serialize};
 
 use crate::{AutoscaleStatus, PortProblem};
 
-/// Why a service is as it is: which slots lack what, and which node could take them or why not.
+/// Explains a service's state, slot by slot, and why each node can or cannot run it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Explanation {
-    /// Whom it is about.
+    /// The service.
     pub service: ServiceKey,
-    /// The whole in one sentence.
+    /// A one-sentence summary.
     pub summary: String,
-    /// The networks it is in, by their full names: services that share one reach each other.
+    /// Full names of the service's networks. Services that share a network can reach each other.
     pub networks: Networks,
     /// How many replicas should exist now.
     pub wanted: u32,
     /// How many of them get traffic.
     pub ready: u32,
-    /// How its number of replicas follows the load, if it does.
+    /// Autoscaling status, if the service autoscales.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscale: Option<AutoscaleStatus>,
-    /// What other services have to do with its place, if they have.
+    /// How other services affect this service's placement, if they do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<String>,
     /// Every slot, ordered.
     pub slots: Vec<SlotState>,
-    /// Every node, those that fit first and the best of them first.
+    /// Every node. Nodes that fit come first, the best one first.
     pub nodes: Vec<NodeVerdict>,
 }
 
-/// A slot and who fills it.
+/// A slot and the node that holds it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SlotState {
     /// Which slot.
     pub slot: Slot,
-    /// Who holds it; nobody when absent.
+    /// The node that holds the slot; absent if the slot is vacant.
     pub node: Option<NodeId>,
     /// That node's name.
     pub node_name: Option<String>,
-    /// Where its replica is in its life.
+    /// The replica's lifecycle phase.
     pub phase: Option<Phase>,
-    /// Whether it gets traffic.
+    /// Whether the replica gets traffic.
     pub ready: bool,
-    /// Why it does not, in words.
+    /// Why the replica gets no traffic.
     pub message: Option<String>,
 }
 
-/// What a node would say to one more replica.
+/// Whether a node can run another replica.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeVerdict {
@@ -57,12 +57,11 @@ pub struct NodeVerdict {
     pub node: NodeId,
     /// Its name.
     pub name: String,
-    /// Whether it may.
+    /// Whether the node can run the replica.
     pub verdict: Verdict,
-    /// How much it would like to, when it may; greater is better and only the order means
-    /// anything.
+    /// The node's score, if it fits. Higher is better, and only the order is meaningful.
     pub score: Option<f64>,
-    /// All reasons why not, when it may not.
+    /// All reasons why the node does not fit.
     pub reasons: Vec<RefusalReason>,
 }
 
@@ -71,9 +70,9 @@ pub struct NodeVerdict {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It may.
+    /// The node can run the replica.
     Fits,
-    /// It may not.
+    /// The node cannot run the replica.
     Refused,
 }
 
@@ -81,17 +80,17 @@ pub enum Verdict {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RefusalReason {
-    /// The reason, in words.
+    /// A description of the reason.
     pub text: String,
-    /// What would change it.
+    /// A suggested fix.
     pub fix: Option<String>,
 }
 
-/// Who changed what about a service.
+/// The change history of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct History {
-    /// Whom it is about.
+    /// The service.
     pub service: ServiceKey,
     /// Newest first.
     pub entries: Vec<HistoryEntry>,
@@ -103,15 +102,15 @@ pub struct History {
 pub struct HistoryEntry {
     /// Which aspect: `spec`, `image`, `scale`, `running`.
     pub aspect: String,
-    /// When, by the clock of the node that took it.
+    /// When the change was made, by the clock of the node that accepted it.
     pub at: u64,
-    /// Who asked.
+    /// The author of the change.
     pub author: String,
-    /// What it became, in a few words.
+    /// A short description of the new value.
     pub summary: String,
-    /// The revision that it made, where there is one.
+    /// The revision that the change created, if any.
     pub revision: Option<String>,
-    /// Whether it is what counts now.
+    /// Whether this change is in effect.
     pub current: bool,
     /// Whether it lost against a concurrent change of the same aspect.
     pub lost: bool,
@@ -131,7 +130,7 @@ pub struct ConvergenceQuery {
     pub service: Option<ServiceKey>,
 }
 
-/// How far the cluster is from what is wanted.
+/// Progress of the cluster toward the desired state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Convergence {
@@ -139,48 +138,47 @@ pub struct Convergence {
     pub services: Vec<ServiceProgress>,
 }
 
-/// How far a service is from what is wanted.
+/// Progress of a service toward its desired state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ServiceProgress {
-    /// Whom it is about.
+    /// The service.
     pub service: ServiceKey,
-    /// The revision that is wanted.
+    /// The desired revision.
     pub revision: String,
     /// How many replicas should exist now.
     pub wanted: u32,
     /// How many of them get traffic, of any revision.
     pub ready: u32,
-    /// How many of those that get traffic are of the wanted revision.
+    /// How many of the ready replicas run the desired revision.
     pub updated: u32,
-    /// Whether it is exactly as wanted: all slots ready and of the wanted revision, or completed
-    /// as the restart policy allows, and nothing superfluous left.
+    /// Whether the service matches its desired state: all slots run the desired revision and are ready, or have
+    /// completed as the restart policy allows, and no surplus replica is left.
     pub converged: bool,
-    /// Whether that is so of its replicas, whatever becomes of its hooks.
+    /// Whether the replicas have converged, regardless of hooks.
     #[serde(default)]
     pub settled: bool,
-    /// Whether all replicas were ready for as long as its update policy wants to see. Earlier
-    /// releases do not say.
+    /// Whether all replicas have been ready for as long as the update policy requires. Earlier releases omit this
+    /// field.
     #[serde(default = "yes")]
     pub proven: bool,
-    /// Why it is not, in a sentence, as far as the node knows.
+    /// Why the service has not converged, as far as the node knows.
     pub reason: Option<String>,
-    /// Why its rollout goes no further, when it does not, or what else only a person can change.
+    /// Why the rollout has halted, or another problem that needs a person to act.
     #[serde(default)]
     pub halted: Option<String>,
-    /// Why no replica will come, whatever was asked for: none can be started on any node, or what the
-    /// service waits for will not come either.
+    /// Why no replica will start: no node can start one, or a dependency of the service will not start either.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stuck: Option<String>,
-    /// Why the revision that is wanted undoes another one, when it does.
+    /// The reason for the rollback, if the desired revision is one.
     #[serde(default)]
     pub undone: Option<String>,
-    /// Those of its published ports that some nodes cannot open. It has not converged while no node
-    /// answers on one.
+    /// Published ports that some nodes cannot open. The service has not converged while one of its ports is closed on
+    /// every node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub closed_ports: Vec<PortProblem>,
-    /// What a person should know although it has converged, such as a replica whose image has a health
-    /// check that fails.
+    /// Warnings that apply even though the service has converged, such as a failing health check from a replica's
+    /// image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
@@ -189,7 +187,7 @@ fn yes() -> bool {
     true
 }
 
-/// How well a node is set up.
+/// The results of checking a node's setup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DoctorReport {
@@ -197,21 +195,21 @@ pub struct DoctorReport {
     pub node: NodeId,
     /// Its name.
     pub name: String,
-    /// What was looked at, the essential first.
+    /// The checks, the most important first.
     pub checks: Vec<Check>,
 }
 
-/// One thing that was looked at.
+/// One check of a node's setup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Check {
-    /// What it is: a few words.
+    /// A short name.
     pub name: String,
-    /// How it is.
+    /// The outcome.
     pub status: CheckStatus,
-    /// What was found.
+    /// The findings.
     pub detail: String,
-    /// What to do about it.
+    /// A suggested fix.
     pub fix: Option<String>,
 }
 
@@ -220,10 +218,10 @@ pub struct Check {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum CheckStatus {
-    /// As it should be.
+    /// The check passed.
     Ok,
-    /// It works with a drawback.
+    /// The node works, with a drawback.
     Warn,
-    /// Something does not work.
+    /// A feature does not work.
     Fail,
 }

@@ -11,20 +11,20 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(default)]
 pub struct ItemQuery {
-    /// Only those of this namespace.
+    /// Only items of this namespace.
     pub namespace: Option<String>,
 }
 
-/// What a secret or config shall be.
+/// Creates or updates a secret or config.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ItemRequest {
     /// The content, in base 64.
     pub value: String,
-    /// Its labels; those that it has, when absent.
+    /// The labels. If absent, the existing labels are kept.
     #[serde(default)]
     pub labels: Option<BTreeMap<String, String>>,
-    /// `true` when it has to exist, `false` when it must not; either when absent.
+    /// `true` if the item must exist, `false` if it must not; no condition if absent.
     #[serde(default)]
     pub existing: Option<bool>,
 }
@@ -39,43 +39,43 @@ impl fmt::Debug for ItemRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ItemList {
-    /// They, by name.
+    /// Ordered by name.
     pub items: Vec<ItemSummary>,
 }
 
-/// A secret or config in short.
+/// A summary of a secret or config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ItemSummary {
     /// Its full name.
     pub name: ItemKey,
-    /// Counts its versions.
+    /// Version counter.
     pub version: u64,
-    /// Names its content.
+    /// Identifies the content.
     pub content: ContentId,
-    /// Milliseconds since the Unix epoch.
+    /// When the item was last updated, in milliseconds since the Unix epoch.
     pub updated: u64,
     /// Its labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// The services whose replicas get it.
+    /// The services that use the item.
     #[serde(default)]
     pub used_by: Vec<ServiceKey>,
 }
 
-/// A secret or config in full; a secret without its value, which is never sent.
+/// A secret or config in full. A secret's value is never sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ItemDetail {
-    /// In short.
+    /// The summary.
     #[serde(flatten)]
     pub summary: ItemSummary,
     /// A config's content, in base 64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The nodes that a secret was sealed to when it was written; others have got its key since.
+    /// The nodes that a secret was sealed to when it was written. Other nodes have received its key since.
     #[serde(default)]
     pub sealed_to: Vec<NodeId>,
-    /// Whether the node that answers can open it.
+    /// Whether the answering node can decrypt the item.
     pub opens_here: bool,
 }

@@ -33,13 +33,13 @@ pub struct JobList {
 pub struct JobSummary {
     /// Its name.
     pub service: ServiceKey,
-    /// Whether it runs at all.
+    /// False if the job is stopped.
     pub running: bool,
     /// Its cron pattern and time zone, when it has a schedule.
     pub schedule: Option<String>,
     /// When it fires next.
     pub next: Option<u64>,
-    /// The runs that are known, the newest last.
+    /// The known runs, the newest last.
     pub runs: Vec<JobRun>,
 }
 
@@ -49,30 +49,30 @@ pub struct JobSummary {
 pub struct JobRun {
     /// Its name.
     pub run: String,
-    /// The instant of the schedule that it stands for.
+    /// The scheduled time of the run.
     pub scheduled_at: Option<u64>,
-    /// When it was seen first; nobody has recorded it yet when absent.
+    /// When the run was first seen; absent if no node has recorded it yet.
     pub since: Option<u64>,
-    /// How it has ended; it has not when absent.
+    /// The outcome; absent until the run ends.
     pub outcome: Option<Outcome>,
     /// When it ended.
     pub ended_at: Option<u64>,
-    /// Why it ended as it did, or what it waits for.
+    /// The reason for the outcome, or why the run is waiting.
     pub reason: Option<String>,
-    /// Replicas that run.
+    /// Number of running replicas.
     pub active: u32,
-    /// Replicas that have ended with success.
+    /// Number of replicas that have succeeded.
     pub done: u32,
-    /// How many have to.
+    /// Number of replicas that must succeed.
     pub completions: u32,
-    /// Its outputs, for the services that wait for it: while it runs, those recorded so far, then
-    /// those of the last run that has succeeded.
+    /// Outputs for the services that wait for the job. During the run, these are the outputs recorded so far;
+    /// afterwards, those of the last successful run.
     #[serde(default, skip_serializing_if = "Outputs::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = std::collections::BTreeMap<String, String>))]
     pub outputs: Outputs,
 }
 
-/// The answer to a wish for a run.
+/// The response to a request to run a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RunResponse {

@@ -1,8 +1,8 @@
-//! Going over to another cluster.
+//! Joining another cluster.
 
 use serde::{Deserialize, Serialize};
 
-/// Asks a daemon that runs nothing and knows no other node to go over to another cluster.
+/// Asks a daemon that runs nothing and knows no other node to join another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JoinRequest {
@@ -10,15 +10,15 @@ pub struct JoinRequest {
     pub ticket: String,
 }
 
-/// Where a node belongs, and what became of its last attempt to belong elsewhere.
+/// A node's cluster, and the result of its last attempt to join another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JoinStatus {
     /// The cluster.
     pub cluster: String,
-    /// Whether the cluster has let the node in; until then it asks with its ticket.
+    /// Whether the cluster has admitted the node. Until then the node keeps presenting its ticket.
     pub member: bool,
-    /// Why the node went back to the cluster that it was in before.
+    /// Why the node returned to its previous cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
 }

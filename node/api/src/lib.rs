@@ -1,18 +1,16 @@
-//! The contract between the command line (or any other client) and a node: HTTP with JSON bodies
-//! under `/v1`, on a Unix socket, and from other hosts over TLS with keys on both sides (feature
-//! `tls`).
+//! The API between the command line (or any other client) and a node: HTTP with JSON bodies under `/v1`, on a Unix
+//! socket, and from other hosts over mutual TLS (feature `tls`).
 //!
-//! What stands here, both sides use: the request and answer types, the paths ([`routes`]), the
-//! errors with their HTTP status and exit code ([`ErrorCode`]), the generated description
-//! ([`OPENAPI_JSON`], which a test makes with the feature `openapi`), and behind the `client` feature a
-//! typed client. Types that the cluster stores are those of [`dunlin_model`]; only what is made
-//! for showing is defined here.
+//! Client and server share this crate. It has the request and response types, the paths ([`routes`]), the errors with
+//! their HTTP status and exit code ([`ErrorCode`]), the OpenAPI document ([`OPENAPI_JSON`], which a test generates with
+//! the feature `openapi`), and a typed client (feature `client`). Types that the cluster stores come from
+//! [`dunlin_model`]; this crate defines only the types for presentation.
 //!
-//! Conventions: every instant is in milliseconds since the Unix epoch by the clock of the node that
-//! wrote it; every duration is in milliseconds; every size in bytes. Answers may gain fields, so
-//! readers ignore those they do not know. Streams are one JSON object per line.
+//! Conventions: timestamps are milliseconds since the Unix epoch, by the clock of the node that wrote them; durations
+//! are in milliseconds; sizes are in bytes. Responses may gain fields, so readers ignore unknown ones. Streams have one
+//! JSON object per line.
 
-/// The description as it is served and checked in: indented JSON.
+/// The OpenAPI document as it is served and checked in: indented JSON.
 pub const OPENAPI_JSON: &str = include_str!("../../../docs/openapi.json");
 
 mod alert;

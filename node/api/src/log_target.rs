@@ -1,4 +1,4 @@
-//! Where logs are sent.
+//! Addresses of log targets.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use super::url::{BadUrl, Url};
 
-/// What kind of service takes the lines.
+/// The kind of service that receives log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogService {
     /// RFC 5424 over TCP, UDP or TLS.
@@ -17,7 +17,7 @@ pub enum LogService {
     OpenTelemetry,
 }
 
-/// Where lines go: a service, and its URL. It is a secret as a whole, so it shows only its host.
+/// A log service and its URL. The whole URL is a secret, so only the host is displayed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LogAddress {
     pub service: LogService,

@@ -1,40 +1,40 @@
-//! When nodes are worked on.
+//! Maintenance windows of nodes.
 
 use dunlin_model::Window;
 use serde::{Deserialize, Serialize};
 
-/// When a node is worked on: it is drained then, and comes back by itself.
+/// A node's maintenance windows. The node is drained during a window and returns automatically afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct Maintenance {
     /// All windows.
     pub windows: Vec<NamedWindow>,
-    /// While one is open: until when, by the clock of the answering node.
+    /// When the open window ends, by the clock of the answering node; absent if none is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<u64>,
-    /// When the next one opens.
+    /// When the next window opens.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
 
-/// A window with the name by which it is removed.
+/// A window with the id by which it can be removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamedWindow {
-    /// Its name; follows from what it is.
+    /// The id, derived from the window's definition.
     pub id: String,
-    /// When it is open.
+    /// When the window is open.
     pub window: Window,
 }
 
-/// Changes when a node is worked on.
+/// Changes a node's maintenance windows.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct MaintenanceRequest {
     /// Windows to add.
     pub add: Vec<Window>,
-    /// Names of those to remove.
+    /// Ids of the windows to remove.
     pub remove: Vec<String>,
 }

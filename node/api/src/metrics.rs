@@ -1,4 +1,4 @@
-//! Metrics as text: the format of Prometheus, version 0.0.4, as far as nodes write it.
+//! A parser for the subset of the Prometheus text format, version 0.0.4, that nodes write.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub struct Sample {
     pub name: String,
     /// Labels such as `service` → `web`.
     pub labels: BTreeMap<String, String>,
-    /// How much. Buckets of histograms count what is at most their label `le`.
+    /// The value. A histogram bucket counts the observations up to and including its label `le`.
     pub value: f64,
 }
 
@@ -25,7 +25,7 @@ pub struct BadSample {
     pub text: String,
 }
 
-/// Reads a text of metrics. Comments, and with them types and descriptions, are left out.
+/// Parses metrics in the text format. Skips comments, which include types and descriptions.
 ///
 /// # Errors
 /// At the first line that is neither a sample nor a comment.
@@ -59,7 +59,7 @@ fn sample(line: &str) -> Option<Sample> {
     })
 }
 
-/// Reads `a="b",c="d"}` and returns what follows.
+/// Parses `a="b",c="d"}` and returns the labels and the remaining text.
 fn labels(mut rest: &str) -> Option<(BTreeMap<String, String>, &str)> {
     let mut labels = BTreeMap::new();
     loop {

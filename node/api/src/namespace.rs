@@ -1,4 +1,4 @@
-//! Namespaces and what their services may reserve together.
+//! Namespaces and their quotas.
 
 use dunlin_model::{Excess, Quota, Usage};
 use serde::{Deserialize, Serialize};
@@ -19,10 +19,10 @@ pub struct NamespaceSummary {
     pub name: String,
     /// How many services it has.
     pub services: u32,
-    /// What they want together.
+    /// Total resources that the services request.
     pub usage: Usage,
-    /// What they may want; no bounds when empty.
+    /// The quota; unlimited when empty.
     pub quota: Quota,
-    /// The bounds that are exceeded: nothing is stopped for that, and nothing added.
+    /// The limits that are exceeded. Running replicas are not stopped for this, but none are added.
     pub over: Vec<Excess>,
 }

@@ -1,5 +1,5 @@
-//! The generated description of the contract. Each operation is a marker function that carries
-//! its description; the daemon's handlers live elsewhere and use the same [`routes`](crate::routes) and types.
+//! The generated OpenAPI document. Each operation is a marker function that carries its description. The daemon's
+//! handlers live elsewhere and use the same [`routes`](crate::routes) and types.
 
 use utoipa::OpenApi;
 

@@ -1,11 +1,11 @@
-//! What a deploy would do.
+//! The result of a dry-run deploy.
 
 use dunlin_model::{NodeId, ServiceKey, ServiceSpec, Slot, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeVerdict;
 
-/// What a [`crate::DeployRequest`] would do at this moment.
+/// The changes that a [`crate::DeployRequest`] would make now.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeployPlan {
@@ -13,7 +13,7 @@ pub struct DeployPlan {
     pub services: Vec<PlannedService>,
 }
 
-/// What would become of one service.
+/// The planned changes to one service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PlannedService {
@@ -21,21 +21,21 @@ pub struct PlannedService {
     pub service: ServiceKey,
     /// Whether it is new or changes.
     pub change: PlannedChange,
-    /// Its specification now; absent when it would be created.
+    /// The current specification; absent if the service would be created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<ServiceSpec>,
-    /// Its specification then.
+    /// The specification after the deploy.
     pub after: ServiceSpec,
-    /// Its scale now.
+    /// The current scale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scale_before: Option<u32>,
-    /// Its scale then.
+    /// The scale after the deploy.
     pub scale_after: u32,
-    /// Hash of the specification then.
+    /// Hash of the specification after the deploy.
     pub revision: String,
-    /// Every slot that it has now or then, ordered.
+    /// Every slot before or after the deploy, ordered.
     pub slots: Vec<PlannedSlot>,
-    /// Why nodes take no replica, where a slot would have no node.
+    /// Why each node refuses the replica, if a slot cannot be placed.
     pub refusals: Vec<NodeVerdict>,
 }
 
@@ -44,80 +44,80 @@ pub struct PlannedService {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PlannedChange {
-    /// It is new.
+    /// The service is new.
     Create,
     /// Its specification or scale changes.
     Update,
-    /// Everything is so already.
+    /// The service does not change.
     Unchanged,
 }
 
-/// What would become of a slot.
+/// The planned change to one slot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PlannedSlot {
     /// Which slot.
     pub slot: Slot,
-    /// What would happen.
+    /// The planned action.
     pub step: PlannedStep,
-    /// Where; for a slot that stops, where it runs.
+    /// The node that would run the replica or, for a slot that stops, the node that runs it now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     /// That node's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
-    /// The name of the node that it would leave.
+    /// The name of the node that the replica would leave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// Replicas of services with a lower priority that would give way to it there.
+    /// Lower-priority replicas on that node that would be preempted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ousts: Vec<OustedReplica>,
-    /// The volumes whose data decides where it goes.
+    /// The volumes that determine the placement.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data: Vec<PlannedVolume>,
 }
 
-/// A volume that decides where a slot goes.
+/// A volume that determines a slot's placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PlannedVolume {
-    /// Which.
+    /// The volume.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub volume: VolumeId,
-    /// The name of the node whose copy decides, or of the one that would make it.
+    /// The name of the node that has the active copy, or that would create the volume.
     pub node_name: String,
-    /// Whether nobody has it yet.
+    /// Whether the volume would be created.
     pub begins: bool,
-    /// Names of nodes that have a copy which does not count.
+    /// Names of nodes that have an unused copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unused: Vec<String>,
 }
 
-/// A replica that would give way.
+/// A replica that would be preempted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OustedReplica {
-    /// Whose.
+    /// The replica's service.
     pub service: ServiceKey,
-    /// Which.
+    /// The replica's slot.
     pub slot: Slot,
 }
 
-/// What would happen to a slot.
+/// The planned action for a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PlannedStep {
-    /// Its replica stays as it is.
+    /// The replica is unchanged.
     Keep,
-    /// It gets a replica.
+    /// A new replica starts.
     Start,
-    /// Its replica is replaced on its node.
+    /// The replica is replaced on the same node.
     Update,
-    /// A replica on another node takes its place.
+    /// The replica is replaced by one on another node.
     Move,
-    /// Its replica ends.
+    /// The replica stops.
     Stop,
-    /// No node would take it.
+    /// The replica cannot be placed on any node.
     Nowhere,
 }

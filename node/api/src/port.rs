@@ -1,4 +1,4 @@
-//! Published ports on which nodes do not answer.
+//! Published ports that nodes cannot open.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ pub struct PortProblem {
     pub fault: PortFault,
     /// The names of the nodes on which it is closed.
     pub nodes: Vec<String>,
-    /// Whether no node answers on it.
+    /// Whether the port is closed on every node.
     pub everywhere: bool,
 }
 

@@ -1,4 +1,4 @@
-//! A deploy of a Compose file, from an archive of it and of the files that it names.
+//! Deploys a Compose project from an archive of the Compose file and the files that it references.
 
 use dunlin_model::{ItemKey, ItemKind, ServiceKey};
 use serde::{Deserialize, Serialize};
@@ -8,8 +8,7 @@ use crate::{DeployPlan, DeployedService};
 /// The media type of the archive. It may be absent on the Unix socket.
 pub const ARCHIVE_TYPE: &str = "application/x-tar";
 
-/// What is wanted of a deploy beside its file. The names are those of the command line's flags; several values have
-/// commas between them.
+/// Options of a deploy. The names match the command-line flags, and multiple values are separated by commas.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(default, deny_unknown_fields)]
@@ -18,10 +17,10 @@ pub struct ProjectQuery {
     /// Name of the project, which overrides `name:` in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project_name: Option<String>,
-    /// Where its services go; by default to the namespace of the project.
+    /// The namespace for the services; by default the project's namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// The folder on the node that relative paths of bind mounts mean.
+    /// The folder on the node against which relative bind-mount paths are resolved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
     /// The Compose files in the archive; by default `compose.yaml` or the like, with its override.
@@ -30,70 +29,70 @@ pub struct ProjectQuery {
     /// Files of variables in the archive, in place of `.env`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub env_file: Option<String>,
-    /// Also take services with these profiles, and `*` for all.
+    /// Also deploy services with these profiles; `*` for all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profile: Option<String>,
-    /// Deploy only these services and those that they need.
+    /// Deploy only these services and their dependencies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub only: Option<String>,
-    /// With `only`, leave out what the services need.
+    /// With `only`, skip the dependencies.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_deps: bool,
     /// Remove services of the project that are not in the file any more.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub remove_orphans: bool,
-    /// When registries are asked what tags mean.
+    /// When to resolve image tags in their registries.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", param(inline))]
     pub pull: Option<PullWhen>,
-    /// Only so many slots of each service, the lowest, get what is new until it is promoted.
+    /// Update only this many slots of each service, the lowest-numbered, until the rollout is promoted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canary: Option<u32>,
-    /// Whether several replicas may write to data that one alone has had until now.
+    /// Allow several replicas to write to data that only one has used so far.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub yes: bool,
-    /// Change nothing, and say what a deploy would do.
+    /// Return the plan without changing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
 }
 
-/// When registries are asked what tags of images mean.
+/// When to resolve image tags in their registries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PullWhen {
-    /// Also for tags that are deployed already.
+    /// Always, even for tags that are already deployed.
     Always,
-    /// For tags that are new, and that the node does not have.
+    /// Only for new tags that the node does not have.
     Missing,
-    /// Never: what the node does not have is refused.
+    /// Never. An image that the node does not have is refused.
     Never,
 }
 
-/// The answer to a deploy of a Compose file: its changes are on this node's disk and on their way to others.
+/// The response to a Compose deploy. The changes are on this node's disk and are spreading to the other nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeployedProject {
     /// The project's name.
     pub project: String,
-    /// Where its services are.
+    /// The namespace of the project's services.
     pub namespace: String,
-    /// Whether anything differed from what was wanted before, or would.
+    /// Whether the desired state changed or, in a dry run, would change.
     pub changed: bool,
     /// The services, in the order of the file.
     pub services: Vec<DeployedService>,
-    /// The secrets and configs that the file brings.
+    /// The secrets and configs that the file defines.
     pub items: Vec<DeployedItem>,
     /// Services of the project that are not in the file any more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub orphans: Vec<ServiceKey>,
-    /// Whether the node removes them, once those of the file are ready or have had their time.
+    /// Whether the node removes the orphans once the file's services are ready or the wait for them times out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removes_orphans: bool,
-    /// What people should know, warnings about the file among it.
+    /// Notes for the user, including warnings about the file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// What a dry run has found.
+    /// The result of a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<DeployPlan>,
 }
@@ -102,15 +101,15 @@ pub struct DeployedProject {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeployedItem {
-    /// Which of them.
+    /// Secret or config.
     pub kind: ItemKind,
     /// Its full name.
     pub name: ItemKey,
-    /// Whether it is new or has another content than before.
+    /// Whether the item is new or its content changed.
     pub changed: bool,
 }
 
-/// One answer to an open question: a parameter with which the same request goes on.
+/// One answer to a question: a parameter to add when repeating the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AnswerChoice {
@@ -118,25 +117,25 @@ pub struct AnswerChoice {
     pub parameter: String,
     /// Its value.
     pub value: String,
-    /// What happens then.
+    /// The effect of this choice.
     pub meaning: String,
 }
 
-/// A fault of a Compose file, or of one that it names.
+/// An error in a Compose file or in a file that it references.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FileFault {
     /// The file's name.
     pub file: String,
-    /// From 1; 0 when it is about the file as a whole.
+    /// The line, from 1; 0 if the error concerns the whole file.
     pub line: u32,
-    /// From 1, in characters.
+    /// The column in characters, from 1.
     pub column: u32,
     /// The key path, such as `services.web.ports[0]`.
     pub path: String,
-    /// What is wrong.
+    /// A description of the error.
     pub message: String,
-    /// What to do about it.
+    /// A suggested fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
     /// The source line.

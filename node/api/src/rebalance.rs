@@ -1,26 +1,26 @@
-//! Moving replicas so that nodes are evenly used.
+//! Rebalancing: moving replicas to even out the use of nodes.
 
 use dunlin_model::{ServiceKey, Slot};
 use serde::{Deserialize, Serialize};
 
-/// What would be moved at this moment, and whether it is.
+/// The moves that rebalancing would make now, and whether it is active.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RebalancePlan {
-    /// Whether replicas move by themselves, once the cluster has been quiet for a while.
+    /// Whether replicas move automatically once the cluster has been quiet for a while.
     pub automatic: bool,
-    /// Until when they move because somebody has asked for it; absent when nobody has.
+    /// When a manually requested rebalance ends; absent if none was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_until: Option<u64>,
-    /// Replicas that are on their way.
+    /// Number of replicas that are moving now.
     pub moving: u32,
-    /// What would be moved, in this order.
+    /// The planned moves, in order.
     pub moves: Vec<PlannedMove>,
-    /// Whether there would be more than these.
+    /// Whether more moves would follow those listed.
     pub more: bool,
-    /// How nodes are used, before and after.
+    /// Node utilisation before and after the moves.
     pub nodes: Vec<NodeUse>,
-    /// Services of which nothing would be moved.
+    /// Services that would not be moved.
     pub stays: Vec<StayingService>,
 }
 
@@ -28,19 +28,19 @@ pub struct RebalancePlan {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PlannedMove {
-    /// Whose replica.
+    /// The replica's service.
     pub service: ServiceKey,
-    /// Which.
+    /// The replica's slot.
     pub slot: Slot,
     /// The name of the node that it runs on.
     pub from: String,
     /// The name of the node that it would run on.
     pub to: String,
-    /// Why.
+    /// The reason for the move.
     pub why: String,
 }
 
-/// How a node is used.
+/// A node's utilisation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeUse {
@@ -48,31 +48,31 @@ pub struct NodeUse {
     pub name: String,
     /// Replicas now.
     pub replicas_before: u32,
-    /// Replicas then.
+    /// Replicas after the moves.
     pub replicas_after: u32,
-    /// How full it is now, in millionths of what it has least left of.
+    /// Current utilisation of the node's scarcest resource, in parts per million.
     pub full_before_ppm: u32,
-    /// How full it would be.
+    /// Utilisation after the moves, in parts per million.
     pub full_after_ppm: u32,
 }
 
-/// A service of which nothing would be moved.
+/// A service that would not be moved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StayingService {
-    /// Which.
+    /// The service.
     pub service: ServiceKey,
-    /// Why.
+    /// Why the service is not moved.
     pub why: String,
 }
 
-/// What replicas shall do.
+/// Starts or configures rebalancing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct RebalanceRequest {
-    /// Whether they move by themselves; as before when absent.
+    /// Whether replicas move automatically; unchanged if absent.
     pub automatic: Option<bool>,
-    /// Whether they move now.
+    /// Whether to rebalance now.
     pub now: bool,
 }

@@ -1,18 +1,18 @@
-//! What members may do.
+//! Roles of members.
 
 use serde::{Deserialize, Serialize};
 
-/// Gives a member another role. It need not join again.
+/// Changes a member's role. The member need not join again.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct RoleRequest {
     /// `node`, `viewer`, `operator`, `operator:NAMESPACE[,…]` or `admin`.
     pub role: String,
-    /// Change nothing when so many other members that answer have this role already.
+    /// Change nothing if this many other reachable members already have the role.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub up_to: Option<u32>,
-    /// Also when no member would be left that may change anything.
+    /// Allow the change even if no remaining member could make changes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }
@@ -22,16 +22,16 @@ pub struct RoleRequest {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct RoleResponse {
-    /// Whether it had another one before.
+    /// Whether the role changed.
     pub changed: bool,
     /// Its role.
     pub role: String,
-    /// How many members that answer may administer.
+    /// Number of reachable admin members.
     pub admins: u32,
-    /// Why the member does not have the role yet, if it has not.
+    /// Why the member does not have the role yet; absent once it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub later: Option<String>,
-    /// Whether it should have it by now, since it answers.
+    /// Whether the role is overdue: the member is reachable and should have it by now.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_stuck: bool,
 }

@@ -4,7 +4,7 @@
 use dunlin_model::{ItemKey, ItemKind, ServiceKey, VolumeId};
 use serde::Serialize;
 
-/// `GET` → the text `ok`, to anybody and over TLS also without a key: for health probes.
+/// `GET` → the text `ok`, for health probes. Open to every caller, over TLS even without a key.
 pub const HEALTH: &str = "/healthz";
 /// `POST` [`crate::RedeemRequest`] → [`crate::Membership`], with the key of the TLS connection.
 pub const REDEEM: &str = "/v1/redeem";
@@ -34,7 +34,7 @@ pub const DEPLOY: &str = "/v1/deploy";
 pub const PLAN: &str = "/v1/plan";
 /// `POST` [`crate::RemoveRequest`] → [`crate::ChangeResponse`].
 pub const REMOVE: &str = "/v1/remove";
-/// `POST` [`crate::UndoRequest`] → [`crate::Undone`]: what was removed comes back.
+/// `POST` [`crate::UndoRequest`] → [`crate::Undone`]: restores removed objects.
 pub const UNDO: &str = "/v1/undo";
 /// `GET` [`crate::ServiceQuery`] → [`crate::ServiceList`].
 pub const SERVICES: &str = "/v1/services";
@@ -78,13 +78,13 @@ pub const SECRET: &str = "/v1/secrets/{namespace}/{name}";
 pub const CONFIGS: &str = "/v1/configs";
 /// `GET` → [`crate::ItemDetail`]; `PUT` [`crate::ItemRequest`], `DELETE` → [`crate::ChangeResponse`].
 pub const CONFIG: &str = "/v1/configs/{namespace}/{name}";
-/// `POST` [`crate::ImagesRequest`] → [`crate::ImageList`]: what tags mean to services of this namespace.
+/// `POST` [`crate::ImagesRequest`] → [`crate::ImageList`]: resolves tags for services of this namespace.
 pub const IMAGES: &str = "/v1/images/{namespace}/contents";
 /// `POST` frames of [`crate::ExecFrame`] with the archive of an image as input → frames.
 pub const IMAGE_ARCHIVE: &str = "/v1/images/{namespace}/archive";
 /// `POST` [`crate::LayersRequest`] → [`crate::LayersFound`].
 pub const IMAGE_LAYERS: &str = "/v1/images/{namespace}/layers";
-/// `GET` → [`crate::StoredImageList`]; `POST` [`crate::PruneImages`] → the same, with what was removed.
+/// `GET` → [`crate::StoredImageList`]; `POST` [`crate::PruneImages`] → the same type, listing the removed images.
 pub const STORED_IMAGES: &str = "/v1/images";
 /// `POST` [`crate::LoginCheck`] → [`crate::LoginVerdict`]; nothing is stored.
 pub const LOGIN_CHECK: &str = "/v1/images/{namespace}/login";
@@ -126,12 +126,12 @@ pub const ROUTES: &str = "/v1/routes";
 pub const METRICS: &str = "/v1/metrics";
 /// `POST` [`crate::TicketRequest`] → [`crate::Ticket`].
 pub const TICKET: &str = "/v1/ticket";
-/// `GET` → [`crate::JoinStatus`]; `POST` [`crate::JoinRequest`] → [`crate::ChangeResponse`]: the node goes
-/// over to another cluster.
+/// `GET` → [`crate::JoinStatus`]; `POST` [`crate::JoinRequest`] → [`crate::ChangeResponse`]: the node joins another
+/// cluster.
 pub const JOIN: &str = "/v1/join";
-/// `POST` → [`crate::ChangeResponse`]: the node says goodbye and its daemon ends.
+/// `POST` → [`crate::ChangeResponse`]: the node leaves the cluster and its daemon stops.
 pub const LEAVE: &str = "/v1/leave";
-/// `POST` → [`crate::ChangeResponse`]: the node hands over what it runs, until its daemon starts again.
+/// `POST` → [`crate::ChangeResponse`]: the node hands over its replicas until its daemon restarts.
 pub const PAUSE: &str = "/v1/pause";
 /// `GET` → [`crate::DoctorReport`].
 pub const DOCTOR: &str = "/v1/doctor";
@@ -141,7 +141,7 @@ pub const ALERTS: &str = "/v1/alerts";
 pub const ALERT_TEST: &str = "/v1/alerts/{namespace}/{name}/test";
 /// `POST` [`crate::SilenceRequest`] → [`crate::ChangeResponse`].
 pub const ALERT_SILENCE: &str = "/v1/alerts/{namespace}/{name}/silence";
-/// Sends a line to a target of logs.
+/// Sends a test line to a log target.
 pub const LOG_TARGET_TEST: &str = "/v1/log-targets/{namespace}/{name}/test";
 /// `POST` a tar archive, with [`crate::ProjectQuery`] → [`crate::DeployedProject`].
 pub const PROJECTS: &str = "/v1/projects";
@@ -152,7 +152,7 @@ pub const STATS: &str = "/v1/stats";
 /// `GET` [`crate::EventQuery`] → a stream of [`crate::EventRecord`].
 pub const EVENTS: &str = "/v1/events";
 
-/// Every operation, as method and template: the generated description and the tests go by it.
+/// Every operation, as method and template. The OpenAPI document and the tests rely on this list.
 pub const ALL: [(&str, &str); 85] = [
     ("POST", REDEEM),
     ("GET", VERSION),
@@ -241,7 +241,7 @@ pub const ALL: [(&str, &str); 85] = [
     ("GET", STATS),
 ];
 
-/// A service's template with its names filled in. Both are DNS labels and need no escaping.
+/// Fills in a service's namespace and name. Both are DNS labels and need no escaping.
 pub fn service(template: &str, key: &ServiceKey) -> String {
     template
         .replace("{namespace}", key.namespace())
@@ -271,7 +271,7 @@ pub fn volume(template: &str, volume: &VolumeId) -> String {
         .replace("{volume}", &escape(&volume.local_name()))
 }
 
-/// A template for a receiver of alerts, by the secret that holds its address.
+/// Fills in an alert receiver, given the secret that holds its address.
 pub fn alert(template: &str, secret: &ItemKey) -> String {
     let name = dunlin_model::Receiver::name(secret).unwrap_or_default();
     template
@@ -279,7 +279,7 @@ pub fn alert(template: &str, secret: &ItemKey) -> String {
         .replace("{name}", name)
 }
 
-/// A template for a target of logs, by the secret that holds its address.
+/// Fills in a log target, given the secret that holds its address.
 pub fn log_target(template: &str, secret: &ItemKey) -> String {
     let name = dunlin_model::LogTarget::name(secret).unwrap_or_default();
     template
@@ -287,7 +287,7 @@ pub fn log_target(template: &str, secret: &ItemKey) -> String {
         .replace("{name}", name)
 }
 
-/// A template with the name of a place for backups filled in.
+/// Fills in the name of a backup target.
 pub fn backup_target(template: &str, target: &str) -> String {
     template.replace("{target}", &escape(target))
 }
@@ -300,14 +300,13 @@ pub fn in_namespace(template: &str, namespace: &str) -> String {
     template.replace("{namespace}", &escape(namespace))
 }
 
-/// A node's template with a word for the node filled in: its id, a unique beginning of that, or
-/// its name.
+/// Fills in a node, given by id, unique id prefix or name.
 pub fn node(template: &str, node: &str) -> String {
     template.replace("{node}", &escape(node))
 }
 
-/// Percent-encodes everything but RFC 3986's unreserved characters, so that any word is one path
-/// segment or one query value.
+/// Percent-encodes everything but RFC 3986's unreserved characters, so that any text is one path segment or one query
+/// value.
 pub fn escape(text: &str) -> String {
     use std::fmt::Write;
     let mut escaped = String::with_capacity(text.len());

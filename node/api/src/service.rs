@@ -11,20 +11,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeState, PortProblem};
 
-/// Bytes of names in a query; with more it asks for all services. A request's head has 64 KiB.
+/// Maximum bytes of names in a query, because request headers are limited to 64 KiB. Beyond this the query asks for all
+/// services.
 const MAX_NAMES_BYTES: usize = 16 * 1024;
 
 /// Creates services or gives them new specifications, all or none.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeployRequest {
-    /// The services; those that exist and are not named stay as they are.
+    /// The services to deploy. Other existing services are unchanged.
     pub services: Vec<DeployService>,
-    /// Whether several replicas may write to data that one alone has had until now.
+    /// Allow several replicas to write to data that only one has used so far.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub share_data: bool,
-    /// Services with the revisions that this was decided on, `null` for one that was not there. Nothing changes if one
-    /// has another by then.
+    /// The revisions that this request was planned against, `null` for a service that did not exist. If any of these
+    /// services has another revision by now, nothing changes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Option<String>>))]
     pub decided_on: BTreeMap<ServiceKey, Option<String>>,
@@ -36,19 +37,19 @@ pub struct DeployRequest {
 pub struct DeployService {
     /// Which service.
     pub service: ServiceKey,
-    /// All of its specification.
+    /// The complete specification.
     pub spec: ServiceSpec,
-    /// Its scale; when absent a new service gets one replica and an old one keeps its scale.
+    /// The scale. If absent, a new service gets one replica and an existing service keeps its scale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
-    /// Only so many slots, the lowest, get the specification until it is promoted.
+    /// Update only this many slots, the lowest-numbered, until the rollout is promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<u32>,
-    /// Whether it shall be stopped instead of run: what has left its file gives its port to others so.
+    /// Whether to stop the service instead of running it. This lets a service that was dropped from its file release
+    /// its port to others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
-    /// Whether replicas that run are not replaced: they take up the specification when they start for another
-    /// reason.
+    /// Whether to leave running replicas alone. They adopt the specification when they restart for another reason.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_on: bool,
 }
@@ -61,37 +62,37 @@ pub struct RemoveRequest {
     pub services: Vec<ServiceKey>,
 }
 
-/// Brings back what was removed.
+/// Restores removed objects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct UndoRequest {
     /// A service, a project, or a volume with its namespace.
     pub name: String,
-    /// The namespace of a name that has none.
+    /// The default namespace for an unqualified name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
 }
 
-/// What has come back.
+/// The restored objects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Undone {
     /// Services, as they were.
     pub services: Vec<ServiceKey>,
-    /// Secrets and configs that they read, each with its kind.
+    /// Secrets and configs that the services use, each with its kind.
     pub items: Vec<String>,
-    /// Volumes that have their data again.
+    /// Volumes with their data restored.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub volumes: Vec<VolumeId>,
 }
 
-/// The answer to a [`DeployRequest`]: the change is on this node's disk and on its way to others.
+/// The response to a [`DeployRequest`]. The change is on this node's disk and is spreading to the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeployResponse {
-    /// Whether anything differed from what was wanted before.
+    /// Whether the desired state changed.
     pub changed: bool,
-    /// What was asked for, in order.
+    /// The services, in request order.
     pub services: Vec<DeployedService>,
 }
 
@@ -105,68 +106,68 @@ pub struct DeployedService {
     pub revision: String,
 }
 
-/// The answer to a change: it is on this node's disk and on its way to others.
+/// The response to a change. The change is on this node's disk and is spreading to the other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ChangeResponse {
-    /// Whether anything differed from what was wanted before.
+    /// Whether the desired state changed.
     pub changed: bool,
 }
 
-/// How to steer a rollout.
+/// An action on a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RolloutStep {
-    /// Go no further.
+    /// Pause the rollout.
     Pause,
-    /// Go on, and forgive what has failed.
+    /// Resume the rollout and disregard earlier failures.
     Resume,
-    /// All slots get the specification of a canary.
+    /// Roll the canary's specification out to all slots.
     Promote,
-    /// The specification before is wanted again.
+    /// Return to the previous specification.
     Rollback,
 }
 
-/// Steers a rollout.
+/// Controls a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RolloutRequest {
-    /// What to do.
+    /// The action.
     pub step: RolloutStep,
 }
 
-/// How far a rollout is.
+/// The progress of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RolloutStatus {
-    /// Whom it is about.
+    /// The service.
     pub service: ServiceKey,
-    /// The revision that is wanted.
+    /// The desired revision.
     pub revision: String,
-    /// The one that it replaces, where it is known.
+    /// The revision being replaced, if known.
     pub previous: Option<String>,
-    /// Whether it goes no further.
+    /// Whether the rollout is paused.
     pub paused: bool,
-    /// Only so many slots get it.
+    /// Number of slots to which a canary is limited.
     pub canary: Option<u32>,
-    /// Whether it undoes another one.
+    /// Whether this rollout is a rollback.
     pub rollback: bool,
-    /// Why it is paused or undone.
+    /// Why the rollout was paused or rolled back.
     pub reason: Option<String>,
     /// How many replicas should exist.
     pub wanted: u32,
-    /// Slots of the wanted revision that have proven themselves.
+    /// Slots of the desired revision that have passed their monitoring period.
     pub proven: u32,
-    /// Slots of the wanted revision on trial.
+    /// Slots of the desired revision that are still being monitored.
     pub pending: u32,
-    /// Slots of the wanted revision that have failed.
+    /// Slots of the desired revision that have failed.
     pub failed: u32,
     /// Slots of another revision.
     pub outdated: u32,
 }
 
-/// The specifications that a service had and has.
+/// The past and current specifications of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RevisionList {
@@ -174,17 +175,17 @@ pub struct RevisionList {
     pub revisions: Vec<RevisionEntry>,
 }
 
-/// One of them.
+/// One revision of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RevisionEntry {
     /// Hash of `spec`.
     pub revision: String,
-    /// When it was wanted, by the clock of the node that took it.
+    /// When the revision was deployed, by the clock of the node that accepted it.
     pub at: u64,
-    /// Who wanted it.
+    /// The author of the revision.
     pub author: String,
-    /// Whether it is wanted now.
+    /// Whether this is the desired revision.
     pub current: bool,
     /// The specification.
     pub spec: ServiceSpec,
@@ -196,7 +197,7 @@ pub struct RevisionEntry {
 pub struct ScaleRequest {
     /// The new number.
     pub replicas: u32,
-    /// Whether several replicas may write to data that one alone has had until now.
+    /// Allow several replicas to write to data that only one has used so far.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub share_data: bool,
 }
@@ -209,7 +210,7 @@ pub struct ServiceQuery {
     /// Only this namespace; all when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// Only services of this name, or of these names with commas between them.
+    /// Only services with this name, or with one of these comma-separated names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
@@ -248,17 +249,17 @@ pub struct ServiceList {
     pub services: Vec<ServiceSummary>,
 }
 
-/// How many replicas a service may have that follows its load, and why it has as many as it has.
+/// The limits of an autoscaled service, and the reason for its current scale.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AutoscaleStatus {
-    /// Fewest replicas.
+    /// Minimum number of replicas.
     pub min: u32,
-    /// Most replicas.
+    /// Maximum number of replicas.
     pub max: u32,
-    /// Why there are as many as there are, in words; absent until somebody has decided.
+    /// The reason for the current scale; absent until a node has made a decision.
     pub reason: Option<String>,
-    /// Since when, in milliseconds since the Unix epoch by the clock of who decided.
+    /// When the decision was made, in milliseconds since the Unix epoch by the deciding node's clock.
     pub since: Option<u64>,
     /// The name of the node that decided.
     pub decided_by: Option<String>,
@@ -272,24 +273,24 @@ pub struct ServiceSummary {
     pub service: ServiceKey,
     /// Replicated or one on every node.
     pub mode: Mode,
-    /// Whether it is a job: its runs end, and have the replicas.
+    /// Whether the service is a job. A job's replicas belong to its runs, which end.
     #[serde(default)]
     pub job: bool,
-    /// The project that made it; empty when no project did, and absent for what earlier releases made.
+    /// The project that created the service. Empty if no project did; absent if an earlier release created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Whether it runs at all.
+    /// False if the service is stopped.
     pub running: bool,
     /// How many replicas should exist now; for a daemon service, how many nodes match.
     pub wanted: u32,
     /// How many of them get traffic.
     pub ready: u32,
-    /// How its number of replicas follows the load, if it does.
+    /// Autoscaling status, if the service autoscales.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscale: Option<AutoscaleStatus>,
     /// Its image; empty for host processes.
     pub image: String,
-    /// The content of that image, if the deploy has settled it.
+    /// The image's digest, if the deploy resolved it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
     /// The command and its arguments.
@@ -298,7 +299,7 @@ pub struct ServiceSummary {
     pub runtime: RuntimeKind,
     /// Its ports.
     pub ports: Vec<PortSpec>,
-    /// Those of its published ports that some nodes cannot open.
+    /// Published ports that some nodes cannot open.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub closed_ports: Vec<PortProblem>,
     /// Hash of its specification.
@@ -311,19 +312,19 @@ pub struct ServiceSummary {
 pub struct ServiceDetail {
     /// Its name.
     pub service: ServiceKey,
-    /// What was asked for.
+    /// The desired specification.
     pub spec: ServiceSpec,
     /// Hash of `spec`: replicas of another revision are replaced.
     pub revision: String,
     /// How many replicas a replicated service has.
     pub scale: u32,
-    /// Whether it runs at all.
+    /// False if the service is stopped.
     pub running: bool,
     /// How many replicas should exist now.
     pub wanted: u32,
     /// How many of them get traffic.
     pub ready: u32,
-    /// How its number of replicas follows the load, if it does.
+    /// Autoscaling status, if the service autoscales.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscale: Option<AutoscaleStatus>,
     /// Its virtual address, when it has one.
@@ -351,7 +352,7 @@ pub struct ReplicaQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", param(value_type = Option<String>))]
     pub service: Option<ServiceKey>,
-    /// Only on this node: its id, a unique beginning of that, or its name.
+    /// Only on this node, given by id, unique id prefix or name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
@@ -360,31 +361,30 @@ pub struct ReplicaQuery {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReplicaList {
-    /// Ordered by service and slot, the superseded ones after the one that counts.
+    /// Ordered by service and slot, with superseded replicas after the current one.
     pub replicas: Vec<Replica>,
-    /// Slots of these services that no node holds; empty when only one node was asked about.
+    /// Slots of these services that no node holds; empty if the query names a node.
     pub vacant: Vec<SlotId>,
-    /// Of these services, those whose present specification waits for another service.
+    /// Services that wait for another service before their current specification can run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<WaitingService>,
-    /// Of these services, those that have no replica until somebody connects.
+    /// Services that have no replica until a client connects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub asleep: Vec<ServiceKey>,
-    /// What people should know of these services beyond single replicas: changes on two sides of a
-    /// partition that disagree, quotas that are exceeded.
+    /// Warnings about whole services, such as conflicting changes from two sides of a partition, or exceeded quotas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
 
-/// A service that waits for what it depends on.
+/// A service that waits for a dependency.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WaitingService {
     /// Which service.
     pub service: ServiceKey,
-    /// What it waits for, in words.
+    /// A description of the dependency that the service waits for.
     pub reason: String,
-    /// Whether it waits in vain until a person changes something.
+    /// Whether the wait cannot end until a person intervenes.
     pub in_vain: bool,
 }
 
@@ -392,7 +392,7 @@ pub struct WaitingService {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Replica {
-    /// Whose replica it is.
+    /// The replica's service.
     pub service: ServiceKey,
     /// Which slot it fills.
     pub slot: Slot,
@@ -400,13 +400,13 @@ pub struct Replica {
     pub node: NodeId,
     /// That node's name.
     pub node_name: String,
-    /// What is believed of that node: the rest is what it last said.
+    /// Membership state of that node. The other fields are from the node's last report.
     pub node_state: NodeState,
-    /// Where the replica is in its life.
+    /// The replica's lifecycle phase.
     pub phase: Phase,
     /// Whether it should get traffic.
     pub ready: bool,
-    /// What its health check says; absent without one, and while it does not run.
+    /// The result of the health check; absent if there is no check or the replica is not running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
     /// Whether its node wants to hand it over.
@@ -417,11 +417,11 @@ pub struct Replica {
     pub epoch: u64,
     /// Hash of the specification it runs.
     pub revision: String,
-    /// Starts beyond the first.
+    /// Number of restarts.
     pub restarts: u32,
-    /// Where its ports answer.
+    /// The addresses of the replica's ports.
     pub endpoints: Vec<Endpoint>,
-    /// When its node took it.
+    /// When the node claimed the slot.
     pub since: u64,
     /// When the current attempt started.
     pub started_at: Option<u64>,
@@ -429,7 +429,7 @@ pub struct Replica {
     pub message: Option<String>,
     /// How it last ended.
     pub last_exit: Option<ExitReport>,
-    /// Its latest steps, oldest first.
+    /// Recent phase changes, oldest first.
     #[serde(default)]
     pub history: Vec<PhaseChange>,
     /// The container's or process group's id.

@@ -1,4 +1,4 @@
-//! The cluster at one moment, as a deploy is decided on it.
+//! A point-in-time view of the cluster, from which a deploy is planned.
 
 use dunlin_model::{NodeId, ServiceKey, ServiceSpec};
 use serde::{Deserialize, Serialize};
@@ -10,22 +10,22 @@ use crate::{ItemSummary, Node, Volume};
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct SnapshotQuery {
-    /// The namespace whose services come with their past.
+    /// Include history for the services of this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub past_of: Option<String>,
 }
 
-/// What a deploy is decided on, as far as the caller may see it.
+/// The cluster state from which a deploy is planned, limited to the parts that the caller may read.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Snapshot {
-    /// When it was taken, by the clock of the node that answers.
+    /// When the snapshot was taken, by the clock of the answering node.
     pub at: u64,
     /// All nodes.
     pub nodes: Vec<Node>,
     /// All services, ordered by namespace and name.
     pub services: Vec<KnownService>,
-    /// Every volume that some node has data of.
+    /// Every volume that has data on some node.
     pub volumes: Vec<Volume>,
     /// All secrets, without their values.
     pub secrets: Vec<ItemSummary>,
@@ -39,13 +39,13 @@ pub struct Snapshot {
 pub struct KnownService {
     /// Its name.
     pub service: ServiceKey,
-    /// What was asked for.
+    /// The desired specification.
     pub spec: ServiceSpec,
     /// Hash of `spec`.
     pub revision: String,
-    /// Whether it runs at all.
+    /// False if the service is stopped.
     pub running: bool,
-    /// The nodes that hold its replicas, without those that others supersede.
+    /// The nodes that hold the service's replicas, excluding superseded replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeId>,
     /// When its specification or image last changed, if that is still known.
@@ -64,7 +64,7 @@ impl Snapshot {
 }
 
 impl KnownService {
-    /// The project that made it; empty when no project did, and absent for what earlier releases made.
+    /// The project that created the service. Empty if no project did; absent if an earlier release created it.
     pub fn project(&self) -> Option<&str> {
         self.spec.policy.project.as_deref()
     }

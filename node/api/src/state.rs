@@ -1,12 +1,11 @@
-//! Desired state as a file: what a cluster was asked to be.
+//! Export and import of the desired state.
 
 use std::collections::BTreeMap;
 
 use dunlin_model::{ItemKey, ItemKind, Quota, Rebalancing, ServiceKey, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
-/// What people have asked a cluster to be, without what belongs to its nodes and members. It holds secrets in plain
-/// text.
+/// The desired state of a cluster, without the settings of nodes and members. It holds secrets in plain text.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SavedState {
@@ -14,7 +13,7 @@ pub struct SavedState {
     pub services: Vec<SavedService>,
     /// Secrets and configs.
     pub items: Vec<SavedItem>,
-    /// What the services of namespaces may reserve together.
+    /// Quotas by namespace.
     pub quotas: BTreeMap<String, Quota>,
     /// Whether replicas are moved to even out nodes.
     pub rebalancing: Rebalancing,
@@ -24,13 +23,13 @@ pub struct SavedState {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SavedService {
-    /// Which.
+    /// The service's name.
     pub service: ServiceKey,
-    /// All of its specification.
+    /// The complete specification.
     pub spec: ServiceSpec,
     /// Its scale.
     pub replicas: u32,
-    /// Whether it was not stopped.
+    /// False if the service was stopped.
     pub running: bool,
 }
 
@@ -38,7 +37,7 @@ pub struct SavedService {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SavedItem {
-    /// Which of the two.
+    /// Secret or config.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub kind: ItemKind,
     /// Its name.
@@ -56,7 +55,7 @@ impl std::fmt::Debug for SavedItem {
     }
 }
 
-/// What a cluster has taken over. What it had already stays as it is.
+/// The result of an import. Objects that already existed are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StateImported {

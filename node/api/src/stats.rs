@@ -1,4 +1,4 @@
-//! What replicas use.
+//! Resource usage of replicas.
 
 use dunlin_model::{NodeId, ServiceKey, SlotId};
 use serde::{Deserialize, Serialize};
@@ -15,19 +15,19 @@ pub struct StatsQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", param(value_type = Option<String>))]
     pub service: Option<ServiceKey>,
-    /// What was used from this instant until now, and not what is used now.
+    /// Report usage from this time until now, instead of current usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
     /// Whether to keep sending values, about once a second.
     pub follow: bool,
 }
 
-/// A line of the stream. What cannot be known is absent.
+/// A line of the stream. Unavailable values are absent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum StatsRecord {
-    /// What a replica uses.
+    /// A replica's current usage.
     Replica {
         /// Which replica.
         slot: SlotId,
@@ -35,9 +35,9 @@ pub enum StatsRecord {
         node: NodeId,
         /// That node's name.
         node_name: String,
-        /// Thousandths of a core since the last look.
+        /// CPU use since the last sample, in thousandths of a core.
         cpu_millis: Option<u64>,
-        /// Bytes of memory, without what the kernel could drop at once.
+        /// Bytes of memory, excluding memory that the kernel can reclaim immediately.
         memory: Option<u64>,
         /// Bytes of memory that its specification allows.
         memory_limit: Option<u64>,
@@ -48,7 +48,7 @@ pub enum StatsRecord {
         /// Bytes sent since it started; containers only.
         sent: Option<u64>,
     },
-    /// What a replica has used since the instant that was asked for.
+    /// A replica's usage since the requested time.
     Past {
         /// Which replica.
         slot: SlotId,
@@ -56,23 +56,23 @@ pub enum StatsRecord {
         node: NodeId,
         /// That node's name.
         node_name: String,
-        /// Thousandths of a core, on average and in the busiest minute.
+        /// Average CPU use, in thousandths of a core.
         cpu_millis: u64,
-        /// The latter.
+        /// CPU use in the busiest minute, in thousandths of a core.
         cpu_peak: u64,
         /// Bytes of memory, on average.
         memory: u64,
-        /// And at most.
+        /// Peak bytes of memory.
         memory_peak: u64,
         /// Bytes received; containers only.
         received: u64,
         /// Bytes sent; containers only.
         sent: u64,
-        /// Thousandths of a core in equal parts of the time, the first one first.
+        /// CPU use in equal intervals of the period, oldest first, in thousandths of a core.
         #[serde(default)]
         trend: Vec<u64>,
     },
-    /// What a host has used since then, with everything that runs there.
+    /// The usage of a whole host since the requested time, including other programs.
     Host {
         /// Which node.
         node: NodeId,
@@ -80,20 +80,20 @@ pub enum StatsRecord {
         node_name: String,
         /// Thousandths of a core, on average.
         cpu_millis: u64,
-        /// And in the busiest minute.
+        /// CPU use in the busiest minute, in thousandths of a core.
         cpu_peak: u64,
         /// Bytes of memory, on average.
         memory: u64,
-        /// And at most.
+        /// Peak bytes of memory.
         memory_peak: u64,
-        /// Thousandths of a core in equal parts of the time, the first one first.
+        /// CPU use in equal intervals of the period, oldest first, in thousandths of a core.
         #[serde(default)]
         trend: Vec<u64>,
         /// Size of the disk with the daemon's data.
         disk: u64,
-        /// Bytes of it that are in use.
+        /// Bytes in use on that disk.
         disk_used: u64,
-        /// Milliseconds until it is full, if it goes on as in the last three days.
+        /// Milliseconds until the disk is full, extrapolated from the last three days.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         disk_full_in: Option<u64>,
     },
@@ -101,14 +101,14 @@ pub enum StatsRecord {
     Requests {
         /// Which service.
         service: ServiceKey,
-        /// Whose proxies.
+        /// The node that proxied the requests.
         node: NodeId,
         /// That node's name.
         node_name: String,
-        /// How many.
+        /// Number of requests.
         count: u64,
     },
-    /// Nothing can be said of this replica.
+    /// No usage data is available for this replica.
     Unknown {
         /// Which replica.
         slot: SlotId,
@@ -116,16 +116,16 @@ pub enum StatsRecord {
         node: NodeId,
         /// That node's name.
         node_name: String,
-        /// Why not.
+        /// Why no data is available.
         reason: String,
     },
-    /// A node that holds replicas could not be asked, so that they are missing here.
+    /// A node could not be reached, so its replicas are missing from the stream.
     Unreachable {
         /// Which node.
         node: NodeId,
         /// Its name.
         node_name: String,
-        /// Why.
+        /// Why the node could not be reached.
         reason: String,
     },
     /// All replicas have been reported once.

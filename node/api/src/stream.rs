@@ -1,4 +1,4 @@
-//! What comes as a stream, one JSON object per line: logs and events.
+//! Streams of logs and events, with one JSON object per line.
 
 use dunlin_model::{NodeId, ServiceKey, Slot};
 use serde::{Deserialize, Serialize};
@@ -8,20 +8,19 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct LogQuery {
-    /// Only this slot: its number, or for a daemon service the node's id, a unique beginning of
-    /// that, or its name.
+    /// Only this slot: its number or, for a daemon service, the node's id, unique id prefix or name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot: Option<String>,
-    /// At most so many of the last lines of each replica; all that are kept when absent.
+    /// At most this many recent lines per replica; all retained lines if absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tail: Option<u32>,
     /// Only lines written at or after this instant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
-    /// Only lines in which this regular expression is found, by each node itself.
+    /// Only lines that match this regular expression. Each node filters its own lines.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grep: Option<String>,
-    /// First the lines of replicas that are gone: replaced, moved, or ended for good.
+    /// Start with the lines of past replicas that were replaced, moved or stopped permanently.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub previous: bool,
     /// Whether to keep sending lines as they are written.
@@ -33,7 +32,7 @@ pub struct LogQuery {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum LogRecord {
-    /// What a replica wrote.
+    /// A line that a replica wrote.
     Line {
         /// Which slot wrote it.
         slot: Slot,
@@ -41,34 +40,34 @@ pub enum LogRecord {
         node: NodeId,
         /// That node's name.
         node_name: String,
-        /// Where it wrote it.
+        /// Standard output or standard error.
         stream: LogStream,
-        /// When.
+        /// When the line was written.
         at: u64,
-        /// The line without its end; bytes that are no UTF-8 are replaced.
+        /// The line without its newline. Invalid UTF-8 is replaced.
         text: String,
     },
-    /// A node that holds replicas could not be asked, so that their lines are missing here.
+    /// A node could not be reached, so the lines of its replicas are missing.
     Unreachable {
         /// Which node.
         node: NodeId,
         /// Its name.
         node_name: String,
-        /// Why.
+        /// Why the node could not be reached.
         reason: String,
     },
     /// Lines are missing here: the log was rotated, or the reader was too slow.
     Skipped {
-        /// Of which slot.
+        /// The affected slot.
         slot: Slot,
         /// On which node.
         node: NodeId,
-        /// Why.
+        /// Why lines are missing.
         reason: String,
     },
 }
 
-/// Where a replica wrote a line.
+/// The stream to which a replica wrote a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -84,22 +83,22 @@ pub enum LogStream {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct EventQuery {
-    /// Only what happened at or after this instant.
+    /// Only events at or after this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
     /// Whether to keep sending events as they happen.
     pub follow: bool,
 }
 
-/// Something notable that a node saw.
+/// An event that a node observed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EventRecord {
-    /// When.
+    /// When the event happened.
     pub at: u64,
     /// Whether an operator should look at it.
     pub warning: bool,
-    /// In words.
+    /// A description of the event.
     pub text: String,
     /// The service it is about.
     pub service: Option<ServiceKey>,
@@ -110,7 +109,7 @@ pub struct EventRecord {
     /// The name of the node that saw it.
     #[serde(default)]
     pub seen_by: String,
-    /// Whether that node could not be asked, so that its events are missing here; the text says why.
+    /// Whether that node could not be reached, so its events are missing; the text gives the reason.
     #[serde(default)]
     pub missing: bool,
 }

@@ -1,4 +1,4 @@
-//! The contract against itself: description, paths, codes.
+//! Checks that the OpenAPI document, the paths and the error codes are consistent.
 
 use std::collections::BTreeSet;
 use std::path::Path;

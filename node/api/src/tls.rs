@@ -1,15 +1,15 @@
-//! How the two sides of a remote connection know each other.
+//! Mutual authentication for remote connections.
 //!
-//! Both present an X.509 certificate that their own ed25519 key signed, made on the spot and of no
-//! meaning by itself: TLS 1.3 proves with it that they hold the key. What the key is worth stands
-//! in an extension: the cluster's root key and the [`Chain`] of `dunlin-trust` that leads from it
-//! to this key. No certificate authority, host name or date of X.509 plays a part.
+//! Each side presents an X.509 certificate that it generates on the spot and signs with its own ed25519 key. The
+//! certificate only lets TLS 1.3 prove that the peer holds the key. Authorisation comes from an extension, which holds
+//! the cluster's root key and the `dunlin-trust` [`Chain`] from the root key to this key. X.509 certificate
+//! authorities, host names and dates are not used.
 //!
 //! ```text
 //! extension  2.25.<a UUID>:  version (1) | root key (32) | chain      or   version (1)
 //! ```
 //!
-//! The short form is that of a client that holds no certificate yet and only a ticket.
+//! A client that has a ticket but no certificate yet uses the short form.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const VERSION: u8 = 1;
 /// Size limit of a presented certificate, in bytes.
 const MAX_PRESENTED: usize = MAX_CHAIN + 1024;
 
-/// The cryptography of both sides: that which the node's QUIC has brought along.
+/// The crypto provider of both sides, which the node's QUIC stack already depends on.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
@@ -44,7 +44,7 @@ pub struct Proof {
     pub chain: Chain,
 }
 
-/// What the other side presents. TLS has proven that it holds the key; nothing else is proven.
+/// The peer's presented identity. TLS has proven only that the peer holds the key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Presented {
     pub key: PublicKey,
@@ -63,17 +63,17 @@ pub enum Distrust {
     Foreign { ours: ClusterId, theirs: ClusterId },
     #[error("its certificate is not valid: {0}")]
     Chain(#[from] ChainError),
-    /// It holds a certificate, but for something else than to be a node.
+    /// The peer has a certificate, but not a node's.
     #[error("its certificate is for the role '{0}', and only nodes serve the API")]
     NoNode(String),
     #[error("its certificate is about another key")]
     NotItsOwn,
 }
 
-/// The key and certificate to present.
+/// Builds the key and certificate to present.
 ///
 /// # Errors
-/// When the cryptography refuses the key, which it never does with one of 32 bytes.
+/// If the crypto provider rejects the key, which never happens for a 32-byte key.
 pub fn certified(key: &SecretKey, proof: Option<&Proof>) -> Result<CertifiedKey, rustls::Error> {
     let mut extension = vec![VERSION];
     if let Some(proof) = proof {
@@ -113,7 +113,7 @@ impl Presented {
     }
 }
 
-/// What a client knows of the server before it has met it.
+/// The identity that the client expects of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expected {
     /// The root key, from the client's context.
@@ -148,7 +148,7 @@ impl Expected {
     }
 }
 
-/// The client's check of the server. It fails the handshake, so that nothing is said to a stranger.
+/// The client's check of the server. It fails the handshake, so that no request reaches an untrusted server.
 pub struct ServerCheck {
     expected: Expected,
     provider: Arc<CryptoProvider>,
@@ -207,12 +207,12 @@ impl ServerCertVerifier for ServerCheck {
     }
 }
 
-/// Nothing older than TLS 1.3 is spoken, so nothing is signed its way.
+/// Only TLS 1.3 is supported, so older handshake signatures are always rejected.
 fn older_tls() -> Result<HandshakeSignatureValid, rustls::Error> {
     Err(rustls::Error::General("only TLS 1.3 is spoken".to_owned()))
 }
 
-/// Whether the other side holds the key that its certificate names.
+/// Verifies that the peer holds the key in its certificate.
 fn signed(
     message: &[u8],
     cert: &CertificateDer<'_>,
@@ -228,8 +228,8 @@ fn refusal(distrust: Distrust) -> rustls::Error {
     rustls::Error::InvalidCertificate(CertificateError::Other(other))
 }
 
-/// The server's check of the client: that it holds the key that it presents. What that is worth is
-/// decided per request, so that a client learns why it is refused. A health probe presents none.
+/// The server's check that the client holds the key that it presents. Authorisation happens per request, so that a
+/// client learns why it is refused. A health probe presents no key.
 pub struct ClientCheck {
     provider: Arc<CryptoProvider>,
 }

@@ -1,4 +1,4 @@
-//! Where a node's proxies and DNS lead now.
+//! The current routes of a node's proxies and DNS server.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -21,17 +21,17 @@ pub struct RouteQuery {
     pub service: Option<ServiceKey>,
 }
 
-/// Where the proxies and the DNS server of one node lead now.
+/// The current routes of one node's proxies and DNS server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RouteList {
-    /// The node that answers, whose routes these are.
+    /// The answering node, to which these routes belong.
     pub node: NodeId,
     /// Its name.
     pub node_name: String,
     /// Ordered by namespace and name.
     pub services: Vec<ServiceRoutes>,
-    /// The HTTP proxy, where one of these services names a host.
+    /// The HTTP proxy, if one of these services declares a host.
     #[serde(rename = "front", default, skip_serializing_if = "Option::is_none")]
     pub http_proxy: Option<HttpProxyStatus>,
 }
@@ -42,14 +42,14 @@ pub struct RouteList {
 pub struct ServiceRoutes {
     /// Which service.
     pub service: ServiceKey,
-    /// Its DNS name; absent on a node that answers no names.
+    /// The service's DNS name; absent if the node has no DNS server.
     pub name: Option<String>,
-    /// Its virtual addresses on this node; none where the node has no range for them.
+    /// The service's virtual addresses on this node; empty if the node has no address range for them.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub addresses: Vec<IpAddr>,
-    /// The networks it is in, by their full names: services that share one reach each other.
+    /// Full names of the service's networks. Services that share a network can reach each other.
     pub networks: Networks,
-    /// How its connections are treated.
+    /// The service's traffic policy.
     pub policy: TrafficPolicy,
     /// Its ports.
     pub ports: Vec<PortRoute>,
@@ -61,9 +61,9 @@ pub struct ServiceRoutes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PortRoute {
-    /// As it is specified.
+    /// The port's specification.
     pub port: PortSpec,
-    /// Where this node should answer for it.
+    /// The addresses on which this node should listen for the port.
     pub listeners: Vec<RouteListener>,
     /// Why it is not published on this node, when it should be.
     pub refused: Option<String>,
@@ -71,7 +71,7 @@ pub struct PortRoute {
     pub waiting: u32,
 }
 
-/// A place where a node answers for a port, or should.
+/// An address on which a node listens, or should listen, for a port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RouteListener {
@@ -80,7 +80,7 @@ pub struct RouteListener {
     pub address: SocketAddr,
     /// Whether it is a virtual address, and not a published port.
     pub is_virtual: bool,
-    /// Why nothing answers there.
+    /// Why the node is not listening there.
     pub failure: Option<String>,
 }
 
@@ -94,17 +94,17 @@ pub struct ReplicaRoute {
     pub node: NodeId,
     /// That node's name.
     pub node_name: String,
-    /// Its own virtual addresses on this node, which DNS gives for it; none when it is not used, or
-    /// where there are too many.
+    /// The replica's own virtual addresses on this node, which DNS returns for it. Empty if the replica is not used, or
+    /// if there are too many.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub addresses: Vec<IpAddr>,
-    /// Where it is in its life; absent when its node reports it no longer.
+    /// The replica's lifecycle phase; absent if its node no longer reports it.
     pub phase: Option<Phase>,
-    /// Whether its node says that it may have traffic.
+    /// Whether the replica's node reports it as ready for traffic.
     pub ready: bool,
-    /// Whether it gets connections and is named by DNS, and if not why not.
+    /// Whether the replica gets connections and appears in DNS, or why not.
     pub usage: RouteUsage,
-    /// Its ports; each may be ejected by itself.
+    /// The replica's ports. Each can be ejected separately.
     pub ends: Vec<RouteEnd>,
 }
 
@@ -112,20 +112,20 @@ pub struct ReplicaRoute {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RouteEnd {
-    /// The port as the specification calls it.
+    /// The target port from the specification.
     pub target: u16,
     /// Its protocol.
     pub protocol: Protocol,
-    /// Where it answers, seen from its node.
+    /// The port's address, as seen from the replica's node.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub address: SocketAddr,
-    /// Whether this node's proxy gives it new connections, and if not why not.
+    /// Whether this node's proxy sends new connections to the port, or why not.
     pub usage: RouteUsage,
-    /// Connections of this node's proxy to it.
+    /// Open connections from this node's proxy.
     pub open: u32,
-    /// Smoothed microseconds that connecting to it took; absent when it was not tried.
+    /// Smoothed connect time in microseconds; absent if no connection was attempted.
     pub connect_us: Option<u32>,
-    /// Milliseconds until one connection tries it again, when it is ejected.
+    /// If the port is ejected, milliseconds until the next trial connection.
     pub ejected_for_ms: Option<u64>,
 }
 
@@ -134,17 +134,17 @@ pub struct RouteEnd {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RouteUsage {
-    /// It gets connections.
+    /// The replica gets connections.
     Used,
-    /// It failed connections; one of them tries it now.
+    /// Connections to the replica failed, and one trial connection is testing it now.
     Trial,
-    /// It failed connections and gets none for a while, as long as there are others.
+    /// Connections to the replica failed. It gets none for a while, as long as other replicas are available.
     Ejected,
-    /// It has as many connections as it may have.
+    /// The replica has reached its connection limit.
     Full,
-    /// It is not ready.
+    /// The replica is not ready.
     NotReady,
-    /// It is being stopped; its connections may end.
+    /// The replica is stopping and is draining its connections.
     Leaving,
     /// Its service is stopped, or its slot is not one of the service's.
     NotWanted,
@@ -152,12 +152,12 @@ pub enum RouteUsage {
     NodeSuspect,
     /// Its node is down, or has left.
     NodeGone,
-    /// Its node has not yet reported in its present life.
+    /// Its node has not reported since it last started.
     NodeUnconfirmed,
 }
 
 impl RouteUsage {
-    /// In words, as they follow "not used: " where it is not.
+    /// A description for users. For an unused replica it follows "not used: ".
     pub fn words(self) -> &'static str {
         match self {
             Self::Used => "used",

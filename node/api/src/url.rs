@@ -1,4 +1,4 @@
-//! Addresses of services outside of the cluster, which hold secrets.
+//! URLs of external services. They contain secrets.
 
 use std::str::FromStr;
 
@@ -7,12 +7,13 @@ use thiserror::Error;
 /// Longest address, in bytes.
 const MAX: usize = 2_048;
 
-/// A URL, in the parts that clients need. Path and password are secrets for many services, so it is never shown.
+/// A URL, split into the parts that clients need. It is never displayed, because the path and password are secrets for
+/// many services.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Url {
-    /// In small letters, with whatever stands before a `+`.
+    /// In lower case, including any prefix before a `+`.
     pub scheme: String,
-    /// User and password, as they stand in the URL.
+    /// User and password, still percent-encoded.
     pub user: Option<String>,
     /// Host, with the port if there is one.
     pub host: String,
@@ -68,7 +69,7 @@ impl FromStr for Url {
 }
 
 impl Url {
-    /// A word of the query, decoded.
+    /// The decoded value of a query parameter.
     pub fn query(&self, name: &str) -> Option<String> {
         let (_, query) = self.path.split_once('?')?;
         let mut words = query.split('&').filter_map(|word| word.split_once('='));
@@ -88,7 +89,7 @@ impl Url {
         Some((decode(user), decode(password)))
     }
 
-    /// Whether the host is this one, or below it.
+    /// Whether the host is `name` or a subdomain of it.
     pub(crate) fn is_at(&self, name: &str) -> bool {
         let host = self.host.to_ascii_lowercase();
         host == name || host.strip_suffix(name).is_some_and(|h| h.ends_with('.'))

@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct VolumeQuery {
-    /// Only those of this namespace.
+    /// Only volumes of this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
 }
 
-/// Every volume that some node has data of.
+/// Every volume that has data on some node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VolumeList {
@@ -25,20 +25,20 @@ pub struct VolumeList {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Volume {
-    /// `namespace/name`, and of one that a replica has for itself `namespace/name@service.slot`.
+    /// `namespace/name`, or `namespace/name@service.slot` for a per-replica volume.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub volume: VolumeId,
-    /// The services whose specification names it.
+    /// The services that reference the volume.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub used_by: Vec<ServiceKey>,
-    /// Who has data of it, the copy that counts first.
+    /// The copies on nodes, the active copy first.
     pub copies: Vec<VolumeCopy>,
-    /// Copies that are brought up to date for when the node with the data is lost, the newest first.
+    /// Standby copies, kept up to date in case the node with the data is lost, the newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub standbys: Vec<VolumeStandby>,
 }
 
-/// A copy of a volume whose data counts on another node.
+/// A standby copy of a volume that is active on another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VolumeStandby {
@@ -47,9 +47,9 @@ pub struct VolumeStandby {
     pub node: NodeId,
     /// Its name.
     pub node_name: String,
-    /// Whether that node answers.
+    /// Whether that node is reachable.
     pub reachable: bool,
-    /// When the data was like this copy, in milliseconds since the Unix epoch.
+    /// The point in time that this copy reflects, in milliseconds since the Unix epoch.
     pub at: u64,
 }
 
@@ -62,71 +62,71 @@ pub struct VolumeCopy {
     pub node: NodeId,
     /// Its name.
     pub node_name: String,
-    /// Whether that node answers.
+    /// Whether that node is reachable.
     pub reachable: bool,
-    /// Whether replicas get this copy. Of several, only one counts.
+    /// Whether this is the active copy, which replicas use. Only one copy is active.
     pub counts: bool,
-    /// Whether a replica may have written to it; before that it is only reserved.
+    /// Whether a replica may have written to the copy. Until then it is only reserved.
     pub used: bool,
-    /// How often it was begun anew although there was data.
+    /// How many times the volume was recreated although it had data.
     pub generation: u64,
-    /// When the data came there.
+    /// When the data arrived on the node.
     pub since: u64,
     /// When the newest backup was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backed_up: Option<u64>,
 }
 
-/// Whose copy of a volume is meant, and what may go for it.
+/// Selects a node's copy of a volume, and whether existing data may be discarded.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct VolumeTarget {
-    /// The node's id, a unique beginning of that, or its name.
+    /// The node's id, unique id prefix or name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Whether the archive, or an empty volume, counts in place of data that there is.
+    /// Whether the archive, or an empty volume, replaces existing data.
     pub force: bool,
     /// Whether removed data is deleted at once, and not kept for a day.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
 }
 
-/// Where a volume is to go.
+/// The destination of a volume move.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct VolumeMove {
-    /// The node's id, a unique beginning of that, or its name.
+    /// The node's id, unique id prefix or name.
     pub node: String,
-    /// Bytes a second at the most while services run with the volume.
+    /// Rate limit in bytes per second while services run with the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
 }
 
-/// Which copies have taken the place of lost data.
+/// The copies that were promoted to replace lost data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VolumePromoted {
     /// The volume, and all others that its services need and that were on the same node.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub volumes: Vec<VolumeId>,
-    /// The name of the node whose copies count now.
+    /// The name of the node that now has the active copies.
     pub node_name: String,
-    /// When the data was like the oldest of them, in milliseconds since the Unix epoch: what was written later is
-    /// missing. Absent of data that the node had kept from before.
+    /// The point in time that the oldest copy reflects, in milliseconds since the Unix epoch. Later writes are missing.
+    /// Absent for data that the node had kept from earlier.
     pub at: Option<u64>,
-    /// The name of the node whose data does not count any more. It keeps what it has.
+    /// The name of the node that had the active copies before. It keeps its data.
     pub lost: String,
 }
 
-/// What has moved with a volume.
+/// The result of a volume move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VolumeMoved {
-    /// The volume, and all others that the services need at the same place.
+    /// The volume, and all others that the services need on the same node.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub volumes: Vec<VolumeId>,
     /// The services that use them.
@@ -134,33 +134,33 @@ pub struct VolumeMoved {
     pub services: Vec<ServiceKey>,
     /// The name of the node where they are now.
     pub node_name: String,
-    /// Whether all of them are ready there.
+    /// Whether all the services are ready on that node.
     pub is_ready: bool,
-    /// Milliseconds for which nothing ran.
+    /// Downtime of the services in milliseconds.
     pub paused_ms: u64,
 }
 
-/// Where a volume is that somebody wanted to be there.
+/// The result of creating a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VolumeCreated {
-    /// Which.
+    /// The volume.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub volume: VolumeId,
     /// The name of the node that has it.
     pub node_name: String,
-    /// Whether it is new and empty; `false` when it was there.
+    /// Whether the volume is new and empty; `false` if it already existed.
     pub created: bool,
-    /// Names of nodes with an older copy that does not count from now on.
+    /// Names of nodes with an older copy that is no longer used.
     pub superseded: Vec<String>,
 }
 
-/// What became of the copies of a volume.
+/// The result of removing a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VolumeRemoval {
-    /// Nodes whose copy is gone, by name.
+    /// Names of the nodes that removed their copy.
     pub removed: Vec<String>,
-    /// Nodes that have a copy and could not be asked.
+    /// Nodes that have a copy and could not be reached.
     pub unreachable: Vec<String>,
 }

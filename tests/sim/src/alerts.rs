@@ -1,4 +1,4 @@
-//! A night in which two nodes die: who hears of it, how often, and when.
+//! Simulates a night in which two nodes die, and checks which alerts arrive, how often and when.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,16 +13,16 @@ use super::world::{SECOND, Simulation};
 
 const NODES: usize = 5;
 
-/// The number of the write that adds the receiver; people do nothing else here.
+/// The number of the write that adds the receiver, the only user action in this scenario.
 const WRITE: u64 = 1 << 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Night {
-    /// Losses that nobody heard of.
+    /// Node failures that caused no alert.
     pub missing: usize,
-    /// Messages that came again with the same id.
+    /// Messages that were delivered again with the same id.
     pub doubled: usize,
-    /// Milliseconds from a death to the message about it.
+    /// Milliseconds from a node's failure to its alert.
     pub latest_ms: u64,
 }
 

@@ -1,8 +1,8 @@
-//! The rules, checked while the cluster runs and after it has come to rest.
+//! The invariants, checked while the cluster runs and after it has settled.
 //!
-//! Most of them compare what nodes say and do with the truth, which only the simulator knows: who
-//! lives, what runs, what answers. [`starts`] looks at what is started and [`times`] at how long
-//! things take; [`rest`] says what is still wrong when all should be well.
+//! Most checks compare the nodes' reports and actions with the ground truth, which only the simulator knows: which
+//! hosts are up, and which replicas run and respond. [`starts`] checks replica starts, [`times`] checks deadlines, and
+//! [`rest`] lists the problems that remain when the cluster should have settled.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -53,36 +53,36 @@ pub(super) use times::{forget_crash, forget_lost, observe, watch_crash};
 pub(super) use volumes::{start_has_its_data, start_writes_alone};
 pub(super) use writes::{accept_loss, note_losses, start_has_all_writes};
 
-/// For so many microseconds after it has recovered, a replica may be stopped for its illness: an
-/// answer is on its way for as long as a probe may take.
+/// Microseconds after its recovery in which a replica may still be stopped as unhealthy, because a failed probe can be
+/// in flight that long.
 const ILLNESS_IS_NOTICED: u64 = SECOND;
 
-/// Words in which a daemon says that two services publish the same port.
+/// Text by which to recognise a daemon's report of a port conflict.
 pub(super) const PORT_CLASH: &str = "publish the same port";
 
-/// What is being waited for, and what holds in this run.
+/// The checker's state: pending deadlines, and the assumptions that hold in this run.
 #[derive(Debug, Default)]
 pub struct Watch {
-    /// Crashed nodes that somebody still believes in, with the time of the crash.
+    /// Crashed nodes that some node still considers alive, with the time of the crash.
     crashed: BTreeMap<NodeId, u64>,
-    /// Slots lost in a crash, with the time of the crash, or when they had no room last.
+    /// Slots lost in a crash, with the time of the crash or the last time that no node had capacity for them.
     lost: BTreeMap<SlotId, u64>,
-    /// Routes to replicas that do not answer, by who offers them, and since when.
+    /// Routes to unresponsive replicas, keyed by the routing host, with the time they became stale.
     stale: BTreeMap<(usize, SlotId, NodeId), u64>,
-    /// Pairs of live hosts where the first believes the second down.
+    /// Pairs of live hosts where the first has marked the second down.
     downed: BTreeSet<(usize, usize)>,
     /// The newest start of each slot: its epoch, host and time.
     epochs: BTreeMap<SlotId, (u64, usize, u64)>,
     starts: BTreeMap<(usize, SlotId), VecDeque<u64>>,
-    /// The version of each host's own register that was looked at last.
+    /// The last checked version of each host's own register.
     judged: BTreeMap<usize, (u64, Version)>,
-    /// Slots that a host was giving up, or wanted to until that time: others may have moved already.
+    /// When each host last wanted to hand over a slot. Other nodes may already have acted on that.
     given_up: BTreeMap<(usize, SlotId), u64>,
-    /// Where each slot was ever started: only there it can run.
+    /// The hosts on which each slot was ever started. It cannot be running elsewhere.
     started: BTreeMap<SlotId, BTreeSet<usize>>,
-    /// Slots of runs that have truly ended with success, and how often.
+    /// Job slots that really succeeded, and how often.
     succeeded: BTreeMap<SlotId, u32>,
-    /// Who has begun parts of jobs that are begun once at most.
+    /// The host and workload that started each part of an at-most-once job.
     begun: BTreeMap<SlotId, (usize, WorkloadId)>,
     /// Outputs of job parts that ended successfully.
     outputs: BTreeSet<String>,
@@ -90,54 +90,54 @@ pub struct Watch {
     readied: BTreeSet<dunlin_state::model::ServiceKey>,
     /// Slot, epoch and host of every award.
     awards: BTreeSet<(SlotId, u64, usize)>,
-    /// Which daemons have said that two services publish the same port.
+    /// Daemons that have reported a port conflict between two services.
     pub(super) clashes_reported: BTreeSet<(usize, u64)>,
-    /// Whether claims survive somewhere all the time, so that epochs are never counted anew.
+    /// Whether some node always retains the claims, so that epochs never restart.
     pub(super) epochs_are_kept: bool,
-    /// Whether moving a replica is a fault, because no host fails.
+    /// Whether moving a replica is a violation, because no host fails.
     pub(super) nothing_may_move: bool,
-    /// Whether packets arrive and daemons do not stall: what one node knows, all know soon.
+    /// Whether packets arrive and daemons do not stall, so that updates reach all nodes quickly.
     pub(super) fair: bool,
-    /// Whether a second replica of a service comes to a node only when all others have one: nothing
-    /// dies, and every replica fits everywhere.
+    /// Whether a node may get a second replica of a service only when all other nodes have one. This holds when nothing
+    /// dies and every replica fits everywhere.
     pub(super) spreads: bool,
-    /// What hosts have said that they end for something of a higher priority.
+    /// The preemptions that hosts have announced.
     preempted: BTreeSet<(usize, Preempted)>,
     /// When other replicas were last preempted for a slot.
     driven: BTreeMap<SlotId, u64>,
-    /// How things stood when something was asked for that a quota bounds.
+    /// The state at the time of each request that a quota limits.
     quotas: quotas::Asked,
     moves: moves::Moves,
     losses: writes::Losses,
     cuts: BTreeMap<usize, isolation::Cut>,
     /// Services that once had all their replicas, with their scale then.
     whole: BTreeMap<dunlin_state::model::ServiceKey, u32>,
-    /// What hosts have said of services that follow their load, and acted on.
+    /// The autoscaling decisions that hosts have published and acted on.
     scaled: BTreeMap<(usize, dunlin_state::model::ServiceKey), scales::Last>,
-    /// How often the numbers of such services were changed although nothing else did.
+    /// How often each autoscaled service was rescaled although nothing else changed.
     rescaled: BTreeMap<dunlin_state::model::ServiceKey, u32>,
     /// Whether load and nodes stay as they are.
     pub(super) steady: bool,
     /// Whether updates are the only thing that happens.
     pub(super) gentle: bool,
-    /// Whether nothing dies either: no replica goes before another one answers.
+    /// Whether nothing dies either, so that no replica may stop before its replacement responds.
     pub(super) no_gaps: bool,
 }
 
 impl Simulation {
-    /// Whether what one node knows is known to all within moments.
+    /// Whether updates reach all nodes within moments.
     pub(super) fn is_calm(&self) -> bool {
         self.watch.fair
     }
 }
 
-/// I5 and I9: nothing runs or writes twice that must not.
+/// I5 and I9: a strict singleton never runs twice, and two hosts never write to one volume.
 pub(super) fn single_writers(world: &mut Simulation) {
     strict::singletons(world);
     writes::writers(world);
 }
 
-/// I4: what a node has promised fits into what it has.
+/// I4: a node's reservations fit into its capacity.
 pub(super) fn capacity(world: &mut Simulation, host: usize) {
     let h = &world.hosts[host];
     let Some(register) = h.engine.as_ref().and_then(|e| e.register(h.id)) else {
@@ -184,7 +184,7 @@ pub(super) fn capacity(world: &mut Simulation, host: usize) {
     ranks::preemptions(world, host);
 }
 
-/// Remembers until when a host wanted to be rid of a slot.
+/// Records when a host last wanted to hand over a slot.
 fn give_up(world: &mut Simulation, host: usize, leaving: Vec<(SlotId, bool)>) {
     let now = world.now;
     for (slot, leaves) in leaving {
@@ -197,8 +197,8 @@ fn give_up(world: &mut Simulation, host: usize, leaving: Vec<(SlotId, bool)>) {
     }
 }
 
-/// A replica leaves the routes before it is stopped, and for the same reasons: the decision falls
-/// there.
+/// Checks replicas that leave the routes. A node withdraws a replica before stopping it, for the same reasons, so the
+/// decision is checked at the withdrawal.
 pub(super) fn withdrawals(world: &mut Simulation, host: usize, before: Option<&Arc<NodeRegister>>) {
     let Some(before) = before else { return };
     let h = &world.hosts[host];
@@ -294,7 +294,7 @@ fn reason(
         return Reason::Spec;
     };
     if service.jobs.run.is_some() {
-        // It has ended, or this part of it has: its own checks look at that.
+        // The run, or this part of it, has ended. The job checks cover that case.
         return Reason::Spec;
     }
     let drained = desired
@@ -308,13 +308,13 @@ fn reason(
     let Some(own) = before.report.claims.iter().find(|c| c.slot == id.slot) else {
         return Reason::Spec;
     };
-    // What a canary or a pause holds back is no reason.
+    // An update that a canary or a pause holds back does not justify a stop.
     let outdated = !service.rollout.paused && !service.allows(id.slot.slot, &own.revision);
     if !wanted || outdated {
         return Reason::Spec;
     }
     if service.spec.policy.is_strict() {
-        // Whether it had the votes is nothing that others see.
+        // Whether the node had the lease votes is not visible from outside.
         return Reason::Spec;
     }
     let now = engine.register(h.id).unwrap_or(before);

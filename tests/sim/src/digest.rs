@@ -1,8 +1,7 @@
-//! A fingerprint of what the engines of a run did, and when.
+//! A fingerprint of the engines' effects in a run, with their times.
 //!
-//! It is made of effects and of no text that is meant for people, so other words in an event, a
-//! refusal or the message of a claim leave it as it is. What changes what any node sends, writes,
-//! starts or stops, or the order of these, changes it.
+//! It excludes human-readable text, so rewording an event, a refusal or a claim's message does not change it. It
+//! changes whenever a node sends, writes, starts or stops something different, or does so in a different order.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -62,7 +61,7 @@ impl Entry {
         self.number(u64::from(address.port()))
     }
 
-    /// Anything that is stored or sent, by its names there: those in the code may change.
+    /// Adds a stored or transmitted value under its serialised names, since names in the code may change.
     fn value(&mut self, value: &impl Serialize) -> &mut Self {
         match serde_json::to_vec(value) {
             Ok(bytes) => self.bytes(&bytes),
@@ -123,7 +122,7 @@ impl Entry {
             PeerMessage::Swim(bytes) => {
                 self.kind("swim").bytes(bytes);
             }
-            // Registers carry the messages of claims. Their versions say that they have changed.
+            // Registers contain the claims' messages, so only their versions are hashed.
             PeerMessage::Holder(bytes) => {
                 self.kind("holder");
                 if let Ok((header, _)) = Envelope::peek(bytes) {
@@ -146,7 +145,7 @@ impl Entry {
         };
     }
 
-    /// Changes of the document say why a rollout was held, and hashes of its history cover that.
+    /// Skips document changes and history hashes, because they cover the text that says why a rollout was held.
     fn replication(&mut self, message: &replication::Message) {
         use replication::Message;
         match message {
@@ -229,7 +228,7 @@ impl Entry {
     }
 }
 
-/// A claim without what it says in words.
+/// A claim without its human-readable text.
 fn silent(claim: &Claim) -> Claim {
     let mut claim = claim.clone();
     claim.message = None;

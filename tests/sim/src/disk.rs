@@ -1,4 +1,4 @@
-//! The virtual disk: what was synced survives a crash, what was not may or may not.
+//! The virtual disk. Synced writes survive a crash; unsynced writes may or may not.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ pub struct Disk {
     boot: u64,
     unsynced: Vec<(PersistId, Vec<Write>)>,
     pub full: bool,
-    /// Every sync takes seconds until then, in microseconds of the world.
+    /// Until this time, in simulated microseconds, every sync takes seconds.
     pub slow_until: u64,
 }
 
@@ -34,7 +34,7 @@ impl Disk {
         self.boot
     }
 
-    /// The state file is gone. The boot counter is another one.
+    /// Loses the state file. The boot counter is a separate file and survives.
     pub fn lose(&mut self) {
         *self = Self {
             boot: self.boot,
@@ -47,7 +47,7 @@ impl Disk {
         self.unsynced.push((id, writes));
     }
 
-    /// Syncs one request, and all before it. Whether the disk took it.
+    /// Syncs one request and all earlier ones. Returns whether the disk accepted the writes.
     pub fn sync(&mut self, id: PersistId) -> bool {
         let Some(at) = self.unsynced.iter().position(|(pending, _)| *pending == id) else {
             return !self.full;
@@ -62,7 +62,7 @@ impl Disk {
         true
     }
 
-    /// Power loss: of what was not synced, the first `kept` requests happen to be on the platter.
+    /// Simulates a power loss in which the first `kept` unsynced requests reach the disk.
     pub fn crash(&mut self, kept: usize) {
         let kept = kept.min(self.unsynced.len());
         let pending = std::mem::take(&mut self.unsynced);

@@ -1,4 +1,4 @@
-//! Faults, and what striking one does to the world and to what is being measured.
+//! Faults, and their effects on the simulation and on its measurements.
 
 use rand::RngExt as _;
 
@@ -24,20 +24,20 @@ pub enum Fault {
     StallThird,
     DiskFull(usize, bool),
     WorkloadDies(usize),
-    /// A workload whose health is checked answers nobody for so many microseconds.
+    /// A workload with a health check stops responding for this many microseconds.
     Sicken(usize, u64),
     /// The wall clock jumps by this many milliseconds.
     ClockJump(usize, i64),
     /// All hosts lose power.
     Blackout,
     Lie(usize),
-    /// No fault by itself: a user moves a volume.
+    /// Not a fault in itself: a user moves a volume.
     MoveData,
-    /// The same: a user goes on with a copy of lost data.
+    /// Not a fault in itself: a user promotes a copy of lost data.
     Promote,
-    /// A host that writes data is hit, or another one.
+    /// A fault hits a host, usually one that writes data.
     HitData,
-    /// Every sync takes seconds for so many microseconds.
+    /// For this many microseconds, every sync takes seconds.
     SlowDisk(usize, u64),
     /// A host comes back in the moment in which all links of another one break.
     Exchange {
@@ -91,7 +91,7 @@ pub(super) fn strike(world: &mut Simulation, fault: Fault) {
         Fault::StallThird => {
             for host in 0..world.hosts.len() {
                 let micros = world.rng.random_range(SECOND / 2..2 * SECOND);
-                // Two stalls with nothing in between would be one of up to four seconds.
+                // Two back-to-back stalls would act as one stall of up to four seconds.
                 let rested = world.hosts[host].stalled_until + SECOND <= world.now;
                 if world.rng.random_bool(1.0 / 3.0) && rested {
                     stall(world, host, micros);

@@ -1,10 +1,10 @@
 //! A whole cluster in one thread, deterministic from its seed.
 //!
-//! Every node is the very [`dunlin_core::engine::Engine`] that the daemon runs. What surrounds it is
-//! virtual: [`network`] delays, loses, duplicates and cuts; [`disk`] forgets what was not synced;
-//! [`runtime`] starts slowly, fails, and loses answers; clocks are skewed and jump; hosts stall,
-//! crash and come back. [`check`] looks at the invariants while it runs and after the faults have
-//! ended. The same seed gives the same run, bit for bit: [`Outcome::digest`] says so.
+//! Every node is the same [`dunlin_core::engine::Engine`] that the daemon runs, in a virtual environment. The
+//! [`network`] delays, loses and duplicates packets and cuts links. The [`disk`] forgets unsynced writes. The
+//! [`runtime`] starts slowly, fails, and loses responses. Clocks are skewed and jump; hosts stall, crash and come back.
+//! [`check`] verifies the invariants during the run and after the faults have ended. The same seed gives the same run,
+//! bit for bit, which [`Outcome::digest`] verifies.
 
 pub mod alerts;
 pub mod check;

@@ -1,5 +1,4 @@
-//! The load on services that follow it: how many connections people have open, and what each node
-//! measures of them.
+//! The load on autoscaled services: the number of open connections, and each node's measurement of them.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +12,22 @@ use super::world::{SECOND, Simulation};
 /// Connections per replica that autoscaling aims for.
 pub(super) const TARGET: u64 = 100;
 
-/// Most replicas of a service.
+/// Maximum replicas of a service.
 pub(super) const MOST: u32 = 6;
 
-/// Thousandths by which what is measured differs from one second to the next.
+/// Measurement noise from one second to the next, in thousandths.
 const NOISE: u64 = 30;
 
-/// How often the load changes before it stays as it is.
+/// How often the load changes before it becomes steady.
 const CHANGES: u64 = 4;
 
 /// Microseconds between two measurements.
 pub(super) const EVERY: u64 = SECOND;
 
-/// Measurements for which the load stays as it is: many times the windows of those that follow it.
+/// Number of measurements under steady load: many times the autoscaler's windows.
 const STAY: u64 = 60;
 
-/// Connections that are open to each service, from a time on.
+/// The open connections of each service over time.
 #[derive(Debug, Default)]
 pub(super) struct Loads {
     planned: BTreeMap<(u64, ServiceKey), u64>,
@@ -41,7 +40,7 @@ impl Loads {
     }
 }
 
-/// Plans the load of all services between two times; after that it stays as it is.
+/// Plans the load of all services between two times. Afterwards the load is steady.
 pub(super) fn plan(world: &mut Simulation, services: usize, from: u64, until: u64) {
     for number in 0..services {
         for change in 0..=CHANGES {
@@ -49,7 +48,7 @@ pub(super) fn plan(world: &mut Simulation, services: usize, from: u64, until: u6
                 0 => from,
                 _ => world.rng.random_range(from..until),
             };
-            // Nobody, some, or more than is allowed for.
+            // No load, more than the maximum scale can serve, or something in between.
             let connections = match world.rng.random_range(0..4) {
                 0 => 0,
                 1 => 2 * TARGET * u64::from(MOST),
@@ -100,7 +99,7 @@ pub(super) fn measure(world: &mut Simulation) {
     }
 }
 
-/// The connections that come in through one of so many nodes.
+/// The share of connections that enters through one of `count` nodes.
 fn samples(
     world: &mut Simulation,
     host: usize,
@@ -126,7 +125,7 @@ fn samples(
     samples
 }
 
-/// Nothing changes for a minute, and no number of replicas may.
+/// Holds the load steady for a minute and checks that the scales stay steady too.
 pub(super) fn stay(world: &mut Simulation) {
     // A run ends at its first violation, whatever was planned.
     if !world.outcome.violations.is_empty() {

@@ -1,5 +1,5 @@
-//! Runs the simulator over many seeds and prints a line for each scenario. On a violation it prints
-//! the story and the command that replays it, and ends with status 1.
+//! Runs the simulator over many seeds and prints a line for each scenario. On a violation it prints the trace and the
+//! command that replays it, and exits with status 1.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -12,8 +12,8 @@ use clap::Parser;
 use dunlin_sim::{Outcome, Scenario, Summary, run};
 use mimalloc::MiMalloc;
 
-/// A thousand nodes make and drop millions of small things: a tenth of the time with the allocator
-/// of the C library, which the daemon keeps because it gives memory back.
+/// A thousand nodes make millions of small allocations, which take a tenth of the run time with the C library's
+/// allocator. The daemon keeps that allocator because it returns memory to the system.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
@@ -24,10 +24,10 @@ struct Args {
     /// Nodes in each cluster.
     #[arg(long, default_value_t = 9)]
     nodes: usize,
-    /// Services that people deploy.
+    /// Services to deploy.
     #[arg(long, default_value_t = 6)]
     services: usize,
-    /// Seeds in all, dealt out over the scenarios.
+    /// Total number of seeds, divided among the scenarios.
     #[arg(long, default_value_t = 90)]
     seeds: u64,
     /// Only this seed.
@@ -38,16 +38,16 @@ struct Args {
     /// scale, placement.
     #[arg(long)]
     scenario: Option<String>,
-    /// Simulated hours of trouble in each run of 'lossy', instead of a minute.
+    /// Simulated hours of faults in each run of 'lossy', instead of a minute.
     #[arg(long)]
     hours: Option<f64>,
-    /// Runs at a time; as many as there are cores when absent. The results do not depend on it.
+    /// Parallel runs; one per core by default. The results do not depend on it.
     #[arg(long)]
     threads: Option<usize>,
-    /// Print what happened in each run.
+    /// Print the trace of each run.
     #[arg(long)]
     trace: bool,
-    /// Print what went over the control plane in each run, by kind of message.
+    /// Print the control-plane traffic of each run, by kind of message.
     #[arg(long)]
     traffic: bool,
 }
@@ -100,7 +100,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs one scenario with all seeds, as many at a time as there are threads; ordered by seed.
+/// Runs one scenario with all seeds in parallel. The results are ordered by seed.
 fn run_all(args: &Args, scenario: Scenario, seeds: &[u64]) -> BTreeMap<u64, (Outcome, Duration)> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let threads = args.threads.unwrap_or(cores).clamp(1, seeds.len().max(1));

@@ -1,4 +1,4 @@
-//! The virtual network: what happens to a packet between two nodes.
+//! The virtual network: delay, loss and duplication of packets between nodes.
 
 use std::collections::BTreeSet;
 
@@ -73,7 +73,7 @@ impl Network {
 
     /// Delays in microseconds after which copies of a datagram arrive: none, one or two.
     pub fn datagram(&self, from: usize, to: usize, rng: &mut ChaCha8Rng) -> Vec<u64> {
-        // The draws do not depend on the cut, so that mending a link does not shift all chance.
+        // The random draws do not depend on the cut, so that healing a link does not shift the random sequence.
         let lost = rng.random_bool(self.weather.loss);
         let twice = rng.random_bool(self.weather.duplicated);
         let (first, second) = (self.delay(rng), self.delay(rng));

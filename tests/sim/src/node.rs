@@ -16,7 +16,7 @@ use super::runtime::{Runtime, Temper};
 /// Wall clocks start here: 2026-01-01, in milliseconds since the Unix epoch.
 const WALL_START: i64 = 1_767_225_600_000;
 
-/// What simulated nodes sign with. Nothing in the simulator reads it but their seals.
+/// The simulated nodes' signing secret. Only their seals use it.
 const CLUSTER_SECRET: [u8; 32] = [0x5e; 32];
 
 /// A host: its disk and its workloads outlive the daemon on it.
@@ -26,7 +26,7 @@ pub struct Host {
     pub engine: Option<Engine>,
     /// When the daemon started, in microseconds.
     pub started_at: u64,
-    /// Counts starts of the daemon; events for an earlier life die.
+    /// Counts starts of the daemon. Events for an earlier boot are dropped.
     pub boot: u64,
     /// Survives crashes and power loss.
     pub disk: Disk,
@@ -34,7 +34,7 @@ pub struct Host {
     pub runtime: Runtime,
     /// Error of its wall clock, in milliseconds.
     pub skew: i64,
-    /// By how many thousandths its clocks are faster than time.
+    /// How much faster than true time the host's clocks run, in thousandths.
     pub drift: i64,
     /// The daemon is frozen until then, in microseconds.
     pub stalled_until: u64,
@@ -74,8 +74,8 @@ pub(super) fn member(index: usize, node: NodeId, boot: u64) -> MemberId {
     }
 }
 
-/// Both clocks when the world's shows `micros`, they are faster by `drift` thousandths, and the wall clock is wrong by
-/// `skew` milliseconds.
+/// The monotonic and wall clocks at simulated time `micros`. Both run fast by `drift` thousandths, and the wall clock
+/// is off by `skew` milliseconds.
 pub(super) fn clock(micros: u64, drift: i64, skew: i64) -> Now {
     let mono = micros.saturating_mul(1_000_u64.saturating_add_signed(drift)) / 1_000_000;
     let wall = WALL_START
@@ -146,7 +146,7 @@ impl Host {
         self.runtime.set_drift(drift);
     }
 
-    /// Starts the daemon from what is on disk.
+    /// Starts the daemon from the state on disk.
     pub(super) fn start(&mut self, micros: u64, seed: u64) -> Result<Vec<Effect>, String> {
         self.boot += 1;
         self.started_at = micros;
@@ -177,7 +177,7 @@ impl Host {
         zone(self.index)
     }
 
-    /// The last number of its kernel's version: on both sides of where it gets another digit.
+    /// The kernel's patch version. Values lie on both sides of the point where the number gains a digit.
     pub(super) fn kernel_patch(&self) -> usize {
         kernel_patch(self.index)
     }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// Events by due time in microseconds; those due together keep the order in which they were pushed.
+/// Events by due time in microseconds. Events with the same time keep their insertion order.
 #[derive(Debug)]
 pub(super) struct Queue<E> {
     heap: BinaryHeap<Reverse<(u64, u64)>>,

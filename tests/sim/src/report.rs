@@ -1,4 +1,4 @@
-//! What a run has measured.
+//! The measurements of a run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,11 +8,11 @@ use std::time::Duration;
 pub struct Outcome {
     pub simulated_s: f64,
     pub violations: Vec<String>,
-    /// The last things that happened before the first violation.
+    /// The last trace lines before the first violation.
     pub trace: Vec<String>,
-    /// Microseconds from a crash until every other node believes it.
+    /// Microseconds from a crash until every other node has marked the node down.
     pub detection: Vec<u64>,
-    /// Microseconds from a crash until each lost slot answers elsewhere.
+    /// Microseconds from a crash until each lost slot responds elsewhere.
     pub replacement: Vec<u64>,
     /// Microseconds from an accepted write until all reachable nodes have it.
     pub propagation: Vec<u64>,
@@ -23,11 +23,11 @@ pub struct Outcome {
     pub given: u64,
     pub hooks: u64,
     pub preempted: u64,
-    /// Times that somebody held a rollout, let it go on, or undid it.
+    /// How often a user paused, resumed or rolled back a rollout.
     pub steered: u64,
     /// Volumes that were moved to another host.
     pub moved_volumes: u64,
-    /// Copies that have taken the place of data on lost hosts.
+    /// Standby copies that replaced the data of lost hosts.
     pub inherited: u64,
     /// Changes that were refused because of a quota.
     pub refused: u64,
@@ -35,14 +35,13 @@ pub struct Outcome {
     pub faults: u64,
     /// Slots started although a live host still ran them.
     pub moved: u64,
-    /// Times that a daemon was believed down that ran and could be reached.
+    /// How often a running, reachable daemon was marked down.
     pub false_downs: u64,
-    /// Real seconds from the first deploy until everything answered, in the scenario for speed.
+    /// Real seconds from the first deploy until all replicas responded, in the scale scenario.
     pub placing_s: f64,
-    /// What went over control connections, by kind: messages, and bytes, which are estimated where
-    /// nothing was encoded.
+    /// Messages and bytes on control connections, by kind. Bytes are estimated for messages that were not encoded.
     pub control: BTreeMap<&'static str, (u64, u64)>,
-    /// Hash over what all engines did, without texts.
+    /// Hash of all engines' effects, excluding human-readable text.
     pub digest: String,
 }
 
@@ -57,7 +56,7 @@ pub struct Summary {
     pub faults: u64,
     pub awards: u64,
     pub moved: u64,
-    /// Times that a daemon was believed down that ran and could be reached.
+    /// How often a running, reachable daemon was marked down.
     pub false_downs: u64,
     placing_s: f64,
     detection: Vec<u64>,
@@ -111,7 +110,7 @@ impl Summary {
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let wall = self.wall.as_secs_f64();
-        // Where placing was timed by itself, forming and resting do not count.
+        // If placement was timed separately, cluster formation and settling are excluded.
         let placing = if self.placing_s > 0.0 {
             self.placing_s
         } else {

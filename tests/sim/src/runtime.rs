@@ -11,10 +11,10 @@ use dunlin_state::model::{
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
-/// Images with this beginning do not exist anywhere.
+/// Images with this prefix do not exist anywhere.
 pub const MISSING_IMAGE: &str = "missing/";
 
-/// Images with this beginning run, pass every command, and accept no connection.
+/// Images with this prefix run and pass every command check, but accept no connections.
 pub const DEAF_IMAGE: &str = "deaf/";
 
 /// How slow and unreliable the simulated runtimes are.
@@ -26,7 +26,7 @@ pub struct Temper {
     pub pulls: f64,
     /// Share of starts that fail with a transient error.
     pub fails: f64,
-    /// Share of answers that are lost.
+    /// Share of responses that are lost.
     pub lost: f64,
 }
 
@@ -51,22 +51,22 @@ pub enum End {
     Well,
     /// With code 1.
     Failed,
-    /// With code 0, and outputs that make no sense if it is a part of a job.
+    /// With code 0, and with malformed outputs if it is a part of a job.
     Babbling,
 }
 
 /// The true content of a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Data {
-    /// When something was written to it the first time.
+    /// Time of the first write.
     pub since: u64,
-    /// Until when it has what was written on which host, by the claim's epoch.
+    /// The time of the latest write that this copy contains, by writing host and claim epoch.
     pub writes: Writes,
 }
 
 pub type Writes = BTreeMap<(usize, u64), u64>;
 
-/// The true state of a workload, whatever the daemon believes.
+/// The true state of a workload, which may differ from the daemon's view.
 #[derive(Debug, Clone)]
 struct Process {
     revision: String,
@@ -79,17 +79,17 @@ struct Process {
     /// Whether it never accepts connections.
     deaf: bool,
     exited: Option<i32>,
-    /// What it wrote to its file before it ended by itself.
+    /// The outputs that the workload wrote before it exited.
     outputs: Result<Outputs, BadOutputs>,
-    /// Whether its outputs count.
+    /// Whether the runtime reports the workload's outputs.
     reports_outputs: bool,
     /// When its lease ends, if it has one.
     dies_at: Option<u64>,
-    /// What it writes to all the time.
+    /// The volumes that the workload writes to continuously.
     volumes: Vec<VolumeId>,
     /// Whether its specification has a health check that notices failures.
     checked: bool,
-    /// Until then it runs but does not answer.
+    /// Until this time the workload runs but does not respond.
     unwell_until: u64,
 }
 
@@ -109,15 +109,15 @@ pub struct Runtime {
     temper: Temper,
     host: usize,
     processes: BTreeMap<WorkloadId, Process>,
-    /// What was made ready before it was to start: slots and revisions. It outlives everything.
+    /// The slots and revisions that were prepared ahead of their start. This survives every fault.
     prepared: BTreeSet<(SlotId, String)>,
-    /// The volumes that something was written to.
+    /// The volumes that have been written to.
     volumes: BTreeMap<VolumeId, Data>,
-    /// By how many thousandths the clock of this host is faster than time.
+    /// How much faster than true time this host's clock runs, in thousandths.
     drift: i64,
 }
 
-/// Microseconds in which a clock that is faster by so many thousandths counts these milliseconds.
+/// True microseconds that pass while a clock that is fast by `drift` thousandths counts `ms` milliseconds.
 pub fn lasts(ms: u64, drift: i64) -> u64 {
     ms.saturating_mul(1_000_000)
         .div_ceil(1_000_u64.saturating_add_signed(drift))
@@ -143,7 +143,7 @@ impl Runtime {
         self.temper = temper;
     }
 
-    /// Takes a command; answers come after the given delays in microseconds.
+    /// Handles a command. Returns the responses, each with its delay in microseconds.
     pub fn command(
         &mut self,
         command: RuntimeCommand,
@@ -175,7 +175,7 @@ impl Runtime {
                     Probe::Exec(_) => p.is_well(at),
                     Probe::Tcp(_) | Probe::Http { .. } => p.answers(at),
                 });
-                // One that is unwell refuses, or lets the probe hang until it is given up.
+                // An unhealthy workload refuses the probe or lets it time out.
                 let hangs = !well && rng.random_bool(0.5);
                 let delay = if hangs {
                     order.timeout_ms * 1_000
@@ -192,7 +192,7 @@ impl Runtime {
         };
         answers.retain(|(_, answer)| {
             let lost = rng.random_bool(self.temper.lost);
-            // The list of what runs is a local call: it is late or it is whole.
+            // Listing the running workloads is a local call, so it can be late but is never lost.
             !lost || matches!(answer, RuntimeEvent::Adopted(_))
         });
         answers
@@ -221,7 +221,7 @@ impl Runtime {
         })
     }
 
-    /// Kills what has outlived its lease, as a supervisor does also when no daemon lives.
+    /// Kills workloads with expired leases, as a supervisor does even when the daemon is dead.
     pub fn end_leases(&mut self, now: u64) -> Vec<RuntimeEvent> {
         let over = self.processes.iter_mut().filter(|(_, p)| {
             let due = p.dies_at.is_some_and(|at| at <= now);
@@ -240,7 +240,7 @@ impl Runtime {
         events.collect()
     }
 
-    /// A workload has done its work; nothing when it has ended before.
+    /// Lets a workload finish its work. Returns `None` if it has already ended.
     pub fn end(&mut self, id: &WorkloadId, end: End) -> Option<RuntimeEvent> {
         let process = self.processes.get_mut(id).filter(|p| p.exited.is_none())?;
         let code = match end {
@@ -262,7 +262,7 @@ impl Runtime {
         })
     }
 
-    /// A workload that is checked stops answering for a while, without ending.
+    /// Makes a workload with a health check unresponsive for a while, without ending it.
     pub fn sicken_one(&mut self, until: u64, rng: &mut ChaCha8Rng) -> Option<SlotId> {
         let mut checked: Vec<(&WorkloadId, &mut Process)> = self
             .processes
@@ -283,14 +283,14 @@ impl Runtime {
         self.processes.values_mut().for_each(|p| p.unwell_until = 0);
     }
 
-    /// Whether this attempt was unwell after that time: its checks may still act on it.
+    /// Whether this attempt was unhealthy after that time, so that its health checks may still act on that.
     pub fn was_unwell_since(&self, id: &WorkloadId, since: u64) -> bool {
         self.processes
             .get(id)
             .is_some_and(|p| p.unwell_until > since)
     }
 
-    /// Since when there is data of a volume here. It outlives everything.
+    /// Since when this host has data of the volume. The data survives every fault.
     pub fn data_since(&self, volume: &VolumeId) -> Option<u64> {
         self.volumes.get(volume).map(|data| data.since)
     }
@@ -299,12 +299,12 @@ impl Runtime {
         self.volumes.get(volume)
     }
 
-    /// Data has come from another host.
+    /// Stores data from another host.
     pub fn put_data(&mut self, volume: VolumeId, data: Data) {
         self.volumes.insert(volume, data);
     }
 
-    /// Notes what is being written to volumes; returns which ones.
+    /// Records the current writes and returns the volumes written to.
     pub fn write(&mut self, now: u64) -> Vec<VolumeId> {
         let mut written = Vec::new();
         for (id, process) in &self.processes {
@@ -321,7 +321,7 @@ impl Runtime {
         written
     }
 
-    /// The volumes whose data is here, as a daemon finds them that has no list of them.
+    /// The volumes on this host, as a daemon finds them after losing its list.
     pub fn found(&self) -> impl Iterator<Item = HeldVolume> {
         self.volumes.keys().map(|volume| HeldVolume {
             volume: volume.clone(),
@@ -349,7 +349,7 @@ impl Runtime {
             .map(|(id, _)| &id.slot)
     }
 
-    /// Slots whose replicas may write at this moment: those that have outlived their lease are being killed.
+    /// The slots that may be writing now. Excludes replicas with expired leases, which are being killed.
     pub fn writing(&self, now: u64) -> impl Iterator<Item = &SlotId> {
         let alive = self.processes.iter().filter(|(_, p)| p.exited.is_none());
         let writing = alive.filter(move |(_, p)| p.dies_at.is_none_or(|at| at > now));
@@ -378,7 +378,7 @@ impl Runtime {
             .min()
     }
 
-    /// Ports of this host that other workloads than this one use.
+    /// The host ports that workloads of other slots use.
     pub fn host_ports(&self, except: &WorkloadId) -> Vec<HostPort> {
         let others = self.processes.iter();
         let others = others.filter(|(id, p)| id.slot != except.slot && p.exited.is_none());
@@ -397,7 +397,7 @@ impl Runtime {
             .collect()
     }
 
-    /// Whether a slot's container for this revision was made ready here.
+    /// Whether the slot's container for this revision was prepared here.
     pub fn is_prepared(&self, slot: &SlotId, revision: &str) -> bool {
         self.prepared.contains(&(slot.clone(), revision.to_owned()))
     }
@@ -447,7 +447,7 @@ impl Runtime {
     ) -> Vec<(u64, RuntimeEvent)> {
         let id = workload.id;
         if let Some(process) = self.processes.get(&id) {
-            // Asked again, because the first answer was lost.
+            // The daemon retried because the first response was lost.
             let answer = match process.exited {
                 None => RuntimeEvent::Started(running(&id, process)),
                 Some(code) => RuntimeEvent::Exited {
@@ -526,7 +526,7 @@ impl Runtime {
         let delay = rng.random_range(1_000..300_000);
         match self.processes.get_mut(&id) {
             Some(process) => {
-                // A runtime does one thing after the other with the same workload.
+                // The runtime serialises operations on the same workload.
                 let delay = delay + process.started_at.saturating_sub(now);
                 let code = *process.exited.get_or_insert(143);
                 vec![(
@@ -564,7 +564,7 @@ fn pinning(spec: &ServiceSpec, slot: &SlotId) -> Vec<VolumeId> {
     mounts.filter_map(|mount| mount.pinning(slot)).collect()
 }
 
-/// What an attempt writes: which one it was, alone and beside others.
+/// The outputs of an attempt: its identity, under a name of its own and under a name that all parts share.
 pub(super) fn words(id: &WorkloadId) -> Outputs {
     let mut outputs = Outputs::default();
     let attempt = format!("{} {} {}", id.slot, id.epoch, id.attempt);

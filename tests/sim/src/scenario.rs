@@ -1,4 +1,4 @@
-//! Kinds of runs, from the first start to the last look.
+//! The scenarios, and the course of a run from the first start to the final check.
 
 mod people;
 mod trouble;
@@ -21,27 +21,27 @@ use trouble::plan_trouble;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
-    /// No faults: people deploy and scale.
+    /// No faults: users deploy and scale.
     Calm,
     /// Daemons crash, hosts lose power, most come back.
     Crash,
-    /// The network splits, also one-way; people change things on all sides.
+    /// The network splits, also one-way; users make changes on all sides.
     Partition,
     /// A fifth of the packets is lost and a third of the nodes stalls. Nothing may move.
     Lossy,
     /// Disks are full; in the end the whole cluster loses power.
     Disk,
-    /// Slow pulls, failing starts, lost answers, crashing workloads.
+    /// Slow pulls, failing starts, lost responses, crashing workloads.
     Runtime,
     /// Wall clocks are wrong and jump.
     Clock,
-    /// Nodes are drained and come back while people deploy.
+    /// Nodes are drained and come back while users deploy.
     Drain,
     /// Hardly anything fits, and nodes are drained.
     Full,
-    /// Workloads run and answer nobody for a while, or die.
+    /// Workloads stop responding for a while, or die.
     Health,
-    /// Specifications follow each other, some of which cannot run; in half of the runs nodes die and
+    /// Services are updated repeatedly, sometimes to specifications that cannot run. In half of the runs, nodes die and
     /// the network splits meanwhile.
     Rollout,
     /// A member sends false information; no replica may move because of it.
@@ -50,38 +50,36 @@ pub enum Scenario {
     Depend,
     /// Jobs and schedules; in half of the runs nodes die and the network splits meanwhile.
     Jobs,
-    /// Services of different priorities want more than there is; in half of the runs nodes die
-    /// meanwhile.
+    /// Services of different priorities request more than the cluster has. In half of the runs, nodes die meanwhile.
     Ranks,
-    /// Nodes join a cluster that is at work, and replicas are moved to them; in half of the runs nodes
-    /// die meanwhile, the others go on for long enough to see everything come to rest.
+    /// Nodes join a busy cluster, and replicas move to them. In half of the runs, nodes die meanwhile; the other runs
+    /// last long enough for rebalancing to finish.
     Rebalance,
-    /// What services may want together is bounded, and the bound is changed; in half of the runs one
-    /// change follows the other, in the others the network splits and nodes die.
+    /// Services run under a quota that changes. In half of the runs the changes are sequential; in the others the
+    /// network splits and nodes die.
     Quota,
-    /// Of no service there may ever be two, while nodes die, freeze and are cut off, and clocks jump.
+    /// Strict singletons must never run twice, while nodes die, freeze and are cut off, and clocks jump.
     Strict,
-    /// The same with data of which other nodes have copies; the worst happens when one takes over.
+    /// Like `Strict`, with standby copies of the data on other nodes. Worst-case faults strike during a failover.
     Standby,
-    /// Data stays where it is, while nodes die, the network splits, and in the end all lose power.
+    /// Slots stay with their data while nodes die, the network splits, and finally all nodes lose power.
     Volumes,
     /// Nodes with data lose their state files and come back.
     Forget,
-    /// Services follow their load, down to no replica; in half of the runs nodes die and the network
-    /// splits meanwhile.
+    /// Services autoscale, down to zero replicas. In half of the runs, nodes die and the network splits meanwhile.
     Autoscale,
     /// All kinds of faults at once.
     Churn,
-    /// Files of services that keep data are deployed, several at a time: the data of each is to be on one node.
+    /// Several projects with volumes are deployed at a time. Each project's data must end up on one node.
     Projects,
-    /// One large deploy on many nodes, for speed.
+    /// One large deploy on many nodes, to measure speed.
     Scale,
-    /// The same by the machines that place alone, on more nodes.
+    /// Like `Scale`, on more nodes, with only the placement state machines.
     Placement,
 }
 
 impl Scenario {
-    /// Those that a run without `--scenario` goes through.
+    /// The scenarios that run without `--scenario`.
     pub const ALL: [Self; 24] = [
         Self::Calm,
         Self::Crash,
@@ -229,7 +227,7 @@ impl Scenario {
             Self::Depend => Variety::Chained,
             Self::Jobs => Variety::Jobs,
             Self::Ranks => Variety::Ranked,
-            // Of the half in which nothing dies, see below.
+            // The half of the runs in which nothing dies overrides this; see `choose_half`.
             Self::Rebalance => Variety::Mixed,
             Self::Quota => Variety::Bounded,
             Self::Projects => Variety::Projects,
@@ -301,14 +299,14 @@ impl Scenario {
             | Self::Churn => false,
         };
         watch.spreads = self == Self::Calm;
-        // When all nodes lose power, none remembers the claims of those that stay down; and a node that has
-        // forgotten its own has given them up.
+        // After a total power loss, no node remembers the claims of the nodes that stay down. A node that has lost its
+        // own claims has given them up.
         watch.epochs_are_kept = !matches!(self, Self::Disk | Self::Volumes | Self::Forget);
         world.ops.crash_on_accept = self == Self::Disk;
         self.choose_half(world);
     }
 
-    /// Of some scenarios, half of the runs are of another kind.
+    /// Picks one of two variants at random, for the scenarios that have them.
     fn choose_half(self, world: &mut Simulation) {
         world.ops.variety = self.variety();
         let halved = matches!(
@@ -336,35 +334,33 @@ const FORMED: u64 = 3 * SECOND;
 /// No fault occurs before this time.
 pub(super) const QUIET_UNTIL: u64 = FORMED + 5 * SECOND;
 const TROUBLE_ENDS: u64 = 60 * SECOND;
-/// A takeover waits for the votes of the lost node to lapse: there is time for several in a row.
+/// Long enough for several takeovers in a row, each of which waits for the lost node's votes to expire.
 const TAKEOVERS_END: u64 = 150 * SECOND;
-/// Where replicas are moved by themselves, which they are only after they have rested: several times
-/// what one move needs.
+/// For runs with automatic rebalancing, which moves a replica only after a cool-down: several times the duration of one
+/// move.
 const SLOWLY_ENDS: u64 = 1_500 * SECOND;
-/// After the trouble, the cluster has so long to come to rest. Crash loops wait up to minutes, and
-/// those that were in one need their next attempt.
+/// Time for the cluster to settle after the faults. Crash-loop backoff can last minutes, and the affected replicas need
+/// their next attempt.
 const REST: u64 = 90 * SECOND;
-/// The same where updates have to be undone whose replicas are never ready: that is known for sure
-/// after two minutes.
+/// Time to settle if updates with never-ready replicas must be rolled back, which takes two minutes to detect.
 const REST_OF_ROLLOUTS: u64 = REST + 130 * SECOND;
 /// Replicas of each service in [`Scenario::Scale`].
 const REPLICAS: u32 = 10;
 /// Services per deployed file in [`Scenario::Scale`].
 const STACK: usize = 20;
-/// Messages of which one is encoded in the scenario for speed.
+/// The scale scenario encodes one in this many messages.
 const ENCODE_EVERY: u64 = 64;
-/// How often is looked who has noticed what, in microseconds: the resolution of what is measured.
+/// Microseconds between observations of the nodes' views. This is the resolution of the measurements.
 pub(super) const OBSERVE_EVERY: u64 = 20_000;
 
-/// Thousandths by which clocks are too fast or too slow in [`Scenario::Standby`]: votes last although one of them runs a
-/// tenth faster than another.
+/// Maximum clock drift in [`Scenario::Standby`], in thousandths. Votes stay valid even if one clock runs a tenth faster
+/// than another.
 const MAX_DRIFT: i64 = 40;
 
-/// How often copies of volumes on other hosts are brought up to date, in microseconds.
+/// Microseconds between updates of standby copies.
 const COPY_EVERY: u64 = 5 * SECOND;
 
-/// Runs a scenario from a seed. `hours` stretches the trouble where the scenario has no end of
-/// its own: in [`Scenario::Lossy`].
+/// Runs a scenario from a seed. `hours` extends the fault phase of [`Scenario::Lossy`], which has no natural end.
 pub fn run(
     scenario: Scenario,
     nodes: usize,
@@ -442,7 +438,7 @@ pub fn run(
     world.finish()
 }
 
-/// What is looked at when all is well again.
+/// Runs the scenario's final checks after the cluster has settled.
 fn settle(world: &mut Simulation, scenario: Scenario) {
     if scenario == Scenario::Autoscale {
         load::stay(world);
@@ -454,7 +450,7 @@ fn settle(world: &mut Simulation, scenario: Scenario) {
     }
 }
 
-/// What happens again and again, whatever the scenario.
+/// Runs the periodic tasks that all scenarios share.
 fn look(world: &mut Simulation, at: u64) {
     check::observe(world);
     if at.is_multiple_of(load::EVERY) {
@@ -465,7 +461,7 @@ fn look(world: &mut Simulation, at: u64) {
     }
 }
 
-/// One deploy of many replicas; the run ends when all answer.
+/// One deploy of many replicas. The run ends when all of them respond.
 fn run_scale(nodes: usize, services: usize, seed: u64) -> Outcome {
     let mut world = Simulation::new(nodes, seed, Weather::FAIR, Temper::CALM);
     world.encode_every = ENCODE_EVERY;
@@ -482,7 +478,7 @@ fn run_scale(nodes: usize, services: usize, seed: u64) -> Outcome {
         };
         world.plan_op(at, stack);
     }
-    // What forming took is not counted.
+    // Excludes the traffic of cluster formation.
     world.outcome.control.clear();
     let began = Instant::now();
     let deadline = world.now + REST;
@@ -531,8 +527,8 @@ fn mend(world: &mut Simulation) {
     }
 }
 
-/// A host that may have decided until now is gone for good, and the load of all services is another
-/// one from then on.
+/// Permanently powers off a host, possibly the one that made the autoscaling decisions, and changes the load of all
+/// services.
 fn lose_one(world: &mut Simulation) {
     if world.watch.gentle || !world.outcome.violations.is_empty() {
         return;
@@ -563,7 +559,7 @@ fn rest(world: &mut Simulation) {
     rest_until(world, deadline);
 }
 
-/// Waits until all is as it should be, or the time is up; then what is wrong is a violation.
+/// Waits until the cluster has settled. Problems that remain at the deadline are violations.
 fn rest_until(world: &mut Simulation, deadline: u64) {
     loop {
         let until = world.now + SECOND;

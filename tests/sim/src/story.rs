@@ -1,4 +1,4 @@
-//! What happened in a run, for whoever has to find out why.
+//! The trace of a run, for debugging violations.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +16,7 @@ pub(super) const MAX_VIOLATIONS: usize = 20;
 pub(super) struct Story {
     digest: Digest,
     trace: VecDeque<String>,
-    /// The last thing that was said of what is looked at again and again.
+    /// The last traced value of each repeatedly checked condition.
     states: BTreeMap<String, bool>,
 }
 
@@ -34,8 +34,8 @@ impl Story {
         self.trace.push_back(line);
     }
 
-    /// Remembers how something is when that is new: a probe that fails every second would push out
-    /// what it fails for.
+    /// Traces a condition only when it changes. A probe that fails every second would otherwise push its cause out of
+    /// the trace.
     pub(super) fn note_state(&mut self, now: u64, what: &str, holds: bool) {
         if self.states.get(what) != Some(&holds) {
             self.states.insert(what.to_owned(), holds);

@@ -1,10 +1,9 @@
-//! Placement by itself, on more nodes than whole daemons can be simulated for.
+//! Simulates placement alone, on more nodes than is feasible with whole daemons.
 //!
-//! Every node is the very [`Controller`] that the daemon's engine runs: liveness, auctions, bids, the
-//! reconciler and rollouts. What brings it the facts is not simulated but stood in for: desired
-//! state is one document, whose snapshots reach every node after a while; registers are gathered
-//! and spread as slowly as gossip spreads them in a cluster of this size, and none is lost. The
-//! scenarios with whole engines look after loss, order, and what gossip and automerge cost.
+//! Every node is the same [`Controller`] that the daemon's engine runs: liveness, auctions, bids, the reconciler and
+//! rollouts. Replication is replaced by a stub. Desired state is one document, and its snapshots reach every node after
+//! a delay. Registers are batched and spread as slowly as gossip would spread them in a cluster of this size, and none
+//! is lost. The scenarios with whole engines cover loss, reordering, and the cost of gossip and automerge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,26 +30,25 @@ use super::story::Story;
 use super::workload;
 use super::world::SECOND;
 
-/// Microseconds between two departures of gathered registers, and what each has to wait at most
-/// before the first hop.
+/// Microseconds between two batches of registers, and so the longest that a register waits before the first hop.
 const DEPARTURES: u64 = 50_000;
 
-/// Microseconds that gathered registers take to a node: three hops, each of which gathers again.
+/// Microseconds for a batch of registers to reach a node: three hops, each of which batches again.
 const SPREADING: std::ops::Range<u64> = 150_000..200_000;
 
-/// Microseconds that desired state takes to a node.
+/// Microseconds for desired state to reach a node.
 const DEPLOYING: std::ops::Range<u64> = 1_000..100_000;
 
 /// Microseconds that a message takes from node to node.
 const HOP: std::ops::Range<u64> = 200..2_000;
 
-/// Milliseconds between two registers of a node, for each node of the cluster and at most.
+/// Milliseconds between two register updates of a node: the amount per cluster node, and the maximum.
 const SPACING_MS: (u64, u64) = (1, 750);
 
-/// Without an answer from every slot after so long, the run has failed.
+/// The run fails if some slot does not respond by this time.
 const PATIENCE: u64 = 120 * SECOND;
 
-/// What is watched after every slot has answered: nothing may move any more.
+/// How long to watch, after all slots respond, that no replica moves.
 const QUIET: u64 = 10 * SECOND;
 
 #[derive(Debug)]
@@ -112,7 +110,7 @@ struct TestCluster {
     story: Story,
 }
 
-/// Has so many services of `replicas` deployed, a file of `stack` at a time within a second.
+/// Deploys `services` services with `replicas` replicas each, in files of `stack` services, all within a second.
 pub(super) fn run(
     nodes: usize,
     services: usize,
@@ -288,7 +286,7 @@ impl TestCluster {
         }
     }
 
-    /// All that was published since the last departure goes to everybody.
+    /// Sends all registers published since the last batch to every node.
     fn depart(&mut self) {
         self.queue.push(self.now + DEPARTURES, Next::Depart);
         let batch: Arc<[_]> = std::mem::take(&mut self.gathered).into();
@@ -320,7 +318,7 @@ impl TestCluster {
                 Request::Propose(command) => {
                     self.violation(format!("n{index} wants a change by itself: {command:?}"));
                 }
-                // No service has secrets or volumes, no node restarts, and nobody routes.
+                // No service has secrets or volumes, no node restarts, and no node routes traffic.
                 Request::Send { .. }
                 | Request::Save(_)
                 | Request::RoutesChanged
@@ -388,7 +386,7 @@ impl TestCluster {
         }
     }
 
-    /// Nothing is lost here and nobody dies, so every slot is started once, where there is room.
+    /// No message is lost and no node dies here, so every slot must start once, on a node with capacity.
     fn started(&mut self, index: usize, workload: &Workload) {
         let id = &workload.id;
         self.note(&format!("n{index} starts {} epoch {}", id.slot, id.epoch));
@@ -415,7 +413,7 @@ impl TestCluster {
         runtimes.map(|r| r.answering(self.now).count()).sum()
     }
 
-    /// After some quiet: nothing was started in vain, and every node says what is.
+    /// Checks after a quiet period that no start was redundant and that every node's report is accurate.
     fn judge(&mut self, wanted: usize, awarded: u64) {
         let answering = self.answering();
         if answering != wanted {

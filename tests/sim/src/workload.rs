@@ -1,4 +1,4 @@
-//! What people do to the simulated cluster, and what becomes of it.
+//! The simulated users' operations and their outcomes.
 
 mod orders;
 mod specs;
@@ -68,7 +68,7 @@ pub(super) enum Op {
     /// Schedule a maintenance window for a host.
     Maintain {
         host: usize,
-        /// Milliseconds until the window opens; less than nothing when it is open already.
+        /// Milliseconds until the window opens; negative if it is already open.
         opens_in: i64,
     },
 }
@@ -78,7 +78,7 @@ pub(super) enum Op {
 struct Spreading {
     accepted: u64,
     change: Change,
-    /// Hosts that were up and reachable when it was accepted, and have not got it.
+    /// Hosts that were up and reachable when the write was accepted, and have not received it.
     missing: BTreeSet<usize>,
 }
 
@@ -112,9 +112,9 @@ pub(super) struct Ops {
     pub(super) variety: Variety,
     /// Whether hosts lose power when they have just accepted a write.
     pub(super) crash_on_accept: bool,
-    /// Services whose creation was accepted.
+    /// Services that were created by an accepted write.
     pub(super) created: BTreeSet<ServiceKey>,
-    /// Services whose removal was accepted: nobody deploys them again.
+    /// Services that were removed by an accepted write. No operation deploys them again.
     pub(super) removed: BTreeSet<ServiceKey>,
     pub(super) scales: BTreeMap<ServiceKey, Writes>,
     pub(super) images: BTreeMap<ServiceKey, Writes>,
@@ -127,40 +127,40 @@ pub(super) enum Variety {
     Plain,
     /// Host ports, constraints, limits per node, one on every node.
     Mixed,
-    /// The same, and so large that they hardly fit.
+    /// Like `Mixed`, but so large that they hardly fit.
     Large,
-    /// Plain services, and some whose image does not exist.
+    /// Plain services, some with an image that does not exist.
     Missing,
     /// Updated one or two at a time, stopping or starting first; some updates cannot run and are
     /// rolled back.
     Rolling,
-    /// Plain ones that wait for each other.
+    /// Plain services that depend on each other.
     Chained,
-    /// Jobs, scheduled ones, and services that wait for jobs.
+    /// Jobs, scheduled jobs, and services that wait for jobs.
     Jobs,
     /// Plain services under a common quota.
     Bounded,
-    /// Plain ones of four priorities and three sizes, more than fit.
+    /// Plain services of four priorities and three sizes, more than fit.
     Ranked,
-    /// Services whose slots must never have two running replicas.
+    /// Strict singletons: a slot must never have two running replicas.
     Strict,
-    /// The same with data, of which other hosts have copies.
+    /// Like `Strict`, with volumes that have standby copies on other hosts.
     Standby,
-    /// The same, and jobs whose parts must never be begun twice.
+    /// Like `Strict`, plus at-most-once jobs.
     Once,
     Volumes,
-    /// Services with a volume each, four of a project.
+    /// Services with one volume each, four per project.
     Projects,
     /// Services that scale with their load.
     Following,
-    /// Their health is checked: of some for traffic and restarts, of others for traffic alone.
+    /// Services with health checks, which control traffic and restarts for some and only traffic for others.
     Checked,
 }
 
 /// The values that were written to one register.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    /// All that was asked for, whether or not it was answered.
+    /// All requested values, whether or not the request got a response.
     asked: BTreeSet<String>,
     accepted: BTreeSet<String>,
     /// Values that the author of a later accepted write had seen.
@@ -200,7 +200,7 @@ pub(super) fn service(number: usize) -> ServiceKey {
     ServiceKey::new("default", &format!("s{number}")).unwrap_or_else(|e| unreachable!("{e}"))
 }
 
-/// Whether replicas of this service can be started somewhere and answer then.
+/// Whether replicas with this image can start and then respond.
 pub(super) fn can_run(image: &str) -> bool {
     !image.starts_with(MISSING_IMAGE) && !is_deaf(image)
 }
@@ -282,7 +282,7 @@ fn remember_asked(ops: &mut Ops, change: &Change) {
             writes.asked.insert(replicas.to_string());
         }
         Change::Removed(service) => {
-            // It may happen from now on, whatever the answer will be.
+            // The removal may take effect from now on, whatever the response is.
             ops.created.remove(service);
         }
         Change::Stack(changes) => changes.iter().for_each(|c| remember_asked(ops, c)),
@@ -418,12 +418,12 @@ fn has(desired: &Desired, change: &Change) -> bool {
     }
 }
 
-/// Writes that a fault or a later write has overtaken are not measured.
+/// Stops timing the pending writes, because a fault or a later write has overtaken them.
 pub(super) fn forget_spreading(world: &mut Simulation) {
     world.ops.spreading.clear();
 }
 
-/// A daemon is gone: what it had not answered may or may not have happened.
+/// Forgets a dead daemon's unanswered requests, which may or may not have taken effect.
 pub(super) fn asker_gone(world: &mut Simulation, host: usize) {
     world.ops.asked.retain(|_, (asked, _)| *asked != host);
 }

@@ -1,4 +1,4 @@
-//! The world: hosts, links, time, and what happens next.
+//! The simulated world: hosts, links, time and the event queue.
 
 mod ends;
 mod lies;
@@ -33,11 +33,11 @@ use transport::{Packet, pair};
 
 /// One second, in the unit of the world's clock.
 pub const SECOND: u64 = 1_000_000;
-/// A connection over a dead link is given up after so long: QUIC's idle timeout in the daemon.
+/// A connection over a dead link closes after this long, the daemon's QUIC idle timeout.
 const IDLE_TIMEOUT: u64 = 10 * SECOND;
-/// The daemon answers a probe within a second, one way or the other.
+/// The daemon completes a probe within a second, with success or failure.
 const PROBE_TIMEOUT: u64 = SECOND;
-/// In larger clusters it is looked at intervals who believes whom down, not at every change.
+/// In larger clusters, false down verdicts are checked periodically instead of at every membership change.
 const LOOK_AT_ONCE: usize = 64;
 
 /// An event in the simulation's queue.
@@ -84,13 +84,13 @@ enum Next {
         boot: u64,
         due: u64,
     },
-    /// A receiver of alerts takes a message, if its sender still lives.
+    /// An alert receiver gets a message, if the sender is still alive.
     Notified {
         host: usize,
         boot: u64,
         message: Box<Message>,
     },
-    /// The sender hears that.
+    /// The sender gets the receiver's acknowledgement.
     Acknowledged {
         host: usize,
         boot: u64,
@@ -116,21 +116,21 @@ pub struct Simulation {
     pub outcome: Outcome,
     pub(super) rng: ChaCha8Rng,
     pub(super) watch: check::Watch,
-    /// Of how many messages one is encoded and decoded as in the daemon; the others are handed
-    /// over as they are, which gives the same run and takes a tenth of the time.
+    /// One in this many messages is encoded and decoded as in the daemon. The others are passed as they are, which
+    /// gives the same run in a tenth of the time.
     pub(super) encode_every: u64,
     sent: u64,
     seed: u64,
     queue: Queue<Next>,
     by_id: BTreeMap<NodeId, usize>,
-    /// Live connections by host pair, smaller index first; the value dialed.
+    /// Live connections by host pair, smaller index first. The value is the host that dialed.
     links: BTreeMap<(usize, usize), usize>,
     /// Ordered pairs in which the first host believes itself connected to the second.
     connected: BTreeSet<(usize, usize)>,
-    /// Whose views of the members have changed since that was looked at.
+    /// Hosts with membership changes since the last check.
     members_changed: BTreeSet<usize>,
     pub(super) liar: lies::Liar,
-    /// Messages that receivers of alerts have got, and when.
+    /// Messages that alert receivers got, with their arrival times.
     pub(super) notified: Vec<(u64, Message)>,
     pub(super) moves: moves::Moves,
     pub(super) standby: standby::Copies,
@@ -208,7 +208,7 @@ impl Simulation {
         }
     }
 
-    /// Ends a daemon at once. Its workloads go on.
+    /// Kills a daemon. Its workloads keep running.
     pub fn kill(&mut self, host: usize) {
         if self.hosts[host].engine.take().is_none() {
             return;
@@ -292,7 +292,7 @@ impl Simulation {
         }
     }
 
-    /// Remembers a line for the story of a violation.
+    /// Adds a line to the trace that is printed on a violation.
     pub(super) fn note(&mut self, line: String) {
         self.story.note(self.now, &line);
     }
@@ -316,7 +316,7 @@ impl Simulation {
 
     fn happen(&mut self, next: Next) {
         if let Some(until) = self.frozen(&next) {
-            // What reaches a frozen process waits in the kernel's buffers.
+            // Input for a frozen process waits in the kernel's buffers.
             self.queue.push(until, next);
             return;
         }
@@ -375,7 +375,7 @@ impl Simulation {
         }
     }
 
-    /// A person's receiver gets a message, and answers.
+    /// Delivers a message to an alert receiver and schedules the acknowledgement.
     fn take_message(&mut self, host: usize, boot: u64, message: Message) {
         if self.hosts[host].boot != boot || !self.hosts[host].is_up() {
             return;
@@ -463,7 +463,7 @@ impl Simulation {
                     super::workload::answered(self, host, id.0, result);
                 }
                 Effect::Runtime(command) => self.runtime(host, command, before.as_ref()),
-                // Nothing here has secrets: the tests of the agent look after them.
+                // No simulated service has secrets; the agent's tests cover them.
                 Effect::Secret(_) => {}
                 Effect::Notify(message) => {
                     let after = self.rng.random_range(5_000..150_000);

@@ -1,4 +1,4 @@
-//! Faults that hit hosts with data, and strike again in the moment in which others go on with copies of it.
+//! Faults that hit hosts with data, and strike again just when other hosts fail over to their copies.
 
 use dunlin_state::model::VolumeId;
 use rand::RngExt as _;
@@ -7,7 +7,7 @@ use super::faults::{Fault, strike};
 use super::workload::Variety;
 use super::world::{SECOND, Simulation};
 
-/// Hits a host that writes data; now and then any other one.
+/// Hits a host that writes data, or occasionally a random host.
 pub(super) fn hit_data(world: &mut Simulation) {
     let now = world.now;
     let writing = world.hosts.iter().filter(|host| {
@@ -39,8 +39,8 @@ pub(super) fn hit_data(world: &mut Simulation) {
     }
 }
 
-/// A host is about to go on with its copy: within the next seconds the old one returns, and the new one is cut off or
-/// dies, in any order.
+/// Called when a host is about to promote its copy. Within seconds the old host returns, and the new one is cut off or
+/// dies, in either order.
 pub(super) fn taken_over(world: &mut Simulation, host: usize, volume: &VolumeId) {
     if world.ops.variety != Variety::Standby || world.rng.random_bool(0.4) {
         return;

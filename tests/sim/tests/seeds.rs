@@ -1,4 +1,4 @@
-//! Runs of the simulator that have failed once, and the proof that a seed says everything.
+//! Regression runs for seeds that once failed, and a test that the seed determines the whole run.
 
 use dunlin_sim::alerts::Night;
 use dunlin_sim::{Outcome, Scenario, run};
@@ -23,7 +23,7 @@ fn assert_holds(scenario: Scenario, seed: u64) -> Outcome {
     outcome
 }
 
-/// I8: what happens follows from the seed alone.
+/// I8: the seed alone determines the run.
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for scenario in [Scenario::Churn, Scenario::Disk] {
@@ -55,7 +55,7 @@ fn faults_do_happen() {
     }
 }
 
-/// A member that lies moves nothing, and nobody falls silent for what it says.
+/// A lying member moves no replica and silences no node.
 // docs/security.md: false news of members
 #[test]
 fn a_liar_moves_nothing() {
@@ -64,7 +64,7 @@ fn a_liar_moves_nothing() {
     }
 }
 
-/// The runtime's answer to a start was lost, and the claim waited for it for ever.
+/// The runtime's response to a start was lost, and the claim waited for it for ever.
 #[test]
 fn a_start_that_is_not_answered_is_asked_for_again() {
     assert_holds(Scenario::Runtime, 2);
@@ -72,8 +72,8 @@ fn a_start_that_is_not_answered_is_asked_for_again() {
     assert_holds(Scenario::Runtime, 4);
 }
 
-/// Silence was counted from before anybody had asked: members of a quiet cluster hear nothing of
-/// each other for more than the hold time, so a stall of one second cost a node its replicas.
+/// Silence was counted from before any node had probed. Members of a quiet cluster hear nothing from each other for
+/// longer than the hold time, so a stall of one second cost a node its replicas.
 #[test]
 fn a_stall_at_a_fifth_of_loss_moves_nothing() {
     for seed in [23, 43, 163] {
@@ -84,7 +84,7 @@ fn a_stall_at_a_fifth_of_loss_moves_nothing() {
 /// Updates alone, and updates while nodes die and the network splits, end at one revision.
 #[test]
 fn rollouts_end_at_one_revision() {
-    // 7: a rollback was paused, and slots that were added then got what it had undone.
+    // 7: a rollback was paused, and slots that were added afterwards got the rolled-back revision.
     for seed in [1, 2, 3, 4, 7] {
         assert_holds(Scenario::Rollout, seed);
     }
@@ -92,7 +92,7 @@ fn rollouts_end_at_one_revision() {
     assert!(steered > 0, "somebody holds rollouts and lets them go on");
 }
 
-/// Nothing starts before what it waits for was there, and everything starts in the end.
+/// No service starts before its dependencies are met, and all services start eventually.
 #[test]
 fn services_start_in_order() {
     for seed in 1..4 {
@@ -100,11 +100,10 @@ fn services_start_in_order() {
     }
 }
 
-/// Every part of every run is done, once where nothing goes wrong.
+/// Every part of every run completes, and exactly once in runs without faults.
 #[test]
 fn jobs_are_done() {
-    // 104: an award for a revision that was replaced before it came started the next one before its
-    // hook.
+    // 104: an award arrived after its revision had been replaced, and started the next revision before its hook.
     for seed in [1, 2, 3, 104] {
         assert_holds(Scenario::Jobs, seed);
     }
@@ -114,7 +113,7 @@ fn jobs_are_done() {
     assert!(run.hooks > 0, "which has hooks");
 }
 
-/// Who is worth more finds room, and drives out nobody else, and no more than it has to.
+/// A higher-priority service gets placed, and preempts only lower-priority replicas and no more than necessary.
 #[test]
 fn higher_priorities_find_room() {
     let runs: Vec<Outcome> = (1..3).map(|seed| replay(Scenario::Ranks, seed)).collect();
@@ -126,7 +125,7 @@ fn higher_priorities_find_room() {
     assert!(preempted.sum::<u64>() > 0, "somebody makes way");
 }
 
-/// Replicas are moved to hosts that join while others die, and nothing is amiss.
+/// Replicas move to joining hosts while other hosts die, without violations.
 #[test]
 fn replicas_are_moved_to_hosts_that_join() {
     let runs: Vec<Outcome> = (1..4)
@@ -139,7 +138,7 @@ fn replicas_are_moved_to_hosts_that_join() {
     }
 }
 
-/// The data of a project is not torn apart, although its services find their nodes at the same moment.
+/// A project's data stays on one host, although its services are placed concurrently.
 #[test]
 fn the_data_of_a_project_is_on_one_host() {
     for seed in 1..6 {
@@ -147,7 +146,7 @@ fn the_data_of_a_project_is_on_one_host() {
     }
 }
 
-/// What services may want together is kept to, and going over it stops nothing.
+/// Quotas are enforced, and exceeding one stops no replica.
 #[test]
 fn quotas_are_kept_to() {
     for seed in 1..4 {
@@ -156,21 +155,22 @@ fn quotas_are_kept_to() {
     assert!(replay(Scenario::Quota, 1).refused > 0, "quotas are met");
 }
 
-/// Of what must never run twice there are never two, whatever dies, freezes or is cut off; nor when they go on with
-/// copies of their data.
+/// A strict singleton never runs twice, whichever nodes die, freeze or are cut off, and also when it fails over to a
+/// copy of its data.
 #[test]
 fn strict_singletons_are_never_two() {
-    // 16: voters had given a part to two nodes that died before they began it, and its run never ended.
+    // 16: voters had given a part to two nodes that died before they started it, and the run never ended.
     for seed in [1, 14, 16] {
         assert_holds(Scenario::Strict, seed);
     }
 }
 
-/// A host returns just when the one is cut off or dies that goes on with its data: no two write to that, not even one after
-/// the other, and what is missing is said.
+/// The old host returns just when the host that took over its data is cut off or dies. The data never has two writers,
+/// not even one after the other, and missing writes are reported.
 #[test]
 fn data_has_one_writer_although_copies_take_over() {
-    // In 1, the new host dies between the two volumes of a replica; in 3, a person promotes those of one that does not run.
+    // In 1, the new host dies between promoting a replica's two volumes. In 3, a user promotes the volumes of a replica
+    // that is not running.
     for seed in [1, 2, 3] {
         let run = run(Scenario::Standby, 5, 4, seed, None);
         let story = run.trace.join("\n");
@@ -179,30 +179,31 @@ fn data_has_one_writer_although_copies_take_over() {
     }
 }
 
-/// Slots stay with their data, also when that moves, and nobody begins anew without it, also after the loss of all
-/// power.
+/// Slots stay with their data, also when it moves, and no node starts with an empty volume instead, even after a total
+/// power loss.
 #[test]
 fn slots_stay_with_their_data() {
     let runs = [1, 2, 3].map(|seed| assert_holds(Scenario::Volumes, seed));
     assert!(runs.iter().any(|run| run.moved_volumes > 0));
 }
 
-/// A replica that drained for its update was not counted among those of its node, so that a third
-/// one came to a node that may have two.
+/// A replica that was draining for its update did not count toward its node's limit, so a third replica was placed on a
+/// node that allows two.
 #[test]
 fn what_is_updated_in_its_place_is_still_there() {
     assert_holds(Scenario::Partition, 122);
     assert_holds(Scenario::Churn, 191);
 }
 
-/// The old holder of a slot waited for the better one to be updated first, and the better one for a
-/// rollout that was halted: both ran for ever.
+/// The old holder of a slot waited for the better claim to be updated first, and that one waited for a halted rollout,
+/// so both ran for ever.
 #[test]
 fn nothing_waits_for_an_update_that_does_not_come() {
     assert_holds(Scenario::Churn, 719);
 }
 
-/// Scaled down and up again while connections still ended: others had the slots by then.
+/// A service was scaled down and up again while its connections were still draining, and other nodes had the slots by
+/// then.
 #[test]
 fn what_was_given_up_may_be_filled_elsewhere() {
     assert_holds(Scenario::Calm, 60);
@@ -210,16 +211,16 @@ fn what_was_given_up_may_be_filled_elsewhere() {
     assert_holds(Scenario::Runtime, 125);
 }
 
-/// The answer to a health check came while the replica drained for an update that was then called
-/// off: it was not heard, and nothing was asked again for half a minute.
+/// A health check's result arrived while the replica was draining for an update that was then cancelled. The result was
+/// ignored, and no check ran for half a minute.
 #[test]
 fn health_is_watched_again_after_an_update_that_was_called_off() {
     assert_holds(Scenario::Health, 332);
 }
 
-/// One side of a partition updated to a specification whose replicas never answer. Its claims were the better
-/// ones, so that they stayed beside those that served (44, 46), and its only replica passed for proven, since no
-/// living node knew another one (55).
+/// One side of a partition updated to a specification with replicas that never respond. Its claims ranked higher, so
+/// they stayed beside the serving replicas (44, 46), and its only replica counted as proven because no live node knew
+/// of another (55).
 #[test]
 fn what_never_works_gives_way_to_what_does() {
     assert_holds(Scenario::Rollout, 44);
@@ -227,8 +228,7 @@ fn what_never_works_gives_way_to_what_does() {
     assert_holds(Scenario::Rollout, 55);
 }
 
-/// Nodes that had lost their state files reported that they had no volumes, and stopped databases began
-/// anew elsewhere.
+/// Nodes that had lost their state files reported no volumes, and stopped databases started empty elsewhere.
 #[test]
 fn data_of_a_node_that_forgets_it_is_not_forgotten() {
     for seed in 1..=4 {
@@ -236,7 +236,8 @@ fn data_of_a_node_that_forgets_it_is_not_forgotten() {
     }
 }
 
-/// A node dies, and a random one up to three seconds later, which may be the one that was about to say so.
+/// A node dies, and a random second node dies up to three seconds later, possibly the one that was about to send the
+/// alert.
 #[test]
 fn people_hear_of_every_loss_whichever_node_dies_next() {
     let nights: Vec<Night> = (0..100).map(Night::run).collect();

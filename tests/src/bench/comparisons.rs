@@ -1,4 +1,4 @@
-//! What is compared, in which words, and how one comparison is run.
+//! The list of comparisons, their descriptions, and the code that runs one.
 
 use super::results::{Circumstances, Comparison};
 use super::{Bench, containers, idle, machine, members, scripts, single, soak};
@@ -24,7 +24,7 @@ pub enum Kind {
     Deploy,
     /// From the loss of a host to its replicas running elsewhere.
     Loss,
-    /// Time from a node's death until all others know.
+    /// Time from a node's death until all other nodes have detected it.
     Detection,
     /// Time from a write until all nodes show it.
     Spread,
@@ -73,7 +73,7 @@ impl Kind {
         }
     }
 
-    /// How it is measured, as text for the page.
+    /// The description of the method, for the page.
     pub(super) const fn story(self) -> &'static str {
         match self {
             Self::Deploy => {
@@ -131,7 +131,7 @@ impl Kind {
     }
 
     pub async fn run(self, bench: &Bench) -> Result<Comparison, LabError> {
-        // Their time and load are not part of it.
+        // Waits for other labs first, so that their time and load are not measured.
         lab::wait_for_others()?;
         let watch = machine::Watch::begin();
         let mut taken = Comparison::default();

@@ -1,4 +1,4 @@
-//! Deploys and lost hosts, with containers. Both are counted by the same engines, in the same way.
+//! Benchmarks deploys and host loss with containers. Both systems are measured on the same engines, in the same way.
 
 use std::fs;
 use std::path::PathBuf;
@@ -96,7 +96,7 @@ pub(super) async fn loss(bench: &Bench, taken: &mut Comparison) -> Result<(), La
     let Some(mut pair) = Pair::start(bench, taken).await? else {
         return Ok(());
     };
-    // Swarm takes 20 s for each, and as long to be whole again.
+    // Swarm takes 20 s for each loss, and as long again to recover.
     let all = [Loss::Cable, Loss::Power, Loss::Frozen];
     let losses = &all[..bench.times(3, 1)];
     for round in 0..bench.times(3, 1) {
@@ -153,7 +153,7 @@ impl Pair {
         }
     }
 
-    /// Removes it and waits until no engine has any container left, dead ones included.
+    /// Removes the service and waits until no engine has any container left, dead ones included.
     async fn remove(&self, who: Who) -> Result<(), LabError> {
         match who {
             Who::Own => self.dunlin(&["rm", "t"])?,
@@ -165,8 +165,8 @@ impl Pair {
             Ok(left.sum::<Result<usize, _>>()? == 0)
         })
         .await?;
-        // What one does after its containers are gone should not be a burden to the other: the
-        // kernel takes networks and mounts apart for a while.
+        // One system's cleanup should not slow down the other: the kernel tears down networks and mounts for a while
+        // after the containers are gone.
         tokio::time::sleep(Duration::from_secs(1)).await;
         Ok(())
     }
@@ -188,7 +188,7 @@ impl Pair {
         ))
     }
 
-    /// Waits until the engines run so many containers, not counting those of some hosts.
+    /// Waits until the engines run `count` containers, ignoring the hosts in `without`.
     async fn wait_for(&self, count: usize, without: &[usize]) -> Result<(), LabError> {
         let what = format!("the engines run {count} containers");
         within(&what, PATIENCE, async || {
@@ -209,11 +209,11 @@ impl Pair {
         Ok(counts)
     }
 
-    /// Has a host lost and found again; the time in between that containers were too few.
+    /// Fails a host and restores it. Returns the time during which too few containers ran.
     async fn lose(&mut self, who: Who, kind: Loss) -> Result<f64, LabError> {
         self.deploy(who, FEW)?;
         self.wait_for(FEW as usize, &[]).await?;
-        // Both know of their containers by now, and think of nothing else.
+        // Both systems know of their containers after this, and are idle.
         tokio::time::sleep(Duration::from_secs(3)).await;
         let before = self.counts(&[])?;
         let victim = (1..before.len()).rev().find(|host| before[*host] > 0);

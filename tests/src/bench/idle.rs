@@ -1,4 +1,4 @@
-//! What doing nothing costs.
+//! Measures the resource use of an idle cluster.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use super::{Bench, machine};
 use crate::lab::scenarios::deploy_services;
 use crate::lab::{Lab, LabError, Workloads, cpu_seconds, resident_mb};
 
-/// After the last deploy: what is still to be done is done by then.
+/// Time after the last deploy for pending work to finish.
 const REST: Duration = Duration::from_secs(5);
 
 /// Hosts and services.

@@ -1,4 +1,4 @@
-//! How busy the machine was, and what was on it.
+//! Records the machine's load and the versions of its programs.
 
 use std::fs;
 use std::path::Path;
@@ -45,7 +45,7 @@ impl Watch {
 pub(super) fn version(program: &Path, arguments: &[&str]) -> String {
     let said = output(&program.display().to_string(), arguments);
     let first = said.lines().next().unwrap_or_default();
-    // Without its own name before the number.
+    // Skips the program's name before the number.
     let from = first.find(|c: char| c.is_ascii_digit()).unwrap_or(0);
     let number = first[from..].split([' ', ',']).next();
     number.unwrap_or_default().to_owned()
@@ -78,7 +78,7 @@ pub(super) fn free_memory() -> u64 {
     kilobytes.unwrap_or(0) * 1_024
 }
 
-/// Seconds since boot in which something had to wait for a processor.
+/// Seconds since boot in which some task waited for a processor.
 fn waited() -> f64 {
     let text = fs::read_to_string("/proc/pressure/cpu").unwrap_or_default();
     let total = text

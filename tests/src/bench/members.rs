@@ -1,4 +1,4 @@
-//! How fast all members know something: that one is gone, or an event that one got.
+//! Measures how fast all members detect a failure or receive an event.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ pub(super) async fn detection(bench: &Bench, taken: &mut Comparison) -> Result<(
         let mut lab = Lab::start(&bench.binary, *hosts, Workloads::Processes).await?;
         let mut serf = peer(&lab, taken).await?;
         for round in 0..bench.times(4, 1) {
-            // Not the first: the others come back through it.
+            // Never the first host, because the others rejoin through it.
             let victim = 1 + round % (hosts - 1);
             let (known, back) = own_killed(&mut lab, victim).await?;
             taken.add(KILLED, "s", OWN, hosts, known);

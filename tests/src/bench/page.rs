@@ -25,10 +25,10 @@ Cells have the median (smallest–largest). All hosts of a lab share one machine
 hosts of their own. *Waiting* is the share of time in which some thread waited for a processor.
 ";
 
-/// What no run of `scripts/bench` measures.
+/// The sections with figures that `scripts/bench` does not measure.
 const BY_HAND: &str = include_str!("by_hand.md");
 
-/// The table on top of the page: a row of a comparison, with its name there.
+/// The table at the top of the page: selected rows of comparisons, each with its label there.
 const HEADLINES: [(Kind, &str, &str, &str); 8] = [
     (
         Kind::Deploy,
@@ -75,7 +75,7 @@ const HEADLINES: [(Kind, &str, &str, &str); 8] = [
     ),
 ];
 
-/// Rows beyond which a table shows some only: the plot has them all.
+/// A longer table shows only some of its rows; the plot has them all.
 const MAX_ROWS: usize = 4;
 
 /// The page and the plots, by their names below `docs/`.
@@ -216,11 +216,11 @@ fn about(text: &mut String, kind: Kind, taken: &Comparison) {
         .collect();
     let versions = versions.join(", ");
     let few = if its.quick { " (a quick run)" } else { "" };
-    // The day is enough: the samples have the minute.
+    // The page shows only the day; the samples have the minute.
     let date = its.date.split(' ').next().unwrap_or_default();
     let commit = &its.commit;
     let measured = match its.imported {
-        // Neither the time nor the load of reading says anything about the run.
+        // The duration and load of importing the samples say nothing about the run.
         true => {
             let samples = samples(&taken.series);
             format!(

@@ -11,7 +11,7 @@ use crate::lab::LabError;
 
 const SIZE: (u32, u32) = (640, 320);
 
-/// Distinct also for people who do not see red or green (Okabe and Ito).
+/// A palette that is distinguishable with red-green colour blindness (Okabe and Ito).
 const COLOURS: [RGBColor; 5] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
@@ -20,7 +20,7 @@ const COLOURS: [RGBColor; 5] = [
     RGBColor(86, 180, 233),
 ];
 
-/// How far subjects at the same point of the axis stand apart.
+/// Horizontal offset between subjects at the same point of the axis.
 const APART: f64 = 0.12;
 
 /// Draws the series of one table as an SVG.
@@ -44,7 +44,7 @@ fn paint(svg: &mut String, series: &[&Series], axis: &str) -> Result<(), Trouble
         .caption(what, ("sans-serif", 15).into_font())
         .x_label_area_size(34)
         .y_label_area_size(64)
-        // Room above for the names.
+        // Leaves space at the top for the legend.
         .build_cartesian_2d(-0.5..points.len() as f64 - 0.5, 0.0..top.max(1e-9) * 1.25)?;
     let words = |x: &f64| {
         let near = (x - x.round()).abs() < 0.01 && *x > -0.5;
@@ -61,7 +61,7 @@ fn paint(svg: &mut String, series: &[&Series], axis: &str) -> Result<(), Trouble
         .x_desc(axis)
         .y_desc(unit)
         .draw()?;
-    // Many names stand closer, so that the last one is still on the plot.
+    // Narrows the legend's spacing when there are many names, so that the last one still fits.
     let apart = 130.min(560 / subjects.len().max(1) as i32);
     let lines = points.iter().all(|at| at.parse::<f64>().is_ok());
     for (turn, subject) in subjects.iter().enumerate() {

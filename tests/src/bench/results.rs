@@ -37,11 +37,10 @@ pub struct Circumstances {
     pub quick: bool,
     /// Load average of the last minute, when it began and when it ended.
     pub load: [f64; 2],
-    /// Share of the time in which something had to wait for a processor, in percent; what was
-    /// measured itself is part of it.
+    /// Percentage of the time in which some task waited for a processor, including the measured programs themselves.
     pub waiting: f64,
-    /// Whether the samples are those of an earlier run, which was only read: then the date and the
-    /// commit are those of reading, and the time and the load say nothing.
+    /// Whether the samples were imported from an earlier run. If so, the date and commit are those of the import, and
+    /// the duration and load are meaningless.
     #[serde(default)]
     pub imported: bool,
 }
@@ -49,11 +48,11 @@ pub struct Circumstances {
 /// Samples of one subject at one point of the axis.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Series {
-    /// What was measured: one table and one plot for each.
+    /// The measured quantity. Each gets one table and one plot.
     pub what: String,
     pub unit: String,
     pub subject: String,
-    /// Where on the axis: a number, such as of replicas, or a word.
+    /// The position on the axis: a number, such as a replica count, or a label.
     pub at: String,
     pub samples: Vec<f64>,
 }
@@ -101,7 +100,7 @@ impl Comparison {
         });
     }
 
-    /// What was measured, in the order in which it was first.
+    /// The measured quantities, in order of first appearance.
     pub fn whats(&self) -> Vec<&str> {
         distinct(self.series.iter().map(|s| s.what.as_str()))
     }

@@ -1,4 +1,4 @@
-//! Comparisons that other programs of the project make: this runs them, again and again, and reads what they print.
+//! Comparisons that other programs of the project implement. This module runs them repeatedly and parses their output.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -9,13 +9,13 @@ use crate::lab::LabError;
 
 const MEMBERS: [usize; 4] = [10, 100, 1_000, 5_000];
 
-/// Memory that each member takes for each other one, bytes: what a machine has not is not simulated.
+/// Bytes of memory per pair of simulated members. Cluster sizes that do not fit in memory are skipped.
 const MEMORY_OF_A_PAIR: u64 = 520;
 
-/// Nodes that place replicas, as many services, and ten replicas of each.
+/// Cluster sizes for the placement benchmark, with one service per node and ten replicas per service.
 const PLACING: [usize; 3] = [10, 100, 1_000];
 
-/// Loads at which a quick run takes latencies, in percent; the scripts know those of a full one.
+/// Loads, in percent, at which a quick run measures latency. The scripts define those of a full run.
 const FEW_SHARES: (&str, &str) = ("SHARES", "50 90");
 
 /// Compares DNS servers with `scripts/bench-dns`.
@@ -141,7 +141,7 @@ const PROXIES: [(&str, &str); 7] = [
     ("quinn alone", "quinn, no proxy"),
 ];
 
-/// One line of `scripts/bench-proxy`. `place` keeps what the lines below a heading are about.
+/// Parses one output line of `scripts/bench-proxy`. `place` remembers the current heading for the lines below it.
 fn read_proxy(line: &str, place: &mut String, taken: &mut Comparison) {
     let (head, rest) = line.split_once(": ").unwrap_or((line, ""));
     let mut add = |what: &str, unit, at: &str| {
@@ -199,7 +199,7 @@ fn after_open(head: &str) -> String {
         .to_owned()
 }
 
-/// Simulated clusters: what it costs to be a member, and how soon replicas are placed.
+/// Measures the cost of membership and the speed of placement in simulated clusters.
 pub(super) fn simulator(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     let members = if bench.quick {
         &MEMBERS[..3]
@@ -312,7 +312,7 @@ fn lacks(programs: &[&str]) -> Option<String> {
 
 fn found(program: &str) -> PathBuf {
     let usual = ["/usr/local/sbin", "/usr/sbin", "/sbin"].map(PathBuf::from);
-    // What `scripts/bench` has fetched is in a folder of its own.
+    // `scripts/bench` puts the programs that it downloads in a folder of their own.
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain(usual)

@@ -1,4 +1,4 @@
-//! serf on the hosts of a lab: the one program that Debian packages that does nothing but know who is there.
+//! Runs Serf on the hosts of a lab. It is the only membership-only program that Debian packages.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What has no peer: thirty processes, and one daemon by itself.
+//! Benchmarks without a competitor: thirty processes, and a single daemon.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -28,7 +28,7 @@ pub(super) async fn processes(
     Ok(())
 }
 
-/// A daemon, ended when dropped.
+/// A daemon that is killed on drop.
 struct Daemon(Child);
 
 impl Drop for Daemon {
@@ -51,7 +51,7 @@ pub(super) async fn run(bench: &Bench, taken: &mut Comparison) -> Result<(), Lab
             let socket = folder.path().join("api.sock");
             let client = Client::new(Host::unix(socket)).with_timeout(Duration::from_secs(1));
             let patience = Duration::from_secs(30);
-            // Looked at without pause: the pause would be a part of the figure.
+            // Polls almost without pause, because the pause would add to the measurement.
             loop {
                 if client.version().await.is_ok() {
                     break;
@@ -109,7 +109,7 @@ fn start_alone(bench: &Bench, folder: &std::path::Path) -> Result<Daemon, LabErr
 fn free_port() -> Result<u16, LabError> {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0");
     let address = socket.and_then(|s| s.local_addr());
-    // The two after it are used too.
+    // The next two ports are used too.
     address
         .map(|a| a.port().min(65_000))
         .map_err(|e| LabError::new("find a port", e))

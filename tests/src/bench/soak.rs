@@ -1,4 +1,4 @@
-//! What daemons take while a cluster is kept busy for long, as `scripts/soak` has written it down.
+//! The daemons' resource use under sustained load, from the samples of `scripts/soak`.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::lab::LabError;
 /// Minutes per point of the axis.
 const STEP: u64 = 2;
 
-/// Runs the script, or takes what an earlier run has left.
+/// Runs the script, or reads the samples of an earlier run.
 pub(super) fn run(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     if let Some(samples) = &bench.soak {
         return read(samples, taken);
@@ -99,7 +99,7 @@ fn fill(text: &str, taken: &mut Comparison) {
         let last = before.iter().position(|(node, ..)| *node == line.node);
         if let Some((_, second, written)) = last.map(|at| before.remove(at)) {
             let passed = line.second.saturating_sub(second);
-            // Between the end of the churn and the rest, what is written belongs to neither.
+            // Writes between the end of the churn and the idle phase belong to neither.
             if passed > 0 && passed < 25 {
                 let rate = (line.written_kb - written) * 60.0 / passed as f64;
                 taken.add("written to disk", "kB a minute", line.node, &at, rate);

@@ -106,18 +106,17 @@ impl Drop for Swarm {
     }
 }
 
-/// Number of running containers on an engine, whoever started them.
+/// Number of running containers on an engine, from either system.
 pub(super) fn running(engine: &str) -> Result<usize, LabError> {
     count(engine, "/containers/json")
 }
 
-/// How many containers of anybody an engine has, also such as do not run.
+/// Number of all containers on an engine, including stopped ones.
 pub(super) fn existing(engine: &str) -> Result<usize, LabError> {
     count(engine, "/containers/json?all=1")
 }
 
-/// Asked over the engine's socket: starting a client for each look would take longer than the looks
-/// are apart.
+/// Queries the engine's socket directly, because starting a client would take longer than the polling interval.
 fn count(engine: &str, list: &str) -> Result<usize, LabError> {
     let trouble = |e: std::io::Error| LabError::new("ask a container engine", e);
     let path = engine.trim_start_matches("unix://");

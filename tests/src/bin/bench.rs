@@ -1,4 +1,4 @@
-//! Measures Dunlin beside other programs and writes docs/benchmarks.md. `scripts/bench` starts it.
+//! Compares Dunlin with other programs and writes docs/benchmarks.md. `scripts/bench` starts it.
 
 use std::fs;
 use std::path::PathBuf;
@@ -10,18 +10,18 @@ use dunlin_tests::bench::results::{Comparison, Results};
 use dunlin_tests::bench::{Bench, page};
 use dunlin_tests::lab::LabError;
 
-/// Measure Dunlin beside other programs.
+/// Compare Dunlin with other programs.
 #[derive(Debug, Parser)]
 #[command(name = "bench")]
 struct Args {
-    /// Few samples, and a page of their own: `quick/benchmarks.md` beside the folder of `--built`
+    /// Take few samples and write a separate page: `quick/benchmarks.md` beside the folder of `--built`
     #[arg(long)]
     quick: bool,
     /// Only these: deploy, loss, detection, spread, idle, soak, start, names, proxy, simulator; the others
     /// stay on the page as they are
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Measure nothing: make the page and the plots from the samples that are there
+    /// Measure nothing; regenerate the page and the plots from the existing samples
     #[arg(long)]
     page: bool,
     /// For `soak`: the samples of an earlier `scripts/soak`, instead of running it
@@ -30,7 +30,7 @@ struct Args {
     /// The folder of the page, its plots and the samples; the project's `docs` by default
     #[arg(long, value_name = "FOLDER")]
     out: Option<PathBuf>,
-    /// Where the programs are that were built
+    /// The folder of the built programs
     #[arg(long, default_value = "target/release")]
     built: PathBuf,
     /// The folder of the project
@@ -58,7 +58,7 @@ fn main() -> ExitCode {
 async fn run(args: &Args) -> Result<(), LabError> {
     let kinds = chosen(args)?;
     let docs = args.out.clone().unwrap_or_else(|| match args.quick {
-        // Few samples must not take the place of many.
+        // A quick run must not overwrite the samples of a full run.
         true => args.built.with_file_name("quick"),
         false => args.root.join("docs"),
     });
@@ -91,11 +91,11 @@ async fn run(args: &Args) -> Result<(), LabError> {
             Ok(taken) => {
                 print(&taken);
                 results.comparisons.insert(kind.name().to_owned(), taken);
-                // After each: what was measured stays, whatever becomes of this program.
+                // Saves after each comparison, so that the results survive a later crash.
                 results.save(&samples)?;
                 page::write(&results, &docs)?;
             }
-            // The others have nothing to do with it.
+            // One failure does not stop the other comparisons.
             Err(error) => {
                 eprintln!("error: {}: {error}", kind.name());
                 failed.push(kind.name());
@@ -120,13 +120,13 @@ fn chosen(args: &Args) -> Result<Vec<Kind>, LabError> {
         })?);
     }
     if kinds.is_empty() {
-        // Being busy for long cannot be had quickly.
+        // The soak test has no quick version.
         kinds.extend(
             ALL.into_iter()
                 .filter(|kind| !args.quick || *kind != Kind::Soak),
         );
     }
-    // It takes longer than all others.
+    // The soak test runs last, because it takes longer than all others.
     kinds.sort_by_key(|kind| *kind == Kind::Soak);
     Ok(kinds)
 }

@@ -1,8 +1,8 @@
-//! Plants faults and looks whether the simulator finds them: one that finds nothing proves nothing.
+//! Plants bugs and checks that the simulator finds them, since a simulator that finds nothing proves nothing.
 //!
-//! `tests/faults.txt` lists them. All are built into one simulator, from a copy of the sources, each
-//! behind a switch that an environment variable turns on; so thirty faults cost one build. A
-//! seed that finds one has to pass without it.
+//! `tests/faults.txt` lists the faults. All are built into one simulator from a copy of the sources, each behind a
+//! switch that an environment variable turns on, so thirty faults cost one build. A seed that finds a fault must pass
+//! without it.
 
 use std::fs;
 use std::io::Write as _;
@@ -23,13 +23,13 @@ pub fn fault(name: &str) -> bool {
 }
 "#;
 
-/// Plant faults and look whether the simulator finds them.
+/// Plant faults and check that the simulator finds them.
 #[derive(Debug, Parser)]
 #[command(name = "faults")]
 struct Args {
-    /// Only these; all when none is named.
+    /// Only these faults; all by default.
     names: Vec<String>,
-    /// Where the copy is built and the result kept.
+    /// The folder in which to build the copy and keep the result.
     #[arg(long, default_value = "target/faults")]
     directory: PathBuf,
 }
@@ -74,7 +74,7 @@ fn run(args: &Args) -> Result<bool, String> {
     Ok(all_found)
 }
 
-/// Tries the seeds one after the other until one finds it, and that one without the fault.
+/// Tries seeds until one finds the fault, then checks that this seed passes without it.
 fn judge(simulator: &Path, fault: &Fault) -> Result<(bool, String), String> {
     let (what, scenario) = (&fault.what, &fault.scenario);
     for seed in fault.seeds.0..=fault.seeds.1 {
@@ -94,7 +94,7 @@ fn judge(simulator: &Path, fault: &Fault) -> Result<(bool, String), String> {
     Ok((false, line))
 }
 
-/// Runs the simulator and returns its first complaint.
+/// Runs the simulator and returns its first violation.
 fn simulate(path: &Path, fault: &Fault, seed: u64, on: bool) -> Result<Option<String>, String> {
     let mut command = Command::new(path);
     command.args(["--nodes", "9", "--services", "6", "--scenario"]);
@@ -146,8 +146,8 @@ fn parse(list: &str) -> Result<Vec<Fault>, String> {
     Ok(faults)
 }
 
-/// Copies what git knows, with the faults in place. Files that are the same stay as they are, so that
-/// a second build is short.
+/// Copies the files tracked by git and plants the faults. Unchanged files are not rewritten, so that a second build is
+/// quick.
 fn copy(root: &Path, tree: &Path, faults: &[Fault]) -> Result<(), String> {
     let listed = Command::new("git")
         .args(["ls-files", "-z"])
@@ -192,8 +192,8 @@ fn plant(fault: &Fault, content: &[u8]) -> Result<Vec<u8>, String> {
     Ok(text.replacen(&from, &to, 1).into_bytes())
 }
 
-/// Builds the simulator of the copy, in a directory of its own: cargo takes crates of the copy for those
-/// of the project, and would build them into what users get.
+/// Builds the copy's simulator in a separate target directory. Otherwise cargo would mistake the copy's crates for the
+/// project's and build the faults into release binaries.
 fn build(directory: &Path, tree: &Path) -> Result<PathBuf, String> {
     let target = directory.join("build");
     let target = std::path::absolute(target).map_err(|e| e.to_string())?;

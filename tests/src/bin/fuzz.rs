@@ -1,6 +1,5 @@
-//! Mutates the corpora for a given time: `fuzz SECONDS [TARGET…]`. An input that panics is
-//! written to the corpus, and the program ends with it. Not guided by coverage: `scripts/fuzz` takes
-//! cargo-fuzz where that is installed.
+//! Mutates the corpora for a given time: `fuzz SECONDS [TARGET…]`. An input that panics is written to the corpus, and
+//! the program fails. This fuzzer is not coverage-guided; `scripts/fuzz` uses cargo-fuzz if it is installed.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -9,24 +8,24 @@ use clap::Parser;
 use dunlin_tests::fuzz::mutate::Mutator;
 use dunlin_tests::fuzz::{TARGETS, Target, corpus, corpus_directory};
 
-/// An input may take so long: a decoder that does more work for a few kilobytes is a find.
+/// Time limit per input. A decoder that needs longer for a few kilobytes counts as a finding.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// Words of the command line.
+/// Command-line arguments.
 #[derive(Debug, Parser)]
 struct Words {
     /// Seconds for each target
     seconds: u64,
     /// The targets; all when none is named
     targets: Vec<String>,
-    /// Where the mutations start
+    /// The random seed for the mutations
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
 fn main() -> ExitCode {
     let words = Words::parse();
-    // Panics that the program contains on purpose are no news.
+    // Panics that the program catches on purpose are not findings.
     std::panic::set_hook(Box::new(|_contained| {}));
     let mut failed = false;
     for target in TARGETS {

@@ -7,7 +7,7 @@ use clap::Parser;
 use dunlin_tests::lab::scenarios::{Pace, Scenario};
 use dunlin_tests::lab::{Figures, Lab, LabError, Workloads};
 
-/// Put real daemons through faults and measure.
+/// Inject faults into real daemons and measure the effects.
 #[derive(Debug, Parser)]
 #[command(name = "lab")]
 struct Args {
@@ -22,16 +22,16 @@ struct Args {
     /// Repetitions where a scenario has any.
     #[arg(long, default_value_t = 2)]
     times: usize,
-    /// How often `docker-stack` goes through everything that happens to a project, and `certificates` kills who orders.
+    /// How often `docker-stack` repeats a project's whole lifecycle, and `certificates` kills the node that orders.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
     /// The program of an earlier release, for `upgrade`.
     #[arg(long)]
     former: Option<PathBuf>,
-    /// How long torture lasts: no round begins after that.
+    /// Duration of `torture` in seconds; no round starts after that.
     #[arg(long, default_value_t = 600)]
     seconds: u64,
-    /// What torture does; by chance when absent, and printed.
+    /// The seed for `torture`; by default a random one, which is printed.
     #[arg(long)]
     seed: Option<u64>,
     /// The daemon to test.

@@ -3,7 +3,7 @@
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-/// Longest input made, in bytes: decoders of larger ones work by parts.
+/// Maximum length of a generated input, in bytes. Decoders process larger inputs in chunks.
 const MAX_BYTES: usize = 256 * 1024;
 
 /// Byte values at which lengths and counts often go wrong.
@@ -62,7 +62,7 @@ impl Mutator {
                 }
             }
             7 => {
-                // The head of this one and the tail of another.
+                // Splices the head of this input with the tail of another.
                 let other = self.pick(corpus).to_vec();
                 let from = at.min(other.len());
                 bytes.truncate(at);

@@ -1,4 +1,4 @@
-//! Real encodings: where mutations start.
+//! Real encodings, from which mutations start.
 
 mod datagram;
 mod dns;
@@ -26,7 +26,7 @@ use dunlin_trust::{
 pub use datagram::{DATAGRAM_KEY, sealed};
 pub use dns::queries;
 
-/// The instant at which all of this happens, in seconds since the Unix epoch.
+/// The fixed current time of all seeds, in seconds since the Unix epoch.
 pub const SECONDS: u64 = 1_800_000_000;
 
 const NOW: Now = Now {
@@ -55,7 +55,7 @@ pub fn membership(number: u8) -> (Membership, Now) {
     (machine, NOW)
 }
 
-/// The gate of member 1, and the key of who knocks.
+/// The gatekeeper of member 1, and the key of the connecting peer.
 pub fn gatekeeper() -> (Gatekeeper, PublicKey) {
     (gate_of(1), key(2).public())
 }
@@ -159,7 +159,7 @@ pub fn register() -> Register {
     first
 }
 
-/// The corpus of a target as it is made from real encodings.
+/// Builds a target's seed corpus from real encodings.
 pub fn of(target: &str) -> Vec<Vec<u8>> {
     match target {
         "datagram" => datagram::encodings(),

@@ -52,8 +52,7 @@ const fn target(name: &'static str, run: fn(&[u8])) -> Target {
     Target { name, run }
 }
 
-/// A membership datagram as it comes from the socket, and what one holds whose writer has the
-/// cluster's key.
+/// A membership datagram, both raw from the socket and as the plaintext from a sender that has the cluster key.
 fn datagram(bytes: &[u8]) {
     let key = SealKey::new(&seeds::DATAGRAM_KEY);
     let mut opener = Opener::default();
@@ -68,13 +67,13 @@ fn datagram(bytes: &[u8]) {
     }
 }
 
-/// Frames on a stream of the control plane, under a bound that inputs can reach.
+/// Frames on a control-plane stream, with a size limit small enough for inputs to reach.
 fn frame(bytes: &[u8]) {
     let again = dunlin_gossip::net::reread_frames(bytes, 4_096);
     assert!(bytes.starts_with(&again), "frames have a second form");
 }
 
-/// A datagram of a member, after its seal was opened, and the same over a connection.
+/// A member's decrypted datagram, and the same bytes received over a connection.
 fn membership(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     let from = seeds::member(2).address;
@@ -96,13 +95,13 @@ fn membership(bytes: &[u8]) {
 
 fn wire_message(bytes: &[u8]) {
     if let Ok(message) = wire::decode(bytes) {
-        // What is understood can be said again.
+        // A decoded message must survive a round trip.
         let again = wire::encode(&message).and_then(|bytes| wire::decode(&bytes));
         assert_eq!(again.as_ref(), Ok(&message));
     }
 }
 
-/// Believes every signature, so that what stands behind them is reached.
+/// Accepts every signature, so that inputs reach the code behind the check.
 #[derive(Debug)]
 struct Credulous;
 
@@ -130,7 +129,7 @@ fn register(bytes: &[u8]) {
     }
 }
 
-/// The document that hostile bytes are applied to: copied, because making one costs more.
+/// The document to which hostile bytes are applied. Each input gets a copy, which is cheaper than building a new one.
 static DOCUMENT: LazyLock<Mutex<Document>> = LazyLock::new(|| Mutex::new(seeds::document()));
 
 fn with_document(act: impl FnOnce(&mut Document)) {
@@ -173,7 +172,7 @@ fn document(bytes: &[u8]) {
     });
 }
 
-/// What is said at the gate, by who dials and by who is dialed.
+/// The admission handshake's messages, from both the dialer and the acceptor.
 fn gate(bytes: &[u8]) {
     let (mut gatekeeper, from) = seeds::gatekeeper();
     let _heard = gatekeeper.hear(bytes, &from, seeds::SECONDS);
@@ -209,7 +208,7 @@ fn tls(bytes: &[u8]) {
     let _presented = dunlin_api::tls::Presented::read(&certificate);
 }
 
-/// Bodies of requests, as far as to the check of what they ask for.
+/// Request bodies, up to and including their validation.
 fn api(bytes: &[u8]) {
     if let Ok(request) = serde_json::from_slice::<dunlin_api::DeployRequest>(bytes) {
         for service in &request.services {
@@ -222,7 +221,7 @@ fn api(bytes: &[u8]) {
     let _redeem = serde_json::from_slice::<dunlin_api::RedeemRequest>(bytes);
     let _labels = serde_json::from_slice::<dunlin_api::LabelsRequest>(bytes);
     let _rollout = serde_json::from_slice::<dunlin_api::RolloutRequest>(bytes);
-    // Parts of paths.
+    // Path segments.
     if let Ok(text) = std::str::from_utf8(bytes) {
         let service = text.parse::<ServiceKey>();
         assert!(service.is_err() || !text.contains(".."), "a name is a path");
@@ -241,14 +240,14 @@ fn dns(bytes: &[u8]) {
     }
 }
 
-/// What a resolver answers to a question that was passed on to it.
+/// An upstream resolver's response to a forwarded query.
 fn upstream(bytes: &[u8]) {
     for query in seeds::queries() {
         for (transport, most) in [(Transport::Udp, 4_096), (Transport::Tcp, 65_535)] {
             let age = Duration::from_secs(bytes.len() as u64);
             let answer = dunlin_dns::relay(&query, bytes, transport, age).unwrap_or_default();
             assert!(answer.len() <= most, "an answer of {} bytes", answer.len());
-            // It has the client's id and question, whatever the resolver made of them.
+            // The response has the client's id and question, whatever the resolver returned.
             let same = answer.is_empty() || (answer[..2] == query[..2] && answer.len() >= 12);
             assert!(same, "{answer:02x?} answers {query:02x?}");
         }

@@ -1,5 +1,5 @@
-//! A public certificate authority for the lab: Debian's pebble with its random faults, and the DNS server that it asks.
-//! Both are beside the hosts, as the internet is.
+//! A public certificate authority for the lab: Debian's pebble with its random faults, and the DNS server that it
+//! queries. Both run outside the hosts, in place of the internet.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -12,13 +12,13 @@ use super::https::Https;
 use super::net::LabError;
 use super::wait::eventually;
 
-/// Where the lab itself is in its network.
+/// The lab's own address in its network.
 const AT: &str = "10.98.0.254";
 
-/// Of 100 requests so many are refused and have to be made again.
+/// Percentage of requests that pebble rejects, so that they must be retried.
 const REFUSED: &str = "20";
 
-/// Seconds that a check of a name takes at most; each takes as long as it likes.
+/// Upper bound in seconds for the random delay of a name validation.
 const CHECK: &str = "1";
 
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -90,7 +90,7 @@ impl Authority {
         Ok(Some(authority))
     }
 
-    /// What daemons know of it.
+    /// The flags that point a daemon at this authority.
     pub(super) fn flags(&self) -> Vec<String> {
         let root = self.folder.join("cert.pem").display().to_string();
         let directory = format!("https://{AT}:14000/dir");
@@ -102,7 +102,7 @@ impl Authority {
         ]
     }
 
-    /// A client that trusts what it signs.
+    /// A client that trusts the certificates from this authority.
     pub(super) fn client(&self) -> Result<Https, LabError> {
         let own = self.folder.join("cert.pem");
         let own = fs::read_to_string(own).map_err(|e| LabError::new("read a certificate", e))?;
@@ -113,7 +113,7 @@ impl Authority {
         Https::trusting(&root.text())
     }
 
-    /// Has a name lead to this address.
+    /// Makes a host name resolve to this address.
     pub(super) fn name(&self, host: &str, to: &str) -> Result<(), LabError> {
         for (path, body) in [
             ("clear-a", serde_json::json!({ "host": host })),
@@ -144,13 +144,13 @@ impl Authority {
         fs::read_to_string(self.folder.join("log")).unwrap_or_default()
     }
 
-    /// How many orders it has ever taken.
+    /// Number of orders that the authority has accepted so far.
     pub(super) fn orders(&self) -> usize {
         self.log().matches("Added order ").count()
     }
 
-    /// Waits until it logs this after so many bytes. It looks often, and the lab does nothing else meanwhile: what
-    /// follows has to come in the same moment.
+    /// Waits until `line` appears in the log beyond byte offset `after`. It polls often and blocks the lab, because the
+    /// caller's next step must follow immediately.
     pub(super) fn wait_for(&self, line: &str, after: usize) -> Result<(), LabError> {
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(30) {
@@ -173,7 +173,7 @@ fn address(port: u16) -> SocketAddr {
     SocketAddr::from(([10, 98, 0, 254], port))
 }
 
-/// Makes the certificate by which the authority's own server is known.
+/// Creates the TLS certificate of the authority's own server.
 fn certify(key: &str, certificate: &str) -> Result<(), LabError> {
     let name = format!("subjectAltName=IP:{AT}");
     let made = Command::new("openssl")

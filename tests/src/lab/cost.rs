@@ -1,4 +1,4 @@
-//! What processes cost, as the kernel counts it.
+//! CPU and memory use of processes, as the kernel reports them.
 
 use std::fs;
 
@@ -8,12 +8,12 @@ const TICKS: f64 = 100.0;
 pub fn cpu_seconds(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let after_name = stat.rsplit(')').next().unwrap_or_default();
-    // In the kernel and out of it.
+    // User time and system time.
     let both = after_name.split_whitespace().skip(11).take(2);
     both.filter_map(|f| f.parse::<f64>().ok()).sum::<f64>() / TICKS
 }
 
-/// Memory of a process that is in RAM, in MB of 2^20 bytes.
+/// Resident memory of a process, in MB of 2^20 bytes.
 pub fn resident_mb(pid: u32) -> f64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"));

@@ -17,7 +17,7 @@ use super::wait::eventually;
 /// Port of every host's API, which uses TLS.
 pub(super) const API_PORT: u16 = 7_443;
 
-/// A daemon that has written nothing for so long has nothing left to write.
+/// A daemon that has not written for this long has no pending writes.
 const SAVED_AFTER: Duration = Duration::from_millis(600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,12 +28,12 @@ pub enum Workloads {
     Both,
 }
 
-/// How many hosts have an engine besides processes: a majority of five, so that containers have
-/// somewhere to go, and as few as that, for each engine is two busy programs.
+/// Number of hosts with a container engine in a mixed lab. A majority of five gives containers somewhere to move, and
+/// more would be costly, since each engine is two busy programs.
 const ENGINES: usize = 3;
 
 impl Workloads {
-    /// The daemon's name for it, on a host with an engine or without.
+    /// The daemon's name for this runtime, on a host with or without an engine.
     const fn runtime(self, engine: bool) -> &'static str {
         match (self, engine) {
             (Self::Processes, _) | (Self::Both, false) => "process",
@@ -50,7 +50,7 @@ impl Workloads {
         }
     }
 
-    /// Why a lab with them cannot run on this machine, or nothing.
+    /// Why a lab with these workloads cannot run on this machine, if it cannot.
     pub fn impossible(self) -> Option<String> {
         match self {
             Self::Processes | Self::Both => None,
@@ -66,15 +66,14 @@ pub struct Host {
     folder: PathBuf,
     namespace: String,
     address: String,
-    /// Whether its daemon gets the address, and need not find it out.
+    /// Whether the daemon is given its address instead of detecting it.
     gets_address: bool,
     runtime: &'static str,
-    /// Whether programs of the lab ask its daemon for names; containers can only use the
-    /// usual port.
+    /// Whether the lab's programs query the daemon's DNS server. Containers can only use the standard port.
     asked: bool,
-    /// Whether peers may be found by mDNS; labs otherwise use what a ticket says.
+    /// Whether peers may be discovered by mDNS; otherwise labs use the addresses in a ticket.
     mdns: bool,
-    /// Further words for `up`.
+    /// Extra arguments for `up`.
     flags: Vec<String>,
     engine: Option<Engine>,
     /// A disk and a clock of its own, in labs that break them.
@@ -93,7 +92,7 @@ impl Host {
     ) -> Self {
         let own = folder.join(format!("h{index}"));
         let has_engine = workloads.engine_on(index);
-        // One that lets containers live where another one ends them, in labs that stop engines.
+        // In labs that stop engines, one engine keeps its containers running while the others stop theirs.
         let keeps = workloads == Workloads::Both && index == 1;
         let engine = || Engine::new(network.namespace(index), own.join("engine"), keeps);
         Self {
@@ -114,8 +113,8 @@ impl Host {
         }
     }
 
-    /// Gives it a small disk and, where that can be had, a clock of its own, from its next start:
-    /// its daemon must not run.
+    /// Gives the host a small disk and, if available, its own clock, from its next start. The daemon must not be
+    /// running.
     pub fn with_own_hardware(&mut self) -> Result<(), LabError> {
         self.disk = Some(Disk::over(&self.folder.join("data"))?);
         self.clock = WallClock::in_folder(&self.folder);
@@ -136,7 +135,7 @@ impl Host {
         }
     }
 
-    /// Has the host's disk refuse all writes, or take them again.
+    /// Makes the host's disk reject all writes, or accept them again.
     pub fn lock_disk(&self, locked: bool) -> Result<(), LabError> {
         match &self.disk {
             Some(disk) => disk.lock(locked),
@@ -158,23 +157,23 @@ impl Host {
         &self.binary
     }
 
-    /// From its next start its daemon, and whoever types a command there, runs this program.
+    /// Sets the program for the host's commands, and for its daemon from the next start.
     pub fn set_binary(&mut self, binary: &Path) {
         binary.clone_into(&mut self.binary);
     }
 
-    /// From its next start it has the network's address of now, and looks for peers by mDNS.
+    /// From its next start, the daemon uses the host's current address and discovers peers by mDNS.
     pub fn has_moved(&mut self, network: &Network) {
         self.address = network.address(self.index);
         self.mdns = true;
     }
 
-    /// From its next start its daemon gets these words too.
+    /// Sets extra arguments for the daemon's next start.
     pub fn set_flags(&mut self, flags: &[String]) {
         flags.clone_into(&mut self.flags);
     }
 
-    /// From its next start its daemon has to find out where it is.
+    /// From its next start, the daemon has to detect its own address.
     pub fn finds_its_address(&mut self) {
         self.gets_address = false;
     }
@@ -195,7 +194,7 @@ impl Host {
         Ok(())
     }
 
-    /// Waits until its daemon has written what it knows: claims go to disk a moment after they are made.
+    /// Waits until the daemon has saved its state. Claims reach the disk a moment after they are made.
     pub async fn has_saved(&self) -> Result<(), LabError> {
         let state = self.folder.join("data/state.redb");
         eventually("a daemon writes no more", 20, async || {
@@ -207,7 +206,7 @@ impl Host {
         Ok(())
     }
 
-    /// Starts the container engine, in labs that have some; waits until it has an image to run.
+    /// Starts the container engine, if the host has one, and waits until it has an image to run.
     pub(super) async fn start_engine(&mut self) -> Result<(), LabError> {
         let Some(engine) = &mut self.engine else {
             return Ok(());
@@ -268,7 +267,7 @@ impl Host {
         Ok(())
     }
 
-    /// Kills the daemon alone; its workloads go on.
+    /// Kills only the daemon; its workloads keep running.
     pub fn kill_daemon(&mut self) {
         if let Some(mut daemon) = self.daemon.take() {
             // It may have ended by itself.
@@ -277,7 +276,7 @@ impl Host {
         }
     }
 
-    /// Asks the daemon to stop, as an upgrade does, and waits until it has; its workloads go on.
+    /// Stops the daemon gracefully, as an upgrade does, and waits for its exit. Its workloads keep running.
     pub fn stop_daemon(&mut self) -> Result<(), LabError> {
         self.signal("TERM")?;
         if let Some(mut daemon) = self.daemon.take() {
@@ -287,13 +286,13 @@ impl Host {
         Ok(())
     }
 
-    /// The command line as somebody on this host has it, without words.
+    /// A `dunlin` command as a user on this host would run it, without arguments.
     pub fn command(&self) -> Command {
         let mut command = Command::new("nsenter");
         command
             .arg(format!("--net=/run/netns/{}", self.namespace))
             .arg(&self.binary)
-            // Nothing of the person who runs the lab.
+            // Ignores the configuration of the user who runs the lab.
             .env("HOME", &self.folder)
             .env("XDG_CONFIG_HOME", &self.folder)
             .env("DOCKER_CONFIG", &self.folder)
@@ -306,13 +305,13 @@ impl Host {
         command
     }
 
-    /// Kills the programs of containers whose names have this in them. How many there were.
+    /// Kills the containers that have `part` in their name, and returns their number.
     pub fn kill_containers(&self, part: &str) -> Result<usize, LabError> {
         let engine = self.engine.as_ref();
         engine.map_or(Ok(0), |engine| engine.kill_containers(part))
     }
 
-    /// The network namespace of a container whose name has this in it, if one runs here.
+    /// The network namespace of a container with `part` in its name, if one runs here.
     pub(super) fn container_space(&self, part: &str) -> Result<Option<String>, LabError> {
         let engine = self.engine.as_ref();
         engine.map_or(Ok(None), |engine| engine.container_space(part))
@@ -328,24 +327,24 @@ impl Host {
         self.engine.as_ref().map(Engine::address)
     }
 
-    /// Ends its container engine, at once or as people do; what it runs may go on.
+    /// Sends the container engine a signal to kill it or stop it gracefully. Its containers may keep running.
     pub fn stop_engine(&mut self, signal: &str) -> Result<(), LabError> {
         let engine = self.engine.as_mut();
         engine.map_or(Ok(()), |engine| engine.stop(signal))
     }
 
-    /// Starts its container engine again, after the end of the one before.
+    /// Starts the container engine again once the previous one has exited.
     pub fn restart_engine(&mut self) -> Result<(), LabError> {
         let engine = self.engine.as_mut();
         engine.map_or(Ok(()), Engine::restart)
     }
 
-    /// How its container engine ended, if it did so without having been asked to.
+    /// How the container engine exited, if it did so unexpectedly.
     pub fn engine_ended(&mut self) -> Option<String> {
         self.engine.as_mut().and_then(Engine::ended)
     }
 
-    /// What its container engine says of its containers, for the story of a failure.
+    /// The engine's view of its containers, to help diagnose a failure.
     pub fn engine_story(&self) -> Vec<String> {
         self.engine.as_ref().map(Engine::story).unwrap_or_default()
     }
@@ -378,16 +377,16 @@ impl Host {
         }
     }
 
-    /// Kills the daemon and what runs in the host's namespace, but ends an engine in peace.
+    /// Kills the daemon and all processes in the host's namespace, but stops the engine gracefully.
     pub(super) fn retire(&mut self) {
         self.kill_daemon();
         if let Some(engine) = &mut self.engine {
             engine.retire();
         }
-        // Also what an engine has left that was not there to end it.
+        // Also kills containers left behind by an engine that was not running.
         self.power_off();
         self.engine = None;
-        // Its folder can be removed only without a disk on it.
+        // The folder can be removed only after the disk is unmounted.
         self.disk = None;
     }
 
@@ -444,7 +443,7 @@ impl Host {
         Client::new(host).with_timeout(Duration::from_secs(5))
     }
 
-    /// How many nodes it believes to be alive, itself among them.
+    /// How many nodes this host considers alive, including itself.
     pub async fn alive(&self) -> Result<usize, LabError> {
         let Ok(nodes) = self.client().nodes().await else {
             return Ok(0);
@@ -452,7 +451,7 @@ impl Host {
         Ok(nodes.iter().filter(|n| n.state == NodeState::Alive).count())
     }
 
-    /// Whether so many nodes are alive to it, and it has heard from each what that one says of itself.
+    /// Whether this host sees `hosts` nodes alive and has each one's register.
     pub async fn knows_all(&self, hosts: usize) -> bool {
         let Ok(nodes) = self.client().nodes().await else {
             return false;
@@ -461,7 +460,7 @@ impl Host {
         nodes.iter().filter(known).count() == hosts
     }
 
-    /// Whether it believes that a node is alive at this address.
+    /// Whether this host sees the named node alive at this address.
     pub async fn sees_at(&self, name: &str, address: &str) -> bool {
         let nodes = self.client().nodes().await.unwrap_or_default();
         let node = nodes.iter().find(|node| node.name == name);

@@ -1,7 +1,7 @@
-//! A container engine of its own for each host: a dockerd in the host's network namespace.
+//! A separate container engine for each host: a dockerd in the host's network namespace.
 //!
-//! It gets a mount namespace too, with an empty `/run/docker`, because several dockerds on one
-//! machine would share that folder otherwise. All that it mounts goes when its last process does.
+//! The engine also gets a mount namespace with an empty `/run/docker`, because several dockerds on one machine would
+//! otherwise share that folder. Its mounts disappear when its last process exits.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use super::net::LabError;
 
-/// The image that every engine of a lab has: a static busybox, and bash with the libraries that it
-/// needs, since only what is linked to the host's C library looks names up as programs do.
+/// The base image of every lab engine: a static busybox, and bash with its libraries. Bash is needed because only a
+/// program linked to the host's C library resolves names as real programs do.
 pub const IMAGE: &str = "dunlin-lab:latest";
 
-/// Images made from it that behave as people's do: they say which port they serve, where their data
-/// is and by which signal they stop. The file `images/serve` is their program.
+/// Derived images that behave like real ones: they declare a port, a data volume and a stop signal. Their program is
+/// the file `images/serve`.
 const SERVERS: [(&str, &str); 2] = [
     (
         "dunlin-lab-db:latest",
@@ -28,10 +28,10 @@ const SERVERS: [(&str, &str); 2] = [
 
 const SERVE: &str = include_str!("images/serve");
 
-/// How long an engine that was asked to end may take before it is killed.
+/// How long an engine may take to stop before it is killed.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// How long its helper, containerd, may outlive it: it is killed with it.
+/// How long containerd may outlive the engine. It is killed together with the engine.
 const HELPER_PATIENCE: Duration = Duration::from_secs(5);
 
 const BIN: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/bin", "/usr/sbin"];
@@ -45,11 +45,11 @@ pub(super) struct Engine {
     keeps: bool,
     child: Option<Child>,
     stopped: bool,
-    /// Where an engine that was stopped has its mounts, of which its containers need theirs.
+    /// The mount namespace of a stopped engine. The next engine reuses it, because the containers need their mounts.
     mounts: Option<File>,
 }
 
-/// Why no lab with engines can run on this machine, or nothing.
+/// Why no lab with engines can run on this machine, if none can.
 pub(super) fn missing() -> Option<String> {
     // Only root can read this folder.
     if fs::read_dir("/proc/1/fd").is_err() {
@@ -67,7 +67,7 @@ fn program(name: &str) -> Option<PathBuf> {
         .find(|path| path.exists())
 }
 
-/// Copies bash and what `ldd` says that it needs, each to where it is here.
+/// Copies bash and the libraries that `ldd` lists into the image, at their host paths.
 fn put_bash(image: &Path) -> Result<(), LabError> {
     let trouble = |e: std::io::Error| LabError::new("make an image", e);
     let bash = program("bash").ok_or_else(|| LabError::broken("no bash"))?;
@@ -101,7 +101,7 @@ impl Engine {
         }
     }
 
-    /// Starts it, unless it runs. It takes a while to answer.
+    /// Starts the engine unless it is running. It takes a while to respond.
     pub(super) fn start(&mut self) -> Result<(), LabError> {
         if self.child.is_some() {
             return Ok(());
@@ -144,8 +144,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Waits until the helper of an engine that has ended is gone too, and removes its pid file: where
-    /// nobody has reaped it, or the number is another's by now, an engine would wait for it in vain.
+    /// Waits until the containerd of an exited engine is gone too, and removes its pid file. If the process was not
+    /// reaped or its pid was reused, the next engine would wait for it for ever.
     fn forget_helper(&self) {
         let file = self.folder.join("exec/containerd/containerd.pid");
         let Ok(pid) = fs::read_to_string(&file) else {
@@ -163,7 +163,7 @@ impl Engine {
         }
     }
 
-    /// How it ended, if it did so without having been asked to.
+    /// How the engine exited, if it did so unexpectedly.
     pub(super) fn ended(&mut self) -> Option<String> {
         let status = match &mut self.child {
             Some(child) if !self.stopped => child.try_wait().ok().flatten()?,
@@ -223,7 +223,7 @@ impl Engine {
         })
     }
 
-    /// Kills the programs of all containers whose names have this in them. How many there were.
+    /// Kills all containers that have `part` in their name, and returns their number.
     pub(super) fn kill_containers(&self, part: &str) -> Result<usize, LabError> {
         let filter = format!("name={part}");
         let found = self.docker(&["ps", "-q", "--filter", &filter])?;
@@ -234,7 +234,7 @@ impl Engine {
         Ok(list.len())
     }
 
-    /// The network namespace of the first container whose name has this in it, if one runs.
+    /// The network namespace of the first running container with `part` in its name.
     pub(super) fn container_space(&self, part: &str) -> Result<Option<String>, LabError> {
         let filter = format!("name={part}");
         let found = self.docker(&["ps", "-q", "--filter", &filter])?;
@@ -253,7 +253,7 @@ impl Engine {
         Ok(self.docker(&["ps", "-q"])?.lines().count())
     }
 
-    /// Its containers, dead ones too, with the process and the addresses that it knows of each.
+    /// Describes all containers, including dead ones, with their process ids and addresses.
     pub(super) fn story(&self) -> Vec<String> {
         let all = self.docker(&["ps", "-aq"]).unwrap_or_default();
         let list: Vec<&str> = all.lines().collect();
@@ -271,14 +271,14 @@ impl Engine {
         let output = Command::new("docker")
             .args(["--host", &self.address()])
             .args(arguments)
-            // Its newer builder is a program of its own, which not every host has.
+            // BuildKit is a separate program, which not every host has.
             .env("DOCKER_BUILDKIT", "0")
             .output();
         checked("call a container engine", output)
     }
 
-    /// Whether a process is the engine, one of its helpers, or in one of its containers. All of
-    /// them have its data folder among their mounts, wherever their parents went.
+    /// Whether a process is the engine, one of its helpers, or in one of its containers. All of them have the engine's
+    /// data folder among their mounts, even after being reparented.
     pub(super) fn owns(&self, pid: u32) -> bool {
         let data = self.data().display().to_string();
         fs::read_to_string(format!("/proc/{pid}/mountinfo")).is_ok_and(|m| m.contains(&data))
@@ -291,7 +291,7 @@ impl Engine {
         }
     }
 
-    /// Sends it a signal to end it. Its containers may go on, as far as it lets them.
+    /// Sends the engine a signal to stop it. Depending on its configuration, its containers may keep running.
     pub(super) fn stop(&mut self, signal: &str) -> Result<(), LabError> {
         let Some(child) = &self.child else {
             return Ok(());
@@ -299,7 +299,7 @@ impl Engine {
         let space = |pid: &str| format!("/proc/{pid}/ns/mnt");
         let inode = |path: &str| fs::metadata(path).map(|m| m.ino()).ok();
         let (own, its) = (space("self"), space(&child.id().to_string()));
-        // One that was started a moment ago may not have got it yet.
+        // An engine that has just started may not have its own mount namespace yet.
         if inode(&own) != inode(&its) {
             self.mounts = File::open(its).ok();
         }
@@ -309,7 +309,7 @@ impl Engine {
         checked("end a container engine", kill.output()).map(drop)
     }
 
-    /// Waits for the end of the one that was stopped, but not for ever, and starts it again.
+    /// Waits, with a timeout, for the stopped engine to exit, and starts it again.
     pub(super) fn restart(&mut self) -> Result<(), LabError> {
         self.wait_for_end();
         self.was_killed();
@@ -324,7 +324,7 @@ impl Engine {
         self.was_killed();
     }
 
-    /// Takes note that everything on its host was killed: all that it mounted is gone.
+    /// Records that all processes on the host were killed, so the engine's mounts are gone.
     pub(super) fn lost_power(&mut self) {
         self.was_killed();
         self.mounts = None;

@@ -1,5 +1,4 @@
-//! What a host can have besides its cable: a disk of its own that can be full, and a clock of its
-//! own that can be wrong.
+//! Simulated hardware of a host: a disk that can fill up, and a clock that can be wrong.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +6,7 @@ use std::process::Command;
 
 use super::net::LabError;
 
-/// Bytes of a host's own disk: many times what a daemon writes.
+/// Size of a host's own disk: many times the amount that a daemon writes.
 const DISK: &str = "96m";
 
 const BALLAST: &str = "ballast";
@@ -22,7 +21,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Mounts one over a folder, and copies what is in there onto it.
+    /// Mounts a disk over a folder, and copies the folder's content onto it.
     pub(super) fn over(folder: &Path) -> Result<Self, LabError> {
         let aside = folder.with_extension("aside");
         let trouble = |e: std::io::Error| LabError::new("make a disk", e);
@@ -54,8 +53,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Opens no file for writing any more, as a file system after an error; or does again. What is open stays so,
-    /// hence a second mount over the first.
+    /// Makes the disk refuse to open files for writing, like a file system after an error, or undoes that. Open files
+    /// stay open for writing, so this uses a second, read-only mount over the first.
     pub(super) fn lock(&self, locked: bool) -> Result<(), LabError> {
         if !locked {
             return run(Command::new("umount").arg("--lazy").arg(&self.at));
@@ -83,7 +82,7 @@ impl Drop for Disk {
         if !unmount() {
             eprintln!("note: {} is still mounted", self.at.display());
         }
-        // One that was left locked is mounted twice.
+        // A disk that was left locked is mounted twice.
         let _was_free = !unmount();
     }
 }
@@ -109,7 +108,7 @@ impl WallClock {
 
     /// Sets how many seconds the clock is fast; negative is slow.
     pub(super) fn set(&self, seconds: i32) -> Result<(), LabError> {
-        // At once: nobody may read half of it.
+        // Replaces the file atomically, so that no reader sees a partial write.
         let next = self.file.with_extension("next");
         let write = fs::write(&next, format!("{seconds:+}"));
         write

@@ -1,4 +1,4 @@
-//! A client by HTTPS that keeps its connections as browsers do. It blocks: each caller of a lab is a thread.
+//! An HTTPS client that keeps connections alive as browsers do. It blocks, so each caller in a lab is a thread.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -12,7 +12,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::net::LabError;
 
-/// An answer that takes longer has failed. Long: what counts is whether it comes.
+/// Response timeout. It is long, because the tests check only that a response arrives.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const MAX_HEAD: usize = 64 * 1024;
@@ -21,7 +21,7 @@ const MAX_HEAD: usize = 64 * 1024;
 pub(super) struct Https(Arc<ClientConfig>);
 
 impl Https {
-    /// Trusts the certificates in this text alone.
+    /// Trusts only the certificates in this PEM text.
     pub(super) fn trusting(pem: &str) -> Result<Self, LabError> {
         let bad = |e: &dyn std::fmt::Display| LabError::new("trust an authority", e);
         let mut roots = RootCertStore::empty();
@@ -77,7 +77,7 @@ impl Answer {
 }
 
 impl Kept {
-    /// Whether the server has said nothing since the last answer, neither that it closes.
+    /// Whether the server has neither sent data nor closed the connection since the last response.
     pub(super) fn is_open(&self) -> bool {
         let socket = &self.stream.sock;
         let looked = socket
@@ -87,7 +87,7 @@ impl Kept {
         !self.ends && socket.set_nonblocking(false).is_ok() && silent
     }
 
-    /// Sends a request and reads all of its answer.
+    /// Sends a request and reads the whole response.
     pub(super) fn ask(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<Answer> {
         let (host, length) = (&self.host, body.len());
         let mut request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n").into_bytes();

@@ -1,4 +1,4 @@
-//! The lab's network: one bridge for all, a second one for those who are cut off.
+//! The lab's network: one bridge for all hosts, and a second one for partitioned hosts.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -43,7 +43,7 @@ fn turn() -> Result<File, LabError> {
     Ok(file)
 }
 
-/// Waits until no other lab runs on this host, for what is not to be disturbed.
+/// Waits until no other lab runs on this host, for measurements that must not be disturbed.
 pub fn wait_for_others() -> Result<(), LabError> {
     turn().map(drop)
 }
@@ -52,13 +52,13 @@ pub fn wait_for_others() -> Result<(), LabError> {
 #[derive(Debug)]
 pub struct Network {
     hosts: usize,
-    /// All labs use the same addresses: this one's turn lasts as long as its network.
+    /// The lock that excludes other labs while this network exists, since all labs use the same addresses.
     _turn: File,
-    /// Distinguishes what a lab that was killed has left from what this one makes.
+    /// Distinguishes this lab's namespaces and links from the leftovers of a killed lab.
     tag: u32,
     /// How often the hosts have been given new addresses.
     moves: usize,
-    /// Hosts that have one of their own choice, by its last number; none while it is taken away.
+    /// Hosts with an individually set address, as its last octet; `None` while the host has no address.
     own: BTreeMap<usize, Option<u8>>,
 }
 
@@ -135,7 +135,7 @@ impl Network {
         ip(&["-n", &space, "addr", "add", &address, "dev", "eth0"])
     }
 
-    /// Gives every host another address, as a router does that has forgotten its leases.
+    /// Gives every host another address, like a router that has lost its DHCP leases.
     pub fn renumber(&mut self) -> Result<(), LabError> {
         let old: Vec<String> = (0..self.hosts).map(|host| self.address(host)).collect();
         self.moves += 1;
@@ -208,8 +208,8 @@ impl Network {
     }
 }
 
-/// Does something in a namespace. A thread cannot leave one, so one enters it for this alone. What
-/// sockets it makes belong to the namespace for ever, wherever they are used.
+/// Runs `work` in a network namespace, on a dedicated thread, because a thread cannot leave the namespace again.
+/// Sockets that it creates stay in the namespace, wherever they are used.
 pub(super) fn inside<T: Send + 'static>(
     namespace: &str,
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
@@ -217,7 +217,7 @@ pub(super) fn inside<T: Send + 'static>(
     inside_file(format!("/run/netns/{namespace}"), work)
 }
 
-/// The same in the namespace that this file is.
+/// Like `inside`, for the namespace at this path.
 pub(super) fn inside_file<T: Send + 'static>(
     path: String,
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
@@ -252,7 +252,7 @@ impl Drop for Network {
     }
 }
 
-/// Docker has bridged packets pass its firewall; a lab's must not.
+/// Docker sends bridged packets through its firewall, which the lab's packets must bypass.
 fn quiet_bridge_filter() {
     let path = "/proc/sys/net/bridge/bridge-nf-call-iptables";
     if std::path::Path::new(path).exists()

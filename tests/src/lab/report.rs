@@ -1,4 +1,4 @@
-//! What the labs have measured.
+//! The measurements of the labs.
 
 use std::collections::BTreeMap;
 use std::fmt;

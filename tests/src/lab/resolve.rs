@@ -1,4 +1,4 @@
-//! Asks the daemons of a lab for names, each from its own host.
+//! Sends DNS queries to the lab's daemons, each from its own host.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use super::net::{LabError, inside};
 
-/// Where every daemon of a lab answers, on its host's own loopback.
+/// The DNS address of every lab daemon, on its host's loopback.
 pub(super) const SERVER: &str = "127.0.0.1:5300";
 
-/// Where the lab's own resolver answers: on the bridge, so that a host without its cable cannot ask.
+/// The address of the lab's own resolver. It is on the bridge, so an unplugged host cannot reach it.
 pub(super) const OUTSIDE: &str = "10.98.0.254:5399";
 
-/// How long one question may take: the server is on the same host, and others share its CPUs.
+/// Timeout of one query. The server is on the same host, but shares its CPUs with other processes.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// DNS response codes (RFC 1035, 4.1.1).
@@ -33,7 +33,7 @@ pub(super) enum Said {
 }
 
 impl Said {
-    /// How many addresses it has: none where it does not exist.
+    /// Number of addresses; 0 if the name does not exist.
     pub(super) fn count(&self) -> usize {
         match self {
             Self::Addresses(list) => list.len(),
@@ -69,7 +69,7 @@ impl Asker {
         })
     }
 
-    /// Asks for the IPv4 addresses of a name, again when nothing comes.
+    /// Queries the IPv4 addresses of a name, and retries on failure.
     pub(super) fn ask(&self, name: &str) -> Said {
         let tries = (0..3).map(|_| self.ask_once(name));
         let said = tries.into_iter().find(|said| *said != Said::Trouble);
@@ -83,7 +83,7 @@ impl Asker {
         let header = [1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         let query = [&id.to_be_bytes()[..], &header, &question].concat();
         let start = Instant::now();
-        // A server that is not there says so by an error.
+        // Sending fails if no server is listening.
         if self.socket.send(&query).is_err() {
             return Said::Trouble;
         }
@@ -92,7 +92,7 @@ impl Asker {
             let Ok(length) = self.socket.recv(&mut reply) else {
                 return Said::Trouble;
             };
-            // Late answers to earlier questions are passed over.
+            // Skips late responses to earlier queries.
             if let Some(said) = read(reply.get(..length).unwrap_or_default(), id, &question) {
                 return said;
             }
@@ -111,7 +111,7 @@ fn question(name: &str) -> Vec<u8> {
     bytes
 }
 
-/// Reads an answer whose records all have compressed owners, as the daemons write them.
+/// Parses a response in which all records have compressed owner names, as the daemons write them.
 fn read(reply: &[u8], id: u16, question: &[u8]) -> Option<Said> {
     let header = reply.get(..12)?;
     if header[..2] != id.to_be_bytes() || reply.get(12..12 + question.len())? != question {
@@ -156,7 +156,7 @@ impl Outside {
                 if let Ok((length, from)) = served.recv_from(&mut query)
                     && let Some(reply) = reply(query.get(..length).unwrap_or_default())
                 {
-                    // Whoever asked asks again.
+                    // The client retries if the response is lost.
                     let _lost = served.send_to(&reply, from);
                 }
             }
@@ -184,7 +184,7 @@ fn reply(query: &[u8]) -> Option<Vec<u8>> {
     }
     let mut reply = query.get(..end + 5)?.to_vec();
     reply[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0]);
-    // A lifetime of nothing: each question comes here.
+    // A TTL of 0, so that every query reaches this resolver.
     reply.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
     reply.extend_from_slice(&Outside::GIVES.octets());
     Some(reply)

@@ -1,11 +1,11 @@
-//! A router with NAT that lets nobody in, as stands in front of a host at home.
+//! A NAT router that blocks inbound connections, like a home router.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use super::net::{LabError, Network, ip};
 
-/// Its rules: what comes from within goes out in its own name, from a port of its choice, and only answers come in.
+/// The router's rules: outbound traffic is masqueraded from a port of the router's choice, and only replies come in.
 const RULES: &str = "
 table ip nat {
   chain out {
@@ -29,20 +29,20 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// Whether this machine can have one.
+    /// Whether this machine can run a router.
     pub(super) fn is_possible() -> bool {
         let version = Command::new("nft").arg("--version").output();
         version.is_ok_and(|output| output.status.success())
     }
 
-    /// Puts one between a running host and the others.
+    /// Inserts a router between a running host and the others.
     pub(super) fn before(network: &Network, host: usize) -> Result<Self, LabError> {
         let space = format!("{}r", network.namespace(host));
         ip(&["netns", "add", &space])?;
         let router = Self { space };
         let space = router.space.as_str();
         let (inner, outer) = (network.namespace(host), network.outer(host));
-        // The host's cable ends here now, and another one leads on.
+        // The host's cable now ends at the router, and a second cable leads to the bridge.
         ip(&["link", "set", &outer, "netns", space, "name", "lan"])?;
         ip(&[
             "link", "add", &outer, "type", "veth", "peer", "name", "wan", "netns", space,
@@ -63,16 +63,16 @@ impl Router {
         Ok(router)
     }
 
-    /// Gives it another address on the outside, and so everybody behind it.
+    /// Changes the router's external address, and so that of the host behind it.
     pub(super) fn readdress(&self, number: u8) -> Result<(), LabError> {
         let address = format!("10.98.0.{number}/24");
         ip(&["-n", &self.space, "addr", "flush", "dev", "wan"])?;
         ip(&["-n", &self.space, "addr", "add", &address, "dev", "wan"])
     }
 
-    /// Takes it away, and connects the host as before.
+    /// Removes the router and connects the host as before.
     pub(super) fn remove(self, network: &Network, host: usize) -> Result<(), LabError> {
-        // With the namespace they would go a moment later.
+        // Deleting the namespace would remove these devices only a moment later.
         for device in ["lan", "wan"] {
             ip(&["-n", &self.space, "link", "del", device])?;
         }

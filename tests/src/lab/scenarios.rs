@@ -1,5 +1,5 @@
-//! What the labs put a cluster through. One file for each, all with the same shape: take a running
-//! lab, do something to it, wait for what must follow, add what was measured.
+//! The lab scenarios, one file each. All have the same shape: take a running lab, act on it, wait for the required
+//! outcome, and record the measurements.
 
 mod behind;
 mod blackout;
@@ -42,13 +42,13 @@ use super::net::LabError;
 use super::report::Figures;
 use super::{Lab, Workloads, eventually};
 
-/// How much of it, for those scenarios that can be had in several sizes.
+/// Size parameters, for the scenarios that have any.
 #[derive(Debug, Clone)]
 pub struct Pace {
     pub times: usize,
-    /// How often a project goes through everything that happens to it.
+    /// How often a project goes through its whole lifecycle.
     pub rounds: usize,
-    /// The program of an earlier release, for what an upgrade needs.
+    /// The program of an earlier release, for the upgrade scenario.
     pub former: Option<PathBuf>,
     /// How long torture lasts, in seconds.
     pub seconds: u64,
@@ -69,21 +69,21 @@ pub enum Scenario {
     Blackout,
     /// All hosts get other addresses, and one is new.
     Moved,
-    /// A host behind a router that lets nobody in.
+    /// A host behind a router that blocks inbound connections.
     Behind,
-    /// Addresses that come late and change, and that no flag gives the daemons.
+    /// Addresses that appear late or change, and that the daemons must detect themselves.
     Roaming,
     /// Daemons restarted one by one, power lost in an update, a wrong clock.
     Rough,
-    /// A public authority signs for host names; the node that orders is killed in the middle.
+    /// A public authority issues certificates; the ordering node is killed in the middle of an order.
     Certificates,
     /// Steady load while a service is updated and a host drained.
     Load,
-    /// The same by HTTPS, also while a host dies and a daemon is restarted.
+    /// Steady HTTPS load, also while a host dies and a daemon is restarted.
     Https,
     /// Foreign nodes, lying members and traffic floods.
     Hostile,
-    /// The same, with a hundred megabytes and ten thousand connections for each port.
+    /// Like `Hostile`, with a hundred megabytes and ten thousand connections for each port.
     Siege,
     /// A host is removed for good, and comes back as a new node.
     Removed,
@@ -100,7 +100,7 @@ pub enum Scenario {
     DockerNames,
     /// UDP programs in containers see their clients' addresses.
     DockerClients,
-    /// A Compose project with databases, through everything that happens to containers and hosts.
+    /// A Compose project with databases, under every kind of container and host failure.
     DockerStack,
     /// An earlier release and this one in one cluster, and an upgrade host by host.
     Upgrade,
@@ -285,7 +285,7 @@ async fn deploy(
         .map_err(|e| LabError::new("deploy", e))
 }
 
-/// Removes a service and waits until nothing of it is left.
+/// Removes a service and waits until all its replicas are gone.
 async fn remove(lab: &Lab, name: &str) -> Result<(), LabError> {
     let service = key(name)?;
     let answer = lab.hosts[0].client().remove(&service).await;
@@ -301,7 +301,7 @@ async fn remove(lab: &Lab, name: &str) -> Result<(), LabError> {
     Ok(())
 }
 
-/// Replicas of a service that are ready on nodes that a host believes in, by slot.
+/// A service's ready replicas on live nodes, by slot, as one host sees them.
 async fn ready(
     lab: &Lab,
     at: usize,
@@ -317,7 +317,7 @@ async fn ready(
     Ok(slots)
 }
 
-/// Waits until a service has exactly so many slots, each ready once, as every host sees it.
+/// Waits until every host sees exactly `replicas` slots of the service, each with one ready replica.
 async fn exactly(lab: &Lab, name: &str, replicas: usize, seconds: u64) -> Result<(), LabError> {
     let service = key(name)?;
     for at in 0..lab.hosts.len() {
@@ -336,7 +336,7 @@ async fn exactly(lab: &Lab, name: &str, replicas: usize, seconds: u64) -> Result
     Ok(())
 }
 
-/// Whether the replica answers on its port, and says that it is who it should be.
+/// Whether the replica responds on its port with the expected slot.
 fn answers(replica: &Replica) -> bool {
     let Some(endpoint) = replica.endpoints.first() else {
         return false;

@@ -1,4 +1,4 @@
-//! Waiting for conditions, with an end.
+//! Waiting for conditions, with a timeout.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use super::net::LabError;
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Waits until `holds`, at most so many seconds. How long it took.
+/// Waits until `holds` returns true, for at most `seconds`. Returns the time taken.
 pub async fn eventually(
     what: &str,
     seconds: u64,

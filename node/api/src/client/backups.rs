@@ -12,11 +12,11 @@ use crate::{
     BackupTargetList, BackupTargetRequest, ChangeResponse, ExecFrame, RestoreOrder, routes,
 };
 
-/// Time for a repository far away to be found, made or read.
+/// Time allowed to locate, create or read a remote repository.
 const FAR: Duration = Duration::from_secs(300);
 
 impl Client {
-    /// The same, for questions that a repository far away has to answer.
+    /// A copy of this client with a timeout long enough for a remote repository.
     fn patient(&self) -> Self {
         self.clone().with_timeout(self.timeout.max(FAR))
     }
@@ -41,13 +41,13 @@ impl Client {
         self.patient().call("PUT", &path, Some(body)).await
     }
 
-    /// Forgets a place with backups; these stay.
+    /// Removes a backup target from the cluster. Its backups are not deleted.
     pub async fn remove_backup_target(&self, name: &str) -> Result<ChangeResponse, ClientError> {
         let path = routes::backup_target(routes::BACKUP_TARGET, name);
         self.call("DELETE", &path, None).await
     }
 
-    /// Checks a place with backups. The input is to be kept until the end.
+    /// Checks a backup target. The caller must keep the input until the operation ends.
     pub async fn check_backup_target(
         &self,
         name: &str,
@@ -57,13 +57,13 @@ impl Client {
         self.follow(&path, check).await
     }
 
-    /// Takes up where a lost cluster has ended. The input is to be kept until the end.
+    /// Recovers a lost cluster from a backup target. The caller must keep the input until the operation ends.
     pub async fn recover(&self, target: &str) -> Result<(ExecInput, ExecOutput), ClientError> {
         let path = routes::backup_target(routes::BACKUP_RECOVERY, target);
         self.follow(&path, &()).await
     }
 
-    /// Saves a volume. The input is to be kept until the end.
+    /// Backs up a volume. The caller must keep the input until the operation ends.
     pub async fn back_up(
         &self,
         volume: &VolumeId,
@@ -73,7 +73,7 @@ impl Client {
         self.follow(&path, order).await
     }
 
-    /// Restores a volume. The input is to be kept until the end.
+    /// Restores a volume. The caller must keep the input until the operation ends.
     pub async fn restore(
         &self,
         volume: &VolumeId,

@@ -1,4 +1,4 @@
-//! One request on one connection: over a Unix socket as it is, over TCP inside TLS.
+//! One request on one connection: plain over a Unix socket, with TLS over TCP.
 
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -16,13 +16,13 @@ use super::{Client, ClientError, Host, Lines};
 use crate::tls::Presented;
 use crate::{ErrorBody, ErrorCode};
 
-/// Largest answer that is read, in bytes: 100,000 replicas in a list come to about 60 MB. It
-/// protects this process from a server that is no daemon of ours.
+/// Maximum response size in bytes. A list of 100,000 replicas takes about 60 MB. The limit protects this process from a
+/// server that is not a Dunlin daemon.
 const MAX_ANSWER: usize = 128 << 20;
 
 pub(super) type Content = UnsyncBoxBody<Bytes, std::convert::Infallible>;
 
-/// The task that moves a connection's bytes; ends with its owner.
+/// The task that drives a connection's I/O. It is aborted on drop.
 #[derive(Debug)]
 pub(super) struct Driver(JoinHandle<()>);
 
@@ -42,7 +42,7 @@ pub(super) async fn call(
     link.call(method, path, body).await
 }
 
-/// Posts a body that is no JSON.
+/// Posts a body that is not JSON.
 pub(super) async fn upload(
     client: &Client,
     path: &str,
@@ -56,13 +56,13 @@ pub(super) async fn upload(
     answer(&client.host, response).await
 }
 
-/// A connection: for exactly one request, or for one after the other.
+/// A connection, used for a single request or for several in sequence.
 #[derive(Debug)]
 pub(super) struct Link {
     host: Host,
     sender: http1::SendRequest<Content>,
     driver: Driver,
-    /// What the other side has proven to be; nothing on a Unix socket.
+    /// The server's verified identity; `None` on a Unix socket.
     pub(super) server: Option<Presented>,
 }
 
@@ -82,7 +82,7 @@ impl Link {
                     credentials.ok_or_else(|| ClientError::NoCredentials { host: host.clone() })?;
                 let stream = TcpStream::connect(authority).await;
                 let stream = stream.map_err(|source| ClientError::from_connect(host, source))?;
-                // No name is sent or checked: the certificate says who it is.
+                // No host name is sent or checked: the certificate identifies the server.
                 let name = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::from([0, 0, 0, 0])));
                 let stream = credentials.connector().connect(name, stream).await;
                 let stream = stream.map_err(|error| ClientError::from_tls(host, error))?;
@@ -106,7 +106,7 @@ impl Link {
             .await
             .map_err(|error| ClientError::broken(host, error))?;
         let driver = Driver(tokio::spawn(async move {
-            // Its failure shows in the request or body that it carries.
+            // A connection error surfaces in the request or the response body.
             let _ = connection.await;
         }));
         Ok(Self {
@@ -140,7 +140,7 @@ async fn answer(host: &Host, response: Response<Incoming>) -> Result<Bytes, Clie
     }
 }
 
-/// Sends a GET request whose answer is a stream of JSON lines.
+/// Sends a GET request and returns the response as a stream of JSON lines.
 pub(super) async fn open<T>(client: &Client, path: &str) -> Result<Lines<T>, ClientError> {
     let host = &client.host;
     let link = Link::open(client).await?;
@@ -153,7 +153,7 @@ pub(super) async fn open<T>(client: &Client, path: &str) -> Result<Lines<T>, Cli
     Err(refusal(host, status, &bytes))
 }
 
-/// Sends a POST request whose body goes on while the answer comes. The answer is a success.
+/// Sends a POST request that keeps streaming its body while the response arrives. An error status becomes an `Err`.
 pub(super) async fn converse(
     client: &Client,
     path: &str,
@@ -176,7 +176,7 @@ impl Link {
         self.sender.ready().await.is_ok()
     }
 
-    /// Sends a request after which others may follow.
+    /// Sends a request and keeps the connection open for more.
     pub(super) async fn request(
         &mut self,
         request: Request<Content>,
@@ -237,7 +237,7 @@ async fn collect(host: &Host, body: Incoming) -> Result<Bytes, ClientError> {
     }
 }
 
-/// Reads an error body; what is none, such as a proxy's page, becomes an internal error with its
+/// Parses an error body. Any other body, such as a proxy's error page, becomes an internal error that includes the
 /// status.
 fn refusal(host: &Host, status: hyper::StatusCode, bytes: &[u8]) -> ClientError {
     let body = serde_json::from_slice(bytes).unwrap_or_else(|_not_ours| {

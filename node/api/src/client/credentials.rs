@@ -1,4 +1,4 @@
-//! What a client shows to nodes on other hosts, and what it expects of them.
+//! The client's TLS credentials, and its verification of remote nodes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use super::ClientError;
 use crate::tls::{Expected, Proof, ServerCheck, certified, provider};
 
-/// A person's key with their certificate, and the cluster that they deal with. Cheap to clone.
+/// A user's key and certificate, and the cluster to expect. Cheap to clone.
 #[derive(Clone)]
 pub struct Credentials {
     key: SecretKey,
@@ -29,13 +29,13 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Of somebody whose key the cluster with this root key has certified.
+    /// Credentials for a key that the cluster with this root key has certified.
     pub fn certified(key: SecretKey, root: PublicKey, chain: Chain) -> Result<Self, ClientError> {
         let proof = Proof { root, chain };
         Self::new(key, Some(&proof), Expected::Root(root))
     }
 
-    /// Of somebody who holds a ticket of this cluster and no certificate yet.
+    /// Credentials for a user who has a ticket for this cluster but no certificate yet.
     pub fn bare(key: SecretKey, cluster: dunlin_trust::ClusterId) -> Result<Self, ClientError> {
         Self::new(key, None, Expected::Cluster(cluster))
     }
@@ -49,7 +49,7 @@ impl Credentials {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(ServerCheck::new(expected)))
             .with_client_cert_resolver(Arc::new(Own(own)));
-        // The server's certificate says who it is; names are for the way there only.
+        // The certificate identifies the server. Host names are only used to reach it.
         config.enable_sni = false;
         config.resumption = Resumption::disabled();
         Ok(Self {

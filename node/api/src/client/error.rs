@@ -1,4 +1,4 @@
-//! Errors on the way to a node, with what a person can do about them.
+//! Client errors, with hints for the user.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -19,26 +19,26 @@ pub enum ClientError {
     NotRunning { host: Host },
     #[error("no permission to use {host}: {advice}")]
     Denied { host: Host, advice: String },
-    /// A node of another host is only spoken to with a certificate of its cluster.
+    /// A remote node requires a certificate from its cluster.
     #[error("{host} is on another host, and there is no key to speak to it with")]
     NoCredentials { host: Host },
     #[error("the key of this context cannot be used: {0}")]
     BadCredentials(String),
-    /// The server is not a node of the expected cluster. Nothing was said to it.
+    /// The server is not a node of the expected cluster. No request was sent.
     #[error("{host} is not trusted: {reason}")]
     Distrusted { host: Host, reason: String },
     #[error("cannot connect to {host}: {source}")]
     Connect { host: Host, source: io::Error },
-    /// The connection ended before the answer did; a change may or may not have happened.
+    /// The connection closed before the response was complete; a change may or may not have happened.
     #[error("the daemon on {host} hung up in the middle of an answer: {source}")]
     Broken {
         host: Host,
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// It took too long; a change may or may not have happened.
+    /// The call timed out; a change may or may not have happened.
     #[error("the daemon on {host} did not answer within {} s", after.as_secs_f32())]
     TooLate { host: Host, after: Duration },
-    /// The answer is not what this version of the contract says.
+    /// The response does not match this version of the API.
     #[error("cannot understand the answer of {host}: {detail}")]
     Garbled { host: Host, detail: String },
     /// The request could not be written as JSON; nothing was sent.
@@ -64,7 +64,7 @@ impl ClientError {
         }
     }
 
-    /// The code that programs branch on: the node's own, or one for what happened on the way.
+    /// The code that programs branch on: the node's own, or one that represents the client-side failure.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::BadHost { .. } | Self::Unwritable(_) => ErrorCode::BadRequest,
@@ -112,7 +112,7 @@ impl ClientError {
         }
     }
 
-    /// What a handshake's end means: who is no node of ours, and who does not listen to TLS.
+    /// Classifies a failed handshake: the server is not a node of this cluster, or does not speak TLS.
     pub(super) fn from_tls(host: &Host, error: io::Error) -> Self {
         let inner = error
             .get_ref()

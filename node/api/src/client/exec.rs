@@ -1,4 +1,4 @@
-//! A command beside a replica, with this process at its wires.
+//! Runs a command in a replica's environment, with its stdio connected to this process.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -9,7 +9,7 @@ use super::connection::{self, Driver};
 use super::{Client, ClientError, Host};
 use crate::{ErrorBody, ErrorCode, ExecFrame, FrameReader};
 
-/// Limit of frames that wait to be sent.
+/// Capacity of the send queue, in frames.
 const WAITING: usize = 4;
 
 /// Sends frames to a command. Dropping it ends the command, as dropping [`ExecOutput`] does.
@@ -25,29 +25,29 @@ pub struct ExecOutput {
     _driver: Driver,
 }
 
-/// What the node answers while a command or a transfer runs.
+/// A message from the node while a command or a transfer runs.
 #[derive(Debug)]
 pub enum ExecReply {
-    /// What is printed, or a piece of an archive.
+    /// Standard output, or a chunk of an archive.
     Output(Bytes),
-    /// What is printed on standard error, or a note.
+    /// Standard error, or a note.
     Error(Bytes),
-    /// Nothing new, but the node is there.
+    /// A keepalive without data.
     Alive,
-    /// The end, with its exit code.
+    /// The command has ended with this exit code.
     Exit(i32),
 }
 
 impl ExecInput {
-    /// Waits until there is room, and sends. False when the command has ended or the connection
-    /// has gone, which [`ExecOutput::next`] reports.
+    /// Waits for queue capacity and sends the frame. Returns false if the command has ended or the connection has
+    /// closed, which [`ExecOutput::next`] reports.
     pub async fn send(&mut self, frame: &ExecFrame) -> bool {
         self.0.send_data(frame.encode()).await.is_ok()
     }
 }
 
 impl ExecOutput {
-    /// The next reply. A failure is an error, and so is a connection that closes before the end.
+    /// Returns the next reply. A failure frame is an error, and so is a connection that closes early.
     pub async fn reply(&mut self) -> Result<ExecReply, ClientError> {
         match self.next().await? {
             Some(ExecFrame::Output(bytes)) => Ok(ExecReply::Output(bytes)),
@@ -70,7 +70,7 @@ impl ExecOutput {
         }
     }
 
-    /// The next frame; `None` at the end. Nothing is lost when the wait is given up.
+    /// Returns the next frame, or `None` at the end. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<ExecFrame>, ClientError> {
         loop {
             let found = self.reader.take().map_err(|bad| ClientError::Garbled {
@@ -98,14 +98,14 @@ impl ExecOutput {
     }
 }
 
-/// Sends the first frame, and waits for the head of the answer.
+/// Sends the first frame and waits for the response headers.
 pub(super) async fn open(
     client: &Client,
     path: &str,
     first: &ExecFrame,
 ) -> Result<(ExecInput, ExecOutput), ClientError> {
     let (mut sender, body) = Channel::<Bytes>::new(WAITING);
-    // There is room for the first one.
+    // The empty channel has capacity for the first frame.
     let _sent = sender.send_data(first.encode()).await;
     let (response, driver) =
         connection::converse(client, path, crate::EXEC_TYPE, body.boxed_unsync()).await?;

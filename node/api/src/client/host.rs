@@ -1,4 +1,4 @@
-//! Where a node's API listens.
+//! The address of a node's API.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use super::ClientError;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Host {
     Unix(PathBuf),
-    /// A TCP port, spoken to over TLS: `name:port`, `1.2.3.4:port` or `[::1]:port`.
+    /// A TCP address, used with TLS: `name:port`, `1.2.3.4:port` or `[::1]:port`.
     Tcp(String),
 }
 

@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Client {
-    /// What the tags of images mean to services of a namespace, in the order of the questions.
+    /// Resolves image tags for services of a namespace. Results are in request order.
     pub async fn images(
         &self,
         namespace: &str,
@@ -20,7 +20,7 @@ impl Client {
         Ok(list.images)
     }
 
-    /// Offers the archive of an image to the node's engine: pieces of input and the end of it follow.
+    /// Starts loading an image archive into the node's engine. The caller then sends input chunks and the end of input.
     pub async fn load_image(
         &self,
         namespace: &str,
@@ -31,7 +31,7 @@ impl Client {
             .map_err(|_elapsed| self.too_late())?
     }
 
-    /// How many layers of an image the node has, from the lowest on.
+    /// Counts the layers of an image that the node already has, starting from the base layer.
     pub async fn image_layers(
         &self,
         namespace: &str,
@@ -48,13 +48,13 @@ impl Client {
         Ok(list.nodes)
     }
 
-    /// Removes images that Dunlin brought and that nothing needs, on all nodes. Returns them.
+    /// Removes unused images that Dunlin pulled or loaded, on all nodes, and returns them.
     pub async fn prune_images(&self, prune: PruneImages) -> Result<Vec<StoredImages>, ClientError> {
         let list: StoredImageList = self.post(routes::STORED_IMAGES, &prune).await?;
         Ok(list.nodes)
     }
 
-    /// Has the node ask a registry whether a login opens it.
+    /// Asks the node to check a login against a registry.
     pub async fn check_login(
         &self,
         namespace: &str,

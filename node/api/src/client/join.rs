@@ -1,22 +1,22 @@
-//! Going over to another cluster, and stopping for a while.
+//! Joining another cluster, and pausing a node.
 
 use super::{Client, ClientError, Empty};
 use crate::{ChangeResponse, JoinRequest, JoinStatus, routes};
 
 impl Client {
-    /// Has the node go over to the cluster of a ticket. It answers before it goes, and then not for a
-    /// moment; [`Client::join_status`] says how it went.
+    /// Moves the node to the ticket's cluster. The node responds first and is then briefly unavailable;
+    /// [`Client::join_status`] reports the result.
     pub async fn join(&self, ticket: &str) -> Result<ChangeResponse, ClientError> {
         let ticket = ticket.to_owned();
         self.post(routes::JOIN, &JoinRequest { ticket }).await
     }
 
-    /// Has the node hand over what it runs, before its daemon is stopped for a while.
+    /// Asks the node to hand over its replicas before its daemon is stopped temporarily.
     pub async fn pause(&self) -> Result<ChangeResponse, ClientError> {
         self.post(routes::PAUSE, &Empty {}).await
     }
 
-    /// Where the node belongs, and what became of its last attempt to belong elsewhere.
+    /// Returns the node's cluster and the result of its last attempt to join another.
     pub async fn join_status(&self) -> Result<JoinStatus, ClientError> {
         self.get(routes::JOIN).await
     }

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use super::connection::Driver;
 use super::{ClientError, Host};
 
-/// Longest line that is read, in bytes: nodes cut log lines far below this.
+/// Maximum line length in bytes. Nodes truncate log lines far below this.
 const MAX_LINE: usize = 1 << 20;
 
 /// Dropping it closes the connection.
@@ -38,8 +38,7 @@ impl<T> Lines<T> {
 }
 
 impl<T: DeserializeOwned> Lines<T> {
-    /// The next record; `None` when the stream has ended in good order. It waits as long as it
-    /// takes, and nothing is lost when the wait is given up.
+    /// Returns the next record, or `None` when the stream has ended cleanly. Has no timeout and is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<T>, ClientError> {
         loop {
             if let Some(line) = self.take_line() {
@@ -72,7 +71,7 @@ impl<T: DeserializeOwned> Lines<T> {
         }
     }
 
-    /// The next whole line, or after the end what is left.
+    /// Takes the next complete line, or the remaining bytes once the stream has ended.
     fn take_line(&mut self) -> Option<BytesMut> {
         match self.buffer.iter().position(|byte| *byte == b'\n') {
             Some(end) => Some(self.buffer.split_to(end + 1)),

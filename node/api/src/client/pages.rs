@@ -1,4 +1,4 @@
-//! Pages of the panel: requests of a browser, passed on to a node in the name of this client.
+//! Forwards a browser's requests for panel pages to a node, with this client's identity.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -9,8 +9,8 @@ use tokio::sync::Mutex;
 use super::connection::Link;
 use super::{Client, ClientError};
 
-/// The way of one connection of a browser. It has one connection with the node, which ends with it: both carry one
-/// request after the other, so answers that go on end when the browser has gone.
+/// Forwards one browser connection over one node connection, which closes with it. Both carry requests sequentially, so
+/// a streaming response ends when the browser disconnects.
 #[derive(Debug)]
 pub struct Passage {
     client: Client,
@@ -28,11 +28,11 @@ impl Client {
 }
 
 impl Passage {
-    /// Passes a request on, and returns the head of the answer. Its body can be read for as long as this lives.
+    /// Forwards a request and returns once the response headers arrive. The body can be read as long as `self` lives.
     pub async fn pass(&self, request: Request<Bytes>) -> Result<Response<Incoming>, ClientError> {
         let mut kept = self.link.lock().await;
         let open = match kept.take() {
-            // The node closes connections on which nothing happens.
+            // The node closes idle connections.
             Some(mut link) => link.is_ready().await.then_some(link),
             None => None,
         };

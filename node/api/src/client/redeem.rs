@@ -1,4 +1,4 @@
-//! Redeeming a ticket: from a key to a certified key.
+//! Redeems a ticket to obtain a certificate for a key.
 
 use dunlin_trust::{Chain, InviteKey, PublicKey, Role, Ticket};
 
@@ -12,7 +12,7 @@ pub struct Redeemed {
     /// The certificates from the root key to the client's key.
     pub chain: Chain,
     pub role: Role,
-    /// Until when, in milliseconds since the Unix epoch.
+    /// Expiry time in milliseconds since the Unix epoch.
     pub expires_at: u64,
 }
 
@@ -22,7 +22,7 @@ pub(super) async fn redeem(client: &Client, ticket: &Ticket) -> Result<Redeemed,
         detail,
     };
     let link = Link::open(client).await?;
-    // The handshake has checked both: without them there is no link over TLS.
+    // The TLS handshake has checked both, and fails without them.
     let (Some(own), Some(server)) = (&client.credentials, link.server.clone()) else {
         return Err(ClientError::NoCredentials {
             host: client.host.clone(),

@@ -17,7 +17,7 @@ fn version() -> VersionInfo {
     }
 }
 
-/// The first is asked for by other programs, the second over TLS only, and the others end when their answers do.
+/// Routes that this test skips: only other programs call the first, the second needs TLS, and the others are streams.
 const ELSEWHERE: [&str; 10] = [
     routes::OPENAPI,
     routes::REDEEM,
@@ -46,7 +46,7 @@ async fn every_call_goes_to_a_route_of_the_contract() {
     let drain = AvailabilityRequest {
         availability: Availability::Drained,
     };
-    // The empty answers cannot be read; here only the questions count.
+    // The empty responses do not parse; this test checks only the requests.
     let _ = client.version().await;
     let _ = client.node().await;
     let _ = client.nodes().await;
@@ -343,7 +343,7 @@ async fn streams_come_record_by_record_and_keep_unknown_ends() {
         text: "hello\u{2028}".into(),
     };
     let text = serde_json::to_string(&record).unwrap();
-    // An empty line keeps a connection alive; the last line lacks its end.
+    // An empty line is a keepalive. The last line has no newline.
     let answer = Answer::raw(200, format!("{text}\n\n{text}"));
     let daemon = FakeDaemon::start(move |_| answer.clone()).unwrap();
     let query = LogQuery {

@@ -20,8 +20,8 @@ impl Client {
         self.get(&routes::volume(routes::VOLUME, volume)).await
     }
 
-    /// Deletes the data of a volume that no service names, on all nodes or on one. It may take as long
-    /// as the deleting.
+    /// Deletes the data of a volume that no service references, on all nodes or on one. The call may last until the
+    /// deletion is done.
     pub async fn remove_volume(
         &self,
         volume: &VolumeId,
@@ -41,7 +41,7 @@ impl Client {
         self.call("POST", &path, None).await
     }
 
-    /// Goes on with a copy of a volume whose node is lost.
+    /// Promotes a copy of a volume after the volume's node is lost.
     pub async fn promote_volume(
         &self,
         volume: &VolumeId,
@@ -51,7 +51,7 @@ impl Client {
         self.call("POST", &path, None).await
     }
 
-    /// Asks for the data of a volume. The input is to be kept until the end.
+    /// Starts exporting a volume's data. The caller must keep the input until the operation ends.
     pub async fn export_volume(
         &self,
         volume: &VolumeId,
@@ -60,7 +60,7 @@ impl Client {
         self.transfer(routes::VOLUME_EXPORT, volume, target).await
     }
 
-    /// Offers data for a volume: pieces of input and the end of it follow.
+    /// Starts importing data into a volume. The caller then sends input chunks and the end of input.
     pub async fn import_volume(
         &self,
         volume: &VolumeId,
@@ -69,7 +69,7 @@ impl Client {
         self.transfer(routes::VOLUME_IMPORT, volume, target).await
     }
 
-    /// Moves a volume with what uses it. Dropping the answer before its end gives the move up.
+    /// Moves a volume and the replicas that use it. Dropping the response early cancels the move.
     pub async fn move_volume(
         &self,
         volume: &VolumeId,

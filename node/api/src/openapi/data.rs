@@ -17,88 +17,88 @@ operation! {
 }
 
 operation! {
-    /// Begins an empty volume on a node: the one that is asked unless another is named. One that is
-    /// there already is answered with. `force` begins anew although a node that does not answer has
-    /// data, which does not count from then on.
+    /// Creates an empty volume on the named node, by default the answering node. If the volume exists, returns it. With
+    /// `force`, creates an empty volume even if an unreachable node has data; that data is no longer used.
     create_volume: post VOLUME in "volumes",
     params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
     => VolumeCreated
 }
 
 operation! {
-    /// Deletes the data of a volume that no service names.
+    /// Deletes the data of a volume that no service references.
     remove_volume: delete VOLUME in "volumes",
     params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
     => VolumeRemoval
 }
 
 operation! {
-    /// Sends the data of a volume as a tar archive, in frames as those of a command: 7 a piece of the
-    /// archive; 5 a ping; 8 a note; 9 the end (0); or 10 why it is not whole (ErrorBody). The request
-    /// stays open until then.
+    /// Exports a volume as a tar archive. The response uses exec frames: 7 a chunk of the archive; 5 a ping; 8 a note;
+    /// and last 9 success (0) or 10 an error (ErrorBody), in which case the archive is incomplete. The request must
+    /// stay open until the last frame.
     export_volume: post VOLUME_EXPORT in "volumes",
     params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
     => String "application/vnd.dunlin.exec"
 }
 
 operation! {
-    /// Takes a tar archive as the data of a volume, in frames as those of a command: 2 a piece of the
-    /// archive; 5 a ping, every 3 s; 3 the end. The answer's frames: 5 a ping; 9 the end (0), when the
-    /// data counts; or 10 why nothing was changed (ErrorBody). The request stays open until then.
+    /// Imports a tar archive as the data of a volume. The request uses exec frames: 2 a chunk of the archive; 5 a ping,
+    /// every 3 s; 3 the end. Response frames: 5 a ping; and last 9 success (0), once the data is in effect, or 10 an
+    /// error (ErrorBody), in which case nothing has changed. The request must stay open until the last frame.
     import_volume: post VOLUME_IMPORT in "volumes",
     params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
     => String "application/vnd.dunlin.exec"
 }
 
 operation! {
-    /// Brings a volume to another node, with the services that use it and all their volumes. They stand still for
-    /// seconds. The answer's frames are as those of a command: 5 a ping; 8 a note; 7 what has moved (VolumeMoved); 9
-    /// the end (0); or 10 why all is as it was (ErrorBody). The request stays open until then; ending it earlier gives
-    /// the move up.
+    /// Moves a volume to another node, with the services that use it and all their volumes. The services pause for a
+    /// few seconds. The response uses exec frames: 5 a ping; 8 a note; 7 the result (VolumeMoved); and last 9 success
+    /// (0) or 10 an error (ErrorBody), in which case nothing has changed. The request must stay open until the last
+    /// frame; ending it earlier cancels the move.
     move_volume: post VOLUME_MOVE in "volumes",
     params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeMove)
     => String "application/vnd.dunlin.exec"
 }
 
 operation! {
-    /// Goes on with a copy of a volume whose node is lost: the newest, or that of the node named. The same happens to
-    /// all volumes of that node that its services need. With `force` also when the node answers.
+    /// Promotes a copy of a volume after its node is lost: the newest copy, or the one on the named node. All other
+    /// volumes of the lost node that the volume's services need are promoted too. With `force`, promotes even if the
+    /// node is reachable.
     promote_volume: post VOLUME_PROMOTE in "volumes",
     params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), VolumeTarget)
     => VolumePromoted
 }
 
 operation! {
-    /// Saves the data of a volume as it is at one moment, in frames as those of a command: 5 a ping; 8 a note; 7 the
-    /// Backup in JSON; 9 the end (0); or 10 why there is none (ErrorBody).
+    /// Backs up a point-in-time state of a volume. The response uses exec frames: 5 a ping; 8 a note; 7 the Backup in
+    /// JSON; and last 9 success (0) or 10 an error (ErrorBody).
     back_up_volume: post VOLUME_BACKUP in "backups",
     params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), BackupOrder)
     => String "application/vnd.dunlin.exec"
 }
 
 operation! {
-    /// Restores a volume or a part of it, in frames as above; 7 is the RestoredVolume. What was there is backed up
-    /// before. Refused while a replica runs with the volume.
+    /// Restores a volume or a part of it. The response uses the same frames as a backup; 7 is the RestoredVolume. The
+    /// existing data is backed up first. Refused while a replica runs with the volume.
     restore_volume: post VOLUME_RESTORE in "backups",
     params(("namespace" = String, Path, description = "Its namespace"), ("volume" = String, Path, description = "Its name, and @service.slot of one that a replica has for itself"), RestoreOrder)
     => String "application/vnd.dunlin.exec"
 }
 
 operation! {
-    /// Lists backups, as the places with them have them.
+    /// Lists the backups found in the backup targets.
     backups: get BACKUPS in "backups",
     params(BackupQuery)
     => BackupList
 }
 
 operation! {
-    /// Lists the places with backups.
+    /// Lists the backup targets.
     backup_targets: get BACKUP_TARGETS in "backups"
     => BackupTargetList
 }
 
 operation! {
-    /// Adds a place for backups, with a new repository unless there is one.
+    /// Adds a backup target, and creates a repository there unless one exists.
     add_backup_target: put BACKUP_TARGET in "backups",
     params(("target" = String, Path, description = "Its name in the cluster")),
     takes BackupTargetRequest
@@ -106,21 +106,22 @@ operation! {
 }
 
 operation! {
-    /// Forgets a place with backups. What is there stays.
+    /// Removes a backup target from the cluster. Its backups are not deleted.
     remove_backup_target: delete BACKUP_TARGET in "backups",
     params(("target" = String, Path, description = "Its name in the cluster"))
     => ChangeResponse
 }
 
 operation! {
-    /// Checks a place with backups, in frames as above; 7 is the BackupChecked.
+    /// Checks a backup target. The response uses the same frames as a backup; 7 is the BackupChecked.
     check_backup_target: post BACKUP_CHECK in "backups",
     params(("target" = String, Path, description = "Its name in the cluster"), BackupCheck)
     => String "application/vnd.dunlin.exec"
 }
 
 operation! {
-    /// Takes up where a lost cluster has ended, in frames as above; 7 is the Recovered. What there is already stays.
+    /// Recovers a lost cluster from a backup target. The response uses the same frames as a backup; 7 is the Recovered.
+    /// Objects that already exist are kept.
     recover: post BACKUP_RECOVERY in "backups",
     params(("target" = String, Path, description = "Its name in the cluster"))
     => String "application/vnd.dunlin.exec"

@@ -32,8 +32,7 @@ operation! {
 }
 
 operation! {
-    /// Says which content the tags of images mean to services of a namespace: on the node that answers, or in
-    /// their registries.
+    /// Resolves image tags to digests for services of a namespace, on the answering node or in the registries.
     images: post IMAGES in "images",
     params(("namespace" = String, Path, description = "The namespace whose logins are used")),
     takes ImagesRequest
@@ -41,17 +40,17 @@ operation! {
 }
 
 operation! {
-    /// Gives the engine of the node that answers an image, in frames as those of a command: 2 a piece of its
-    /// archive; 5 a ping, every 3 s; 3 the end. The answer's frames: 5 a ping; 9 the end (0), when the image is
-    /// there; or 10 why it is not (ErrorBody). Tags that the archive names are not taken over.
+    /// Loads an image into the engine of the answering node. The request uses exec frames: 2 a chunk of the archive; 5
+    /// a ping, every 3 s; 3 the end. Response frames: 5 a ping; and last 9 success (0), once the image is loaded, or 10
+    /// an error (ErrorBody). Tags in the archive are ignored.
     load_image: post IMAGE_ARCHIVE in "images",
     params(("namespace" = String, Path, description = "The namespace whose services use it"))
     => String "application/vnd.dunlin.exec"
 }
 
 operation! {
-    /// Says how many layers of an image the engine of the node that answers has. An archive of the image may lack
-    /// these.
+    /// Counts the layers of an image that the answering node's engine already has. An archive of the image may omit
+    /// them.
     image_layers: post IMAGE_LAYERS in "images",
     params(("namespace" = String, Path, description = "The namespace whose services use it")),
     takes LayersRequest
@@ -65,14 +64,14 @@ operation! {
 }
 
 operation! {
-    /// Removes images on all nodes that Dunlin brought and that nothing needs. Returns them.
+    /// Removes unused images that Dunlin pulled or loaded, on all nodes, and returns them.
     prune_images: post STORED_IMAGES in "images",
     takes PruneImages
     => StoredImageList
 }
 
 operation! {
-    /// Asks a registry whether a login opens it, and stores nothing.
+    /// Checks a login against a registry without storing it.
     check_login: post LOGIN_CHECK in "images",
     params(("namespace" = String, Path, description = "The namespace that the login is for")),
     takes LoginCheck

@@ -3,8 +3,8 @@
 use crate::*;
 
 operation! {
-    /// Turns a ticket for a person into a certificate for the key of this TLS connection. Also
-    /// answered without a certificate: the ticket's proof is the credential.
+    /// Exchanges a user ticket for a certificate for the key of this TLS connection. Needs no certificate: the ticket's
+    /// proof is the credential.
     redeem: post REDEEM in "nodes",
     takes RedeemRequest
     => Membership
@@ -52,7 +52,7 @@ operation! {
 }
 
 operation! {
-    /// Changes when a node is worked on: it is drained then, and comes back by itself.
+    /// Changes a node's maintenance windows. The node is drained during a window and returns automatically afterwards.
     maintenance: post NODE_MAINTENANCE in "nodes",
     params(("node" = String, Path, description = "The node's id, a unique beginning of it, or its name")),
     takes MaintenanceRequest
@@ -60,7 +60,7 @@ operation! {
 }
 
 operation! {
-    /// Changes what a member may do. It need not join again.
+    /// Changes a member's role. The member need not join again.
     role: post NODE_ROLE in "nodes",
     params(("node" = String, Path, description = "The node's id, a unique beginning of it, or its name")),
     takes RoleRequest
@@ -81,34 +81,34 @@ operation! {
 }
 
 operation! {
-    /// Says which replicas would be moved so that nodes are evenly used, and whether they are.
+    /// Returns the moves that would balance the nodes, and whether rebalancing is active.
     rebalance_plan: get REBALANCE in "nodes"
     => RebalancePlan
 }
 
 operation! {
-    /// Has replicas moved so that nodes are evenly used, or says whether they move by themselves.
+    /// Rebalances replicas now, or turns automatic rebalancing on or off.
     rebalance: post REBALANCE in "nodes",
     takes RebalanceRequest
     => ChangeResponse
 }
 
 operation! {
-    /// Lists receivers of alerts, and what is wrong now. The address of a receiver is the content of the secret
-    /// `alert.NAME`, in the namespace that it hears of, or in `dunlin-alerts` for everything.
+    /// Lists alert receivers and open alerts. A receiver's address is stored in the secret `alert.NAME`, in the
+    /// namespace that the receiver watches, or in `dunlin-alerts` for all alerts.
     alerts: get ALERTS in "alerts"
     => AlertList
 }
 
 operation! {
-    /// Sends a message to a receiver, to see whether it arrives.
+    /// Sends a test message to a receiver.
     test_alert: post ALERT_TEST in "alerts",
     params(("namespace" = String, Path, description = "The namespace of its secret"), ("name" = String, Path, description = "Its name"))
     => ChangeResponse
 }
 
 operation! {
-    /// Sends a receiver nothing for a while.
+    /// Silences a receiver for a time.
     silence_alert: post ALERT_SILENCE in "alerts",
     params(("namespace" = String, Path, description = "The namespace of its secret"), ("name" = String, Path, description = "Its name")),
     takes SilenceRequest
@@ -116,15 +116,16 @@ operation! {
 }
 
 operation! {
-    /// Sends a line to a target of logs, to see whether it arrives. The address of a target is the content of the
-    /// secret `logs.NAME`, in the namespace whose logs it gets, or in `dunlin-logs` for those of all.
+    /// Sends a test line to a log target. A target's address is stored in the secret `logs.NAME`, in the namespace that
+    /// it gets logs from, or in `dunlin-logs` for all namespaces.
     test_log_target: post LOG_TARGET_TEST in "alerts",
     params(("namespace" = String, Path, description = "The namespace of its secret"), ("name" = String, Path, description = "Its name"))
     => ChangeResponse
 }
 
 operation! {
-    /// What this node counts, for Prometheus. Of services only those whose namespaces the caller may read.
+    /// Returns this node's metrics for Prometheus. Service metrics are limited to the namespaces that the caller may
+    /// read.
     metrics: get METRICS in "nodes"
     => String "text/plain"
 }
@@ -137,14 +138,14 @@ operation! {
 }
 
 operation! {
-    /// Where the node belongs, and what became of its last attempt to belong elsewhere.
+    /// Returns the node's cluster and the result of its last attempt to join another.
     join_status: get JOIN in "nodes"
     => JoinStatus
 }
 
 operation! {
-    /// The node goes over to the cluster of a ticket. Refused where it has services, secrets or configs, or
-    /// knows other nodes. When that cluster does not let it in, it goes back.
+    /// Moves the node to the ticket's cluster. Refused if the node has services, secrets or configs, or knows other
+    /// nodes. If that cluster does not admit the node, it returns to its previous cluster.
     join: post JOIN in "nodes",
     takes JoinRequest
     => ChangeResponse
@@ -157,8 +158,8 @@ operation! {
 }
 
 operation! {
-    /// The node hands over what others can run and takes nothing new, until its daemon starts again. It answers
-    /// at once.
+    /// Hands over the replicas that other nodes can run, and accepts no new ones until the daemon restarts. Responds
+    /// immediately.
     pause: post PAUSE in "nodes"
     => ChangeResponse
 }
@@ -170,7 +171,7 @@ operation! {
 }
 
 operation! {
-    /// What nodes saw happen, all of them, in the order of time: one record per line.
+    /// Streams the events of all nodes in time order, one record per line.
     events: get EVENTS in "nodes",
     params(EventQuery)
     => EventRecord "application/x-ndjson"

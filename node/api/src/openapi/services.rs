@@ -5,20 +5,20 @@ use dunlin_model::Quota;
 use crate::*;
 
 operation! {
-    /// Brings back what was removed: services for seven days, secrets, configs and data for one.
+    /// Restores removed objects. Services are kept for seven days; secrets, configs and data for one day.
     undo: post UNDO in "services",
     takes UndoRequest
     => Undone
 }
 
 operation! {
-    /// All services, secrets, configs and quotas, with secrets in plain text: for admins.
+    /// Exports all services, secrets, configs and quotas, with secrets in plain text. For admins only.
     state: get STATE in "services"
     => SavedState
 }
 
 operation! {
-    /// Takes over services, secrets, configs and quotas that are not there.
+    /// Imports the services, secrets, configs and quotas that do not exist yet.
     import_state: post STATE in "services",
     takes SavedState
     => StateImported
@@ -32,13 +32,13 @@ operation! {
 }
 
 operation! {
-    /// Lists all namespaces with the resources that their services want, and their quotas.
+    /// Lists all namespaces with their quotas and the resources that their services request.
     namespaces: get NAMESPACES in "services"
     => NamespaceList
 }
 
 operation! {
-    /// Bounds what the services of a namespace may reserve together; an empty quota bounds nothing.
+    /// Limits the total resources that a namespace's services may reserve. An empty quota means no limit.
     quota: put QUOTA in "services",
     params(("name" = String, Path, description = "The namespace")),
     takes Quota
@@ -53,14 +53,14 @@ operation! {
 }
 
 operation! {
-    /// Says what a deploy would do and where replicas would go, and changes nothing.
+    /// Returns the changes and placements that a deploy would make, without applying them.
     plan: post PLAN in "services",
     takes DeployRequest
     => DeployPlan
 }
 
-/// Deploys a Compose file: the body is a tar archive of it and of the files that it names. An open question is answered
-/// with its choices, and faults with their places in the file.
+/// Deploys a Compose file. The body is a tar archive of the file and the files that it references. An error lists the
+/// choices if the user must decide something, and the positions of any errors in the file.
 #[utoipa::path(
     post,
     path = routes::PROJECTS,
@@ -162,7 +162,7 @@ operation! {
 }
 
 operation! {
-    /// Ends a run of a job, or keeps it from beginning.
+    /// Stops a run of a job, or prevents it from starting.
     cancel_run: delete SERVICE_RUN in "services",
     params(("namespace" = String, Path, description = "Namespace of the job"), ("name" = String, Path, description = "Name of the job"), ("run" = String, Path, description = "Name of the run"))
     => ChangeResponse
@@ -176,19 +176,18 @@ operation! {
 }
 
 operation! {
-    /// What the replicas of a service wrote: one record per line.
+    /// Streams the logs of a service's replicas, one record per line.
     logs: get SERVICE_LOGS in "services",
     params(("namespace" = String, Path, description = "Namespace of the service"), ("name" = String, Path, description = "Name of the service"), LogQuery)
     => LogRecord "application/x-ndjson"
 }
 
 operation! {
-    /// Runs a command beside a replica. Both bodies are streams of frames at the same time: a byte
-    /// for the kind, four for the length (big-endian), the content. To the command: 1 what to run
-    /// (ExecStart), first; 2 input; 3 the end of input; 4 a new size of the terminal (TerminalSize);
-    /// 5 a ping, every 3 s. From it: 6 where it runs (ExecStarted), first; 7 standard output;
-    /// 8 standard error; 5 a ping; 9 the exit code (four bytes), last; or 10 why there is none
-    /// (ErrorBody). Closing the connection ends the command.
+    /// Runs a command in a replica's environment. Request and response are concurrent streams of frames: one byte for
+    /// the type, four for the length (big-endian), then the content. Request frames: 1 the command (ExecStart), first;
+    /// 2 input; 3 the end of input; 4 a new terminal size (TerminalSize); 5 a ping, every 3 s. Response frames: 6 the
+    /// replica (ExecStarted), first; 7 standard output; 8 standard error; 5 a ping; and last 9 the exit code (four
+    /// bytes) or 10 an error (ErrorBody). Closing the connection ends the command.
     exec: post SERVICE_EXEC in "services",
     params(("namespace" = String, Path, description = "Namespace of the service"), ("name" = String, Path, description = "Name of the service")),
     takes ExecStart
@@ -210,14 +209,14 @@ operation! {
 }
 
 operation! {
-    /// Where the proxies and the DNS server of this node lead now.
+    /// Lists the current targets of this node's proxies and DNS server.
     routing: get ROUTES in "services",
     params(RouteQuery)
     => RouteList
 }
 
 operation! {
-    /// Returns services, nodes, volumes, secrets and configs as they are at one moment: what a deploy is decided on.
+    /// Returns a consistent snapshot of services, nodes, volumes, secrets and configs, from which a deploy is planned.
     snapshot: get SNAPSHOT in "services",
     params(SnapshotQuery)
     => Snapshot

@@ -1,22 +1,22 @@
-//! The X.509 envelope (RFC 5280, RFC 8410): written by hand, because it is always the same but for
-//! a key, an extension and a signature; read by a parser that is made for hostile input.
+//! The X.509 envelope (RFC 5280, RFC 8410). Encoding is written by hand, because only the key, one extension and the
+//! signature vary. Decoding uses a parser built for hostile input.
 
 use dunlin_trust::{PublicKey, SecretKey};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::NotOurs;
 
-/// The algorithm identifier of ed25519, whole: `1.3.101.112`.
+/// The complete algorithm identifier of ed25519: `1.3.101.112`.
 const ED25519: &[u8] = &[0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70];
 /// The object identifier alone, without tags and lengths.
 const ED25519_ARCS: &[u8] = &[0x2b, 0x65, 0x70];
-/// Of the extension: `2.25` with a UUID (ITU-T X.667), which nobody has to register.
+/// The extension's object identifier: `2.25` with a UUID (ITU-T X.667), which needs no registration.
 const EXTENSION_ARCS: &[u8] = &[
     0x69, 0x82, 0xa8, 0xd7, 0x9c, 0xfb, 0xf7, 0xe2, 0xc6, 0xd4, 0x87, 0xaf, 0xd1, 0xe3, 0x91, 0xbb,
     0xf5, 0xe1, 0x8d, 0x53,
 ];
-/// From the first instant that the format knows until "no well-defined end" (RFC 5280, 4.1.2.5):
-/// the dates that count are those of the chain.
+/// Validity runs from the Unix epoch to "no well-defined end" (RFC 5280, 4.1.2.5), because only the chain's dates are
+/// checked.
 const SINCE: &[u8] = b"700101000000Z";
 const UNTIL: &[u8] = b"99991231235959Z";
 
@@ -48,7 +48,7 @@ pub(super) fn certificate(key: &SecretKey, extension: &[u8]) -> Vec<u8> {
         &[
             // Version 3.
             &element(0xa0, &[&element(INTEGER, &[&[2]])]),
-            // Serial numbers are for authorities.
+            // Serial numbers matter only to certificate authorities.
             &element(INTEGER, &[&[1]]),
             ED25519,
             &name,
@@ -112,7 +112,7 @@ fn content(bytes: &[u8]) -> Option<&[u8]> {
     (rest.len() == length).then_some(rest)
 }
 
-/// A tag, a length, and what is in it. Nothing here is longer than 64 KiB.
+/// Encodes a DER tag, length and content. No element here is longer than 64 KiB.
 fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let mut bytes = vec![tag];

@@ -1,4 +1,4 @@
-//! The envelope, and whom a client trusts.
+//! Tests of the X.509 envelope and of the client's check of the server.
 
 use dunlin_trust::{Certificate, Credential, Founding, issue_role};
 
@@ -93,7 +93,7 @@ fn damaged_certificates_are_refused_and_never_panic() {
     for at in 0..whole.len() {
         let mut bytes = whole.clone();
         bytes[at] ^= 0x81;
-        // Whatever can still be read is not believed: a key or a chain has changed.
+        // A certificate that still parses would not be trusted, because its key or chain has changed.
         let _read_or_not = Presented::read(&CertificateDer::from(bytes));
     }
     let long = vec![0x30; MAX_PRESENTED + 1];

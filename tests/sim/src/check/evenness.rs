@@ -1,4 +1,4 @@
-//! Replicas that are to be even over the zones of their hosts, counted by what truly runs.
+//! Checks that replicas are spread evenly over zones, counting the replicas that really run.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use super::rest::is_active;
 use crate::node::Host;
 use crate::world::Simulation;
 
-/// By how many replicas zones may differ, where a service says so.
+/// The allowed difference in replicas between zones, if the service sets one.
 fn max_skew(service: &Service) -> Option<u32> {
     let mut rules = service.spec.placement.spread.iter();
     rules.find(|rule| rule.key == "node.labels.zone")?.max_skew
 }
 
-/// Slots of a service that run, by zone; zones in which no host takes anything are left out.
+/// The running slots of a service, by zone. Omits zones without an active host.
 fn zones(world: &Simulation, key: &ServiceKey) -> BTreeMap<String, Vec<Slot>> {
     let mut zones: BTreeMap<String, Vec<Slot>> = BTreeMap::new();
     for host in world.hosts.iter().filter(|h| is_active(world, h)) {
@@ -30,7 +30,7 @@ fn zones(world: &Simulation, key: &ServiceKey) -> BTreeMap<String, Vec<Slot>> {
     zones
 }
 
-/// Whether one more replica on a host would be even enough.
+/// Whether one more replica on a host would stay within the allowed skew.
 pub(super) fn allows(world: &Simulation, host: &Host, service: &Service, key: &ServiceKey) -> bool {
     let Some(max) = max_skew(service) else {
         return true;
@@ -41,8 +41,8 @@ pub(super) fn allows(world: &Simulation, host: &Host, service: &Service, key: &S
     here < fewest + max as usize
 }
 
-/// Services that are less even than they ask for. Only where no host comes or goes: replicas that
-/// run are not moved for this.
+/// Services that exceed their allowed skew. Applies only if no host joins or leaves, because running replicas are not
+/// moved to fix skew.
 pub(super) fn uneven(world: &Simulation) -> Vec<String> {
     let engine = world.hosts.iter().find_map(|h| h.engine.as_ref());
     let Some(engine) = engine.filter(|_| world.watch.spreads) else {

@@ -1,5 +1,5 @@
-//! Hooks: nothing gets a revision before the hook that comes first has succeeded, and the one that
-//! comes last waits for all of it.
+//! Checks hooks: no replica gets a revision before the pre-deploy hook has succeeded, and the post-deploy hook waits
+//! for all replicas.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ pub(crate) fn start_is_in_turn(world: &mut Simulation, host: usize, workload: &W
                 };
                 !world.watch.proven.contains(&(slot, revision.clone()))
             });
-            // Whoever takes over from a node that has died need not prove again what others have.
+            // A node that takes over from a dead node need not prove again the slots that were already proven.
             let unproven = unproven.filter(|_| world.watch.gentle);
             unproven.map(|index| format!("n{host} starts {slot} before slot {index} is proven"))
         }
@@ -51,7 +51,7 @@ pub(crate) fn start_is_in_turn(world: &mut Simulation, host: usize, workload: &W
     broken.into_iter().for_each(|b| world.violation(b));
 }
 
-/// Whether the hook before this revision has truly ended well, in the only round there is.
+/// Whether this revision's pre-deploy hook really succeeded in round 0, the only round here.
 fn has_passed(world: &Simulation, service: &ServiceKey, revision: &str) -> bool {
     let run = RunId::Pre(revision.to_owned(), 0);
     run.service(service).is_some_and(|service| {
@@ -63,13 +63,13 @@ fn has_passed(world: &Simulation, service: &ServiceKey, revision: &str) -> bool 
     })
 }
 
-/// The least that anybody has asked for: whoever lets the last hook start may not know of more.
+/// The smallest scale ever requested. The node that starts the post-deploy hook may not know of a larger one.
 fn least_scale(world: &Simulation, service: &ServiceKey) -> u32 {
     let scales = world.ops.scales.get(service);
     scales.map_or(1, |writes| writes.least())
 }
 
-/// Whether a deploy is held, as its hook has failed: nothing has to run then.
+/// Whether a deploy is held because its hook failed. No replica has to run then.
 pub(super) fn is_held(service: &Service) -> bool {
     let result = service.pre_hook().and_then(|hook| {
         let run = service.jobs.runs.get(&hook)?;
@@ -78,8 +78,8 @@ pub(super) fn is_held(service: &Service) -> bool {
     result.is_some_and(|outcome| outcome != Outcome::Succeeded)
 }
 
-/// At rest the hooks of what runs have ended, and where nothing went wrong, no deploy is held
-/// although its hook has succeeded.
+/// Once the cluster has settled, the hooks of running services have ended. In a run without faults, no deploy is held
+/// after its hook succeeded.
 pub(super) fn hooks_have_ended(
     world: &Simulation,
     key: &ServiceKey,

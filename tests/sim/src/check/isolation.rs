@@ -1,26 +1,26 @@
-//! Nodes that are cut off: what they have to stop, and that they stop nothing else for it.
+//! Checks that isolated nodes stop the replicas that they must stop, and no others.
 
 use dunlin_state::model::SlotId;
 
 use super::SECOND;
 use crate::world::Simulation;
 
-/// Until a node believes that others are gone, and what it stops then has drained and ended.
+/// Time for a node to mark its peers down, and then to drain and stop its replicas.
 const SLACK: u64 = 6 * SECOND;
 
-/// For so long a node may act on having been cut off.
+/// How long after being isolated a node may still act on it.
 const AFTERMATH: u64 = 5 * SECOND;
 
 /// Since when a host has reached fewer than half of the others.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Cut {
-    /// Since when it reaches fewer than half of them in any direction.
+    /// Since when the host has had a link, in either direction, to fewer than half of the hosts.
     surely: Option<u64>,
-    /// When it last reached fewer than half of them both ways.
+    /// When the host last had two-way links to fewer than half of the hosts.
     maybe: Option<u64>,
 }
 
-/// Looks who is cut off, and whether what runs there still may.
+/// Finds isolated hosts and checks that their replicas are still allowed to run.
 pub(super) fn isolation(world: &mut Simulation) {
     let hosts = world.hosts.len();
     for host in 0..hosts {
@@ -35,7 +35,7 @@ pub(super) fn isolation(world: &mut Simulation) {
         let (any, both) = (any.count() * 2 < hosts, both.count() * 2 < hosts);
         let now = world.now;
         let cut = world.watch.cuts.entry(host).or_default();
-        // A daemon that starts anew counts from there.
+        // A restarted daemon counts from its start.
         let began = world.hosts[host].started_at;
         cut.surely = any.then(|| cut.surely.unwrap_or(now).max(began));
         cut.maybe = if both { Some(now) } else { cut.maybe };

@@ -1,4 +1,4 @@
-//! Runs of jobs: each part of them is done once, and what is recorded as done was done.
+//! Checks job runs: each part runs to success once, and every recorded success really happened.
 
 use dunlin_core::io::{RuntimeEvent, Workload, WorkloadId};
 use dunlin_state::desired::{Outcome, Service};
@@ -8,7 +8,7 @@ use super::hooks::hooks_have_ended;
 
 use crate::world::{SECOND, Simulation};
 
-/// A scheduled job has begun its latest run after so many microseconds.
+/// Microseconds within which a scheduled job must have started its latest run.
 const BEGUN: u64 = 30 * SECOND;
 
 /// Records the outputs of a job part that ended successfully.
@@ -27,8 +27,8 @@ pub(crate) fn ended(world: &mut Simulation, id: &WorkloadId, event: &RuntimeEven
     world.watch.outputs.extend(words);
 }
 
-/// What waited for jobs starts with all outputs of one of their runs, and with nothing that no
-/// part of it wrote.
+/// A replica that waited for a job must start with all outputs of one run, and with no output that the job did not
+/// write.
 pub(crate) fn start_has_its_outputs(world: &mut Simulation, host: usize, workload: &Workload) {
     let mut wrong = Vec::new();
     for dependency in &workload.spec.depends_on {
@@ -53,8 +53,8 @@ pub(crate) fn start_has_its_outputs(world: &mut Simulation, host: usize, workloa
     wrong.into_iter().for_each(|w| world.violation(w));
 }
 
-/// A part of a run starts: not when it is done, as far as this node has heard; and where nothing
-/// goes wrong, not when it is truly done.
+/// A job part must not start if this node knows that it is done. In a run without faults, it must not start if it
+/// really is done.
 pub(crate) fn start_is_no_repetition(world: &mut Simulation, host: usize, id: &WorkloadId) {
     let Some((job, run)) = RunId::of_service(&id.slot.service) else {
         return;
@@ -75,7 +75,7 @@ pub(crate) fn start_is_no_repetition(world: &mut Simulation, host: usize, id: &W
     }
 }
 
-/// At rest every job has had its run, and nothing is recorded that did not happen.
+/// Once the cluster has settled, every job has run, and every record is true.
 pub(super) fn runs_have_ended(world: &Simulation) -> Vec<String> {
     let mut wrong = Vec::new();
     for host in &world.hosts {
@@ -107,7 +107,7 @@ fn has_ended(service: &Service, run: &RunId) -> bool {
     state.is_some_and(|run| run.result.is_some())
 }
 
-/// What a node has recorded of a job or of hooks, and did not happen.
+/// Lists a node's records of job or hook runs that did not really happen.
 fn untrue_records(
     world: &Simulation,
     host: usize,

@@ -1,8 +1,7 @@
-//! Replicas that are moved to even out hosts: never twice for the same reason, never back, one of a
-//! service at a time; and what is even in the end.
+//! Checks rebalancing: a replica never moves twice for the same reason and never moves back, a service moves one
+//! replica at a time, and hosts end up balanced.
 //!
-//! That a replica which is moved is not missed, and that its new host may run it, are rules of all
-//! replicas.
+//! The general replica checks already verify that a move leaves no gap and that the new host may run the replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,18 +12,18 @@ use crate::node::Host;
 use crate::workload::Variety;
 use crate::world::{SECOND, Simulation};
 
-/// A replica that has moved by itself stays for so long, by the clocks of hosts that keep time.
+/// How long a replica must stay after an automatic move, on hosts with accurate clocks.
 const RESTS: u64 = 600 * SECOND;
 
-/// From a node's taking a slot to the start of its replica, at most, where nothing goes wrong.
+/// Maximum time from claiming a slot to starting its replica, in a run without faults.
 const TO_START: u64 = 5 * SECOND;
 
-/// Of moves that nobody has asked for, so many are made in three quarters of the pace of one. Two hosts
-/// may decide before they hear of each other.
+/// At most this many automatic moves may happen within three quarters of the interval between moves. Two hosts may each
+/// decide before they learn of the other's move.
 const AT_A_TIME: (usize, u64) = (2, 15 * SECOND);
 
-/// By so much the old host has to be fuller, as a share of what it has: a little less than daemons ask
-/// for, since others may decide at the same time.
+/// How much fuller the old host must be, as a share of its capacity. This is slightly below the daemons' threshold,
+/// because other nodes may decide at the same time.
 const LEAST_GAIN: f64 = 0.08;
 
 #[derive(Debug, Default)]
@@ -52,7 +51,7 @@ pub(super) fn is_moved_from(
     from == Some(world.hosts[holder].id)
 }
 
-/// A replica starts; if it is one that was moved, it should have been.
+/// Checks, when a moved replica starts, that the move was justified.
 pub(crate) fn move_is_worth_it(world: &mut Simulation, host: usize, id: &WorkloadId) {
     let now = world.now;
     let taken = match id.attempt {
@@ -82,7 +81,7 @@ pub(crate) fn move_is_worth_it(world: &mut Simulation, host: usize, id: &Workloa
     }
     let last = left.last().map(|(_, at)| *at);
     left.push((from, now));
-    // Three requests and, long after the last of them, one by itself.
+    // Allows three requested moves and, long after the last, one automatic move.
     if left.len() > 4 {
         broken.push(format!("is moved for the {}th time", left.len()));
     }
@@ -109,7 +108,7 @@ pub(crate) fn move_is_worth_it(world: &mut Simulation, host: usize, id: &Workloa
     }
 }
 
-/// Replicas of a service on a host, but for one slot.
+/// Counts a service's replicas on a host, excluding one slot.
 fn others_there(host: &Host, slot: Option<&SlotId>, service: &ServiceKey) -> usize {
     let register = host.engine.as_ref().and_then(|e| e.register(host.id));
     let claims = register.into_iter().flat_map(|r| &r.report.claims);
@@ -117,15 +116,15 @@ fn others_there(host: &Host, slot: Option<&SlotId>, service: &ServiceKey) -> usi
     claims.filter(other).count()
 }
 
-/// Whether one replica less here and one more there is a gain: of a service that has two more here, or
-/// of a host that is much fuller. The replica itself is claimed on both.
+/// Whether the move improves the balance: the old host had two more replicas of the service, or is much fuller. Both
+/// hosts claim the moving replica.
 fn is_worth_it(world: &Simulation, from: usize, to: usize, service: &ServiceKey) -> bool {
     let count = |host: usize| others_there(&world.hosts[host], None, service);
     let crowded = count(from) > count(to);
     crowded || full(&world.hosts[from]) >= full(&world.hosts[to]) + LEAST_GAIN
 }
 
-/// What of a host is taken: of its eight cores, or of room for sixteen replicas.
+/// A host's utilisation: the larger share of its eight cores or of its capacity of sixteen replicas.
 fn full(host: &Host) -> f64 {
     let register = host.engine.as_ref().and_then(|e| e.register(host.id));
     let claims = register.into_iter().flat_map(|r| &r.report.claims);
@@ -135,18 +134,18 @@ fn full(host: &Host) -> f64 {
     f64::max(cpu / 8_000.0, count / 16.0)
 }
 
-/// Whether the new host has more replicas of the service than the old one keeps. Services that are
-/// spread over zones may want that.
+/// Whether the new host has more replicas of the service than the old host keeps. That is allowed for services spread
+/// over zones.
 fn crowds(world: &Simulation, from: usize, to: usize, service: &ServiceKey) -> bool {
     let engine = world.hosts[to].engine.as_ref();
     let known = engine.and_then(|e| e.desired().services.get(service));
     let spread = known.is_some_and(|s| !s.spec.placement.spread.is_empty());
     let count = |host: usize| others_there(&world.hosts[host], None, service);
-    // The replica itself is claimed on both.
+    // Both hosts claim the moving replica.
     !spread && world.watch.gentle && count(to) > count(from)
 }
 
-/// Other slots of the service that have two hosts because they are moved.
+/// Counts the service's other slots that two hosts claim because a move is in progress.
 fn on_their_way(world: &Simulation, slot: &SlotId) -> usize {
     let mut slots = BTreeSet::new();
     for host in &world.hosts {
@@ -165,8 +164,8 @@ fn on_their_way(world: &Simulation, slot: &SlotId) -> usize {
     slots.len()
 }
 
-/// Services of which one host has two replicas more than another, where all fit everywhere and there
-/// was time for it.
+/// Services with two more replicas on one host than on another, although every replica fits everywhere and rebalancing
+/// had enough time.
 pub(super) fn uneven(world: &Simulation) -> Vec<String> {
     let slow = world.watch.gentle && world.ops.variety == Variety::Plain;
     let engine = world.hosts.iter().find_map(|h| h.engine.as_ref());

@@ -1,4 +1,4 @@
-//! Nothing is started before what it depends on was there.
+//! Checks that no replica starts before its dependencies are met.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,7 @@ pub(super) fn note_ready(readied: &mut BTreeSet<ServiceKey>, report: &NodeReport
     }
 }
 
-/// No start comes before each dependency was there once. When they fail later, nothing of it
-/// matters any more.
+/// Each dependency must have been met once before the start. A dependency that fails later does not matter.
 pub(crate) fn start_is_in_order(world: &mut Simulation, host: usize, workload: &Workload) {
     let watch = &world.watch;
     let was_there = |service: &ServiceKey, condition: Condition| match condition {

@@ -1,5 +1,4 @@
-//! Where replicas are started: conditions of their services, judged against the hosts themselves
-//! and in other words than the daemon's.
+//! Checks placement rules against the real hosts, with an implementation independent of the daemon's.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +13,13 @@ use crate::node::Host;
 use crate::workload::SMALL_NUMBERS;
 use crate::world::Simulation;
 
-/// A slot is started here for the first time under its claim: may it?
+/// Checks that this host may run the slot, on the first start under a claim.
 pub(crate) fn start_is_allowed(world: &mut Simulation, host: usize, workload: &Workload) {
     let id = &workload.id;
     if id.attempt > 0 {
         return;
     }
-    // An update starts anew what was awarded long ago, when other nodes held other things.
+    // An update restarts a slot that was awarded long ago, when the other nodes held different replicas.
     let award = (id.slot.clone(), id.epoch, host);
     let fresh = world.watch.awards.insert(award);
     let mut broken = Vec::new();
@@ -48,7 +47,8 @@ pub(super) fn matches(host: &Host, spec: &ServiceSpec) -> bool {
     constraints.iter().all(|c| holds(host, c))
 }
 
-/// Knows what simulated people ask for; anything else does not hold, which somebody will notice.
+/// Evaluates only the constraints that the simulation uses. Any other constraint is false, so that it causes a
+/// violation.
 fn holds(host: &Host, constraint: &Constraint) -> bool {
     let value = constraint.value();
     match (constraint.key(), constraint.op()) {
@@ -67,8 +67,8 @@ fn holds(host: &Host, constraint: &Constraint) -> bool {
     }
 }
 
-/// At most so many replicas of the service, this one included. Slots beyond the scale that the node
-/// knows of are about to stop.
+/// Checks `max_per_node`, counting this replica. Slots beyond the scale that the node knows are about to stop and do
+/// not count.
 fn crowd(host: &Host, workload: &Workload) -> Option<String> {
     let max = workload.spec.placement.max_per_node? as usize;
     let service = &workload.id.slot.service;
@@ -86,15 +86,15 @@ fn held(host: &Host, of: impl Fn(&ServiceKey) -> bool) -> usize {
     staying(host).filter(|c| of(&c.slot.service)).count()
 }
 
-/// A host's claims but those that it is giving up: these are nobody's company any more. What stops
-/// and is not given up starts again in its place.
+/// A host's claims, without those that it is handing over, which placement rules ignore. A replica that stops without
+/// being handed over restarts in place.
 fn staying(host: &Host) -> impl Iterator<Item = &Claim> {
     let register = host.engine.as_ref().and_then(|e| e.register(host.id));
     let claims = register.into_iter().flat_map(|r| &r.report.claims);
     claims.filter(|c| !c.leaving)
 }
 
-/// No service that this one refuses, and none that refuses this one.
+/// Checks anti-affinity in both directions.
 fn company(host: &Host, workload: &Workload) -> Option<String> {
     let me = &workload.id.slot.service;
     let services = &host.engine.as_ref()?.desired().services;
@@ -106,8 +106,8 @@ fn company(host: &Host, workload: &Workload) -> Option<String> {
     Some(format!("{} is there, and they shall not meet", other.slot))
 }
 
-/// Every service that this one follows is there. Only where nothing else moves: what was there at
-/// the award may have left before the start.
+/// Checks that every service in the affinity list is on the host. Valid only if nothing else moves: a service that was
+/// there at the award may have left before the start.
 fn follows(host: &Host, workload: &Workload) -> Option<String> {
     let there = |other: &&ServiceKey| held(host, |service| service == *other) > 0;
     let mut followed = workload.spec.placement.affinity.iter();
@@ -123,7 +123,7 @@ fn ports(host: &Host, workload: &Workload) -> Option<String> {
     Some(format!("port {} is in use", twice.port))
 }
 
-/// A service for every node has one slot on each, and others have numbered ones.
+/// A global service has one slot per node, and a replicated service has numbered slots.
 fn mode(host: &Host, workload: &Workload) -> Option<String> {
     let fits = match (workload.spec.mode, workload.id.slot.slot) {
         (Mode::Global, Slot::Node(node)) => node == host.id,
@@ -133,7 +133,7 @@ fn mode(host: &Host, workload: &Workload) -> Option<String> {
     (!fits).then(|| "the slot is not one of this node".to_owned())
 }
 
-/// Whether a replica joins another one although a node without any could take it.
+/// Whether a replica shares a node with another of its service although a node without one could run it.
 fn could_have_spread(world: &Simulation, host: usize, workload: &Workload) -> bool {
     let service = &workload.id.slot.service;
     let engine = world.hosts[host].engine.as_ref();
@@ -156,7 +156,7 @@ fn could_have_spread(world: &Simulation, host: usize, workload: &Workload) -> bo
     let active = |h: &&Host| rest::availability(world, h) == Availability::Active;
     let up = world.hosts.iter().filter(|h| h.is_up()).filter(active);
     let places = up.clone().filter(|h| matches(h, &known.spec)).count();
-    // With fewer places than replicas, some have to share, and awards to others may be on their way.
+    // With fewer eligible nodes than replicas some must share, and awards to other nodes may still be in flight.
     let mut free = up.filter(|h| held(h, |o| o == service) == 0 && rest::fits(h, known, service));
     wanted as usize <= places && free.next().is_some()
 }

@@ -1,4 +1,5 @@
-//! Data of one project that is on one host, by what truly runs. All of it has room on each.
+//! Checks that a project's data is on one host, based on the replicas that really run. Every host has capacity for a
+//! whole project.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +7,7 @@ use dunlin_state::model::ServiceKey;
 
 use crate::world::Simulation;
 
-/// Where the replicas of each project run.
+/// Checks on which hosts the replicas of each project run.
 pub(crate) fn projects(world: &mut Simulation) {
     let engines = world.hosts.iter().filter_map(|host| host.engine.as_ref());
     let Some(desired) = engines.map(|engine| engine.desired()).next() else {

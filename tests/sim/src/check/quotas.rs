@@ -1,6 +1,5 @@
-//! What the services of a namespace may want together: nothing is accepted beyond it where one change
-//! follows the other, nothing that fits is refused, no replica is stopped for it, and what is over is
-//! reported.
+//! Checks namespace quotas: sequential changes never exceed a quota, a change that fits is never refused, no replica is
+//! stopped because of a quota, and any excess is reported.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use crate::world::Simulation;
 
 const NAMESPACE: &str = "default";
 
-/// What is wanted of everything that a quota bounds, summed in other words than the daemon's.
+/// Requested totals of the resources that a quota limits, summed independently of the daemon's code.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Wanted {
     cpu_millis: u64,
@@ -27,7 +26,7 @@ pub(crate) enum QuotaChange {
     Other,
 }
 
-/// Whether another scale is within all bounds, or less than before.
+/// Whether a new scale is within all limits, or lower than before.
 fn fits(desired: &Desired, before: &Wanted, asked: &QuotaChange) -> bool {
     let QuotaChange::Scale(key, replicas) = asked else {
         return false;
@@ -45,7 +44,7 @@ fn fits(desired: &Desired, before: &Wanted, asked: &QuotaChange) -> bool {
     *replicas <= had || exceeded(desired, &then).is_empty()
 }
 
-/// What all services wanted before each pending change.
+/// The requested totals before each pending change.
 #[derive(Debug, Default)]
 pub(super) struct Asked {
     before: BTreeMap<u64, Wanted>,
@@ -68,7 +67,7 @@ fn wanted(desired: &Desired) -> Wanted {
     sum
 }
 
-/// The bounds that are exceeded, as pairs of what is wanted and what is allowed.
+/// The exceeded limits, as pairs of requested and allowed amounts.
 fn exceeded(desired: &Desired, wanted: &Wanted) -> Vec<(u64, u64)> {
     let Some(quota) = desired.quotas.get(NAMESPACE) else {
         return Vec::new();
@@ -88,7 +87,7 @@ fn is_of_interest(world: &Simulation) -> bool {
     world.ops.variety == Variety::Bounded && world.watch.gentle
 }
 
-/// Records what all services want before a change is proposed.
+/// Records the requested totals before a change is proposed.
 pub(crate) fn quota_before(world: &mut Simulation, host: usize, id: u64) {
     if !is_of_interest(world) {
         return;
@@ -98,8 +97,8 @@ pub(crate) fn quota_before(world: &mut Simulation, host: usize, id: u64) {
     world.watch.quotas.before.insert(id, before);
 }
 
-/// It was accepted or refused. Only where one change follows the other: what is asked for in two places
-/// at once may exceed a quota together.
+/// Checks whether a change was rightly accepted or refused. Valid only for sequential changes: concurrent changes on
+/// two nodes may exceed a quota together.
 pub(crate) fn quota_after(
     world: &mut Simulation,
     host: usize,
@@ -136,7 +135,7 @@ pub(crate) fn quota_after(
     broken.into_iter().for_each(|b| world.violation(b));
 }
 
-/// At rest every daemon says which quota is exceeded, and no service has become smaller for it.
+/// Once the cluster has settled, every daemon reports the exceeded quotas, and no service has shrunk because of them.
 pub(super) fn excess_is_reported(world: &Simulation) -> Vec<String> {
     let mut wrong = Vec::new();
     if world.ops.variety != Variety::Bounded {

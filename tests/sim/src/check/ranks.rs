@@ -1,4 +1,4 @@
-//! Services of a higher priority: whom they may drive out, and that they do where they must.
+//! Checks preemption: which replicas a higher-priority service may preempt, and that it does so when it must.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use dunlin_state::model::{Claim, NodeReport, Preempted, Resources, ServiceKey, S
 use super::rest;
 use crate::world::{SECOND, Simulation};
 
-/// For so long no other replica makes way for the same slot, where nothing dies.
+/// After a preemption, no other replica is preempted for the same slot for this long, in runs where nothing dies.
 const COOL_DOWN: u64 = 60 * SECOND;
 
-/// A host's register has changed: does it end what it may, and no more than it has to?
+/// Checks, after a host's register changed, that the host preempts only allowed replicas and no more than necessary.
 pub(super) fn preemptions(world: &mut Simulation, host: usize) {
     let h = &world.hosts[host];
     let Some(engine) = h.engine.as_ref() else {
@@ -64,7 +64,8 @@ fn outranks(desired: &Desired, first: &ServiceKey, second: &ServiceKey) -> bool 
     priority(first) > priority(second)
 }
 
-/// One that could have stayed, where room was made for a single slot and nothing else was under way.
+/// Preempted replicas that could have stayed. Applies only if capacity was freed for a single slot and no other replica
+/// was leaving.
 fn spared<'a>(
     desired: &'a Desired,
     report: &'a NodeReport,
@@ -89,13 +90,13 @@ fn spared<'a>(
         .map(|victim| victim.slot.clone())
 }
 
-/// Whether a host has said that it ends this replica for something of a higher priority.
+/// Whether a host has announced that it preempts this replica for a higher-priority service.
 pub(super) fn is_preempted(report: &NodeReport, desired: &Desired, slot: &SlotId) -> bool {
     let mut reported = report.preempted.iter().filter(|p| p.slot == *slot);
     reported.any(|p| outranks(desired, &p.by.service, &slot.service))
 }
 
-/// Whether replicas of lower priorities take the room that a waiting slot needs.
+/// Whether lower-priority replicas hold the capacity that a waiting slot needs.
 pub(super) fn could_drive_out(world: &Simulation, service: &Service, key: &ServiceKey) -> bool {
     let mut hosts = world.hosts.iter().filter(|h| rest::is_active(world, h));
     hosts.any(|h| {

@@ -1,4 +1,4 @@
-//! I1 and I7: what is still wrong when the faults have ended.
+//! I1 and I7: the problems that remain after the faults have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::node::Host;
 use crate::workload::{Variety, can_run, is_deaf};
 use crate::world::Simulation;
 
-/// Everything that is still wrong once the cluster is at rest.
+/// Lists all remaining problems. The list is empty once the cluster has settled.
 pub(crate) fn at_rest(world: &Simulation) -> Vec<String> {
     let mut wrong = same_views(world);
     wrong.extend(nothing_lost(world));
@@ -73,7 +73,7 @@ fn same_views(world: &Simulation) -> Vec<String> {
     wrong
 }
 
-/// I7: what was accepted is there, unless a later write of the same aspect replaced it.
+/// I7: every accepted write is present, unless a later write of the same aspect replaced it.
 fn nothing_lost(world: &Simulation) -> Vec<String> {
     let mut wrong = Vec::new();
     for host in &world.hosts {
@@ -91,7 +91,7 @@ fn nothing_lost(world: &Simulation) -> Vec<String> {
         }
         for (service, writes) in &world.ops.images {
             let image = services.get(service).map(|s| s.spec.image.as_str());
-            // A rollback brings back what was replaced.
+            // A rollback restores a replaced value.
             let rolls_back = world.ops.variety == Variety::Rolling;
             let may_be =
                 |image: &str| writes.may_be(image) || (rolls_back && writes.was_asked(image));
@@ -119,7 +119,7 @@ fn nothing_lost(world: &Simulation) -> Vec<String> {
     wrong
 }
 
-/// Where a partition has given a port to two services, every daemon has said so.
+/// If a partition gave one port to two services, every daemon must have reported the conflict.
 fn clashes_are_reported(world: &Simulation) -> Vec<String> {
     let mut wrong = Vec::new();
     for host in &world.hosts {
@@ -145,7 +145,7 @@ fn clashes_are_reported(world: &Simulation) -> Vec<String> {
     wrong
 }
 
-/// I1: every wanted slot runs once, or nobody has room for it; nothing else runs.
+/// I1: every desired slot runs exactly once, unless no node has capacity for it. Nothing else runs.
 fn exactly_once(world: &Simulation) -> Vec<String> {
     let Some(engine) = world.hosts.iter().find_map(|h| h.engine.as_ref()) else {
         return Vec::new();
@@ -160,14 +160,14 @@ fn exactly_once(world: &Simulation) -> Vec<String> {
     let mut wrong = Vec::new();
     for (key, service) in &engine.desired().services {
         if let Some(run) = &service.jobs.run {
-            // How often its parts run is looked at when they start.
+            // How often a job's parts run is checked when they start.
             if run.result.is_none() {
                 running.retain(|slot, _| slot.service != *key);
             }
             continue;
         }
         if super::hooks::is_held(service) {
-            // What there was before goes on, if there was anything.
+            // Replicas of the previous revision, if any, keep running.
             running.retain(|slot, _| slot.service != *key);
             continue;
         }
@@ -175,7 +175,7 @@ fn exactly_once(world: &Simulation) -> Vec<String> {
         for slot in wanted(world, key, service) {
             let hosts = running.remove(&slot).unwrap_or_default();
             let fine = match hosts.as_slice() {
-                // Perhaps beside one from before; how far that may go is looked at elsewhere.
+                // An older replica may run beside this one. The rollout checks limit that.
                 _ if [&service.spec, service.target(slot.slot).1]
                     .iter()
                     .any(|s| is_deaf(&s.image)) =>
@@ -187,7 +187,7 @@ fn exactly_once(world: &Simulation) -> Vec<String> {
                         || !slot_has_room(world, service, &slot)
                             && !could_drive_out(world, service, &slot)
                 }
-                // What answers nobody goes on where nothing better can be started.
+                // An unresponsive replica keeps running if no better one can be started.
                 [only] => {
                     (answering.contains(&slot) || !can_run(&service.target(slot.slot).1.image))
                         && may_stay(world, *only, service, &slot)
@@ -206,7 +206,7 @@ fn exactly_once(world: &Simulation) -> Vec<String> {
     wrong
 }
 
-/// A node that takes nothing new keeps what belongs on every node, and need not have it.
+/// A cordoned node keeps its replica of a global service, but need not have one.
 fn stays_on_cordoned(
     world: &Simulation,
     key: &ServiceKey,
@@ -249,7 +249,7 @@ pub(super) fn is_active(world: &Simulation, host: &Host) -> bool {
     host.is_up() && availability(world, host) == Availability::Active
 }
 
-/// A replica stays on a drained node only while nobody else has room.
+/// A replica stays on a drained node only while no other node has capacity.
 fn may_stay(world: &Simulation, host: usize, service: &Service, slot: &SlotId) -> bool {
     let drained = availability(world, &world.hosts[host]) == Availability::Drained;
     !drained || !has_room(world, service, &slot.service)
@@ -287,7 +287,7 @@ pub(super) fn takes(world: &Simulation, host: &Host, service: &Service, key: &Se
         && super::evenness::allows(world, host, service, key)
 }
 
-/// Judged by what the node itself reports, in fewer words than the daemon does it.
+/// A simplified version of the daemon's fit check, based on the node's own report.
 pub(super) fn fits(host: &Host, service: &Service, key: &ServiceKey) -> bool {
     fits_beside(host, service, key, |_| true)
 }
@@ -330,7 +330,7 @@ pub(super) fn fits_beside(
     matches && room && free && below && !meets && followed
 }
 
-/// I6, the other way round: at rest, every node offers all that answers and nothing else.
+/// The converse of I6: once the cluster has settled, every node routes to exactly the replicas that respond.
 fn routes_are_whole(world: &Simulation) -> Vec<String> {
     let mut truth: BTreeSet<(SlotId, NodeId)> = BTreeSet::new();
     for host in world.hosts.iter().filter(|h| h.is_up()) {

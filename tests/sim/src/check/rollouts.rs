@@ -1,5 +1,5 @@
-//! Rollouts, against the truth: how many answer, how many a bad specification replaces, how far one
-//! that is held reaches, and with what all ends.
+//! Checks rollouts against the ground truth: how many replicas respond, how many a bad specification replaces, how far
+//! a paused rollout or a canary reaches, and the final revision.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::node::Host;
 use crate::workload::{Variety, can_run};
 use crate::world::Simulation;
 
-/// Whether nobody has heard yet that it stops: who has stops its replicas at once.
+/// Whether no node has learned yet that the service is stopped. A node that learns it stops its replicas at once.
 fn is_wanted_by_all(world: &Simulation, key: &ServiceKey) -> bool {
     let mut engines = world.hosts.iter().filter_map(|h| h.engine.as_ref());
     engines.all(|engine| {
@@ -25,10 +25,10 @@ fn is_wanted_by_all(world: &Simulation, key: &ServiceKey) -> bool {
     })
 }
 
-/// Looks at every service that was whole once: no update may take more from it than its policy
-/// allows. Only where nothing else goes wrong.
+/// Checks every service that once had all its replicas: an update may not take down more than its policy allows. Valid
+/// only in runs without faults.
 pub(crate) fn rollouts(world: &mut Simulation) {
-    // Who makes way for others, or has little to do, is away for more than its own updates.
+    // Preemption and autoscaling also take replicas away, not only updates.
     let other = matches!(world.ops.variety, Variety::Ranked | Variety::Following);
     if !world.watch.gentle || other {
         return;
@@ -37,7 +37,7 @@ pub(crate) fn rollouts(world: &mut Simulation) {
         return;
     };
     let answering = answering(world, None);
-    // What answers and is not known to may be replaced as if it did not.
+    // A replica that responds but is not yet known to be ready may be replaced as if it were not ready.
     let claims = engine.observed().flat_map(|r| &r.report.claims);
     let ready: BTreeSet<&SlotId> = claims.filter(|c| c.ready).map(|c| &c.slot).collect();
     let mut whole = Vec::new();
@@ -64,7 +64,7 @@ pub(crate) fn rollouts(world: &mut Simulation) {
             // Scaled up since: the new slots are still being filled.
             None => continue,
             Some(size) if *size < wanted => continue,
-            // Scaled down since: what is added again later is new.
+            // Scaled down since: slots that are added again later count as new.
             Some(_) => whole.push((key.clone(), wanted)),
         }
         let at_once = match service.update().order {
@@ -86,8 +86,8 @@ pub(crate) fn rollouts(world: &mut Simulation) {
     broken.into_iter().for_each(|b| world.violation(b));
 }
 
-/// A replica starts: a canary reaches only its slots while it is one, and a rollout that is paused none
-/// that it had not reached, as far as this host knows. Its register before this shows what it had.
+/// Checks a replica start against the host's own view: a canary reaches only its slots, and a paused rollout reaches no
+/// new slots. `before` is the host's previous register, which shows the revisions that it already had.
 pub(crate) fn start_is_within_reach(
     world: &mut Simulation,
     host: usize,
@@ -112,7 +112,7 @@ pub(crate) fn start_is_within_reach(
     }
 }
 
-/// What answers although something else is wanted of its slot, and nothing honestly keeps it.
+/// Lists replicas that still serve an outdated revision without a valid reason.
 pub(super) fn outdated(world: &Simulation) -> Vec<String> {
     let Some(engine) = world.hosts.iter().find_map(|h| h.engine.as_ref()) else {
         return Vec::new();
@@ -124,7 +124,7 @@ pub(super) fn outdated(world: &Simulation) -> Vec<String> {
                 continue;
             };
             let (target, spec) = service.target(id.slot.slot);
-            // A run ends with what it has begun with.
+            // A job run keeps the revision that it started with.
             let held = service.jobs.run.is_some()
                 || service.rollout.paused
                 || hooks::is_held(service)
@@ -140,9 +140,8 @@ pub(super) fn outdated(world: &Simulation) -> Vec<String> {
     wrong
 }
 
-/// Updates that cannot run, are to be undone by themselves, and are not although replicas from before
-/// still answer. Where there are none, a bad specification cannot be distinguished from nodes that lack
-/// an image.
+/// Lists broken updates that should have been rolled back automatically while old replicas still respond. Without old
+/// replicas, a bad specification cannot be distinguished from nodes that lack an image.
 pub(super) fn not_undone(world: &Simulation) -> Vec<String> {
     let engines = world.hosts.iter().filter_map(|h| h.engine.as_ref());
     let Some(engine) = engines.into_iter().next() else {
@@ -168,7 +167,7 @@ pub(super) fn not_undone(world: &Simulation) -> Vec<String> {
     .collect()
 }
 
-/// Whether the successor of a replica has to start on another node, and none has room.
+/// Whether a replica's successor has to start on another node, and no node has capacity.
 fn has_to_wait(world: &Simulation, host: &Host, service: &Service, slot: &SlotId) -> bool {
     let key = &slot.service;
     let moves = service.update().order == UpdateOrder::StartFirst

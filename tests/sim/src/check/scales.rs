@@ -1,5 +1,5 @@
-//! Services that follow their load: within their bounds, never down on what nobody knows, without
-//! flapping, and in the end as many as the load needs.
+//! Checks autoscaling: the scale stays within its limits, never drops on missing data, does not flap, and ends up
+//! matching the load.
 
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::{ScaleStamp, ServiceKey};
@@ -7,8 +7,8 @@ use dunlin_state::model::{ScaleStamp, ServiceKey};
 use crate::load::TARGET;
 use crate::world::Simulation;
 
-/// Changes of a number that a steady load may cause once all faults have ended: down to what two
-/// sides of a partition had added up to, and back for what was not known then.
+/// Scale changes allowed under a steady load after the faults have ended: down from the sum of the two sides of a
+/// partition, and back up for load that was unknown at that time.
 const SETTLING: u32 = 3;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -17,7 +17,7 @@ pub(super) struct Last {
     stamp: Option<ScaleStamp>,
 }
 
-/// A host has acted: looks at what it wants and what it has decided.
+/// Checks a host's desired scales and autoscaling decisions after it has acted.
 pub(crate) fn scales(world: &mut Simulation, host: usize) {
     let h = &world.hosts[host];
     let Some(engine) = h.engine.as_ref() else {
@@ -68,7 +68,7 @@ pub(crate) fn scales(world: &mut Simulation, host: usize) {
     broken.into_iter().for_each(|b| world.violation(b));
 }
 
-/// At rest every service that follows its load has as many replicas as that needs.
+/// Once the cluster has settled, every autoscaled service has as many replicas as its load needs.
 pub(super) fn loads_are_followed(world: &Simulation) -> Vec<String> {
     let Some(engine) = world.hosts.iter().find_map(|h| h.engine.as_ref()) else {
         return Vec::new();
@@ -94,8 +94,8 @@ pub(super) fn loads_are_followed(world: &Simulation) -> Vec<String> {
     wrong
 }
 
-/// Whether a number is within a step of what the load needs: what is reported is coarse, and a
-/// tenth more or less changes nothing.
+/// Whether the scale is within one step of the needed scale. Load reports are coarse, and the autoscaler ignores a
+/// deviation of a tenth.
 fn fits_load(
     world: &Simulation,
     key: &ServiceKey,

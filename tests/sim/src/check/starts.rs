@@ -1,4 +1,4 @@
-//! What is started, and whether that was needed.
+//! Checks that each replica start was necessary and allowed.
 
 use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_gossip::membership::MemberState;
@@ -7,12 +7,12 @@ use dunlin_state::model::{Availability, SlotId};
 use super::moves;
 use crate::world::{SECOND, Simulation};
 
-/// A replica that has answered for so long is known to everybody who can be reached.
+/// Every reachable node knows of a replica that has responded for this long.
 const KNOWN: u64 = 3 * SECOND;
-/// A daemon that has run for so long is believed by everybody who can be reached.
+/// Every reachable node considers a daemon alive once it has run for this long.
 const BELIEVED: u64 = 10 * SECOND;
 
-/// A replica starts: not if one answers elsewhere, and only with a newer fencing epoch.
+/// A replica must not start while the slot responds elsewhere, and needs a newer fencing epoch.
 pub(crate) fn start_is_needed(world: &mut Simulation, host: usize, id: &WorkloadId) {
     let broken = if let Some(holder) = holder(world, host, id)
         && !moves::is_moved_from(world, host, holder, id)
@@ -35,8 +35,8 @@ pub(crate) fn start_is_needed(world: &mut Simulation, host: usize, id: &Workload
     on_closed(world, host, id);
 }
 
-/// The host whose daemon lives, has long claimed the slot for good, and has long answered. A host
-/// that comes back with a newer claim than that may start it again: the newer one is to win.
+/// Finds another host with a live daemon that has long held and served the slot and is not handing it over. A host that
+/// returns with a newer claim may still restart the slot, because the newer claim must win.
 fn holder(world: &Simulation, except: usize, id: &WorkloadId) -> Option<usize> {
     let slot = &id.slot;
     let long = |since: u64, age: u64| since.saturating_add(age) <= world.now;
@@ -59,13 +59,13 @@ fn holder(world: &Simulation, except: usize, id: &WorkloadId) -> Option<usize> {
     Some(holder.index)
 }
 
-/// Whether a host wanted to be rid of a slot not long ago: others may have acted on that.
+/// Whether a host recently wanted to hand over a slot. Other nodes may have acted on that.
 pub(super) fn was_given_up(world: &Simulation, host: usize, slot: &SlotId) -> bool {
     let until = world.watch.given_up.get(&(host, slot.clone()));
     until.is_some_and(|until| until.saturating_add(KNOWN) > world.now)
 }
 
-/// A slot's newer holder has the higher epoch, as far as the cluster could know.
+/// A slot's newer holder must have a higher epoch, provided that the cluster could know the old one.
 fn fencing(world: &mut Simulation, host: usize, id: &WorkloadId) {
     let now = world.now;
     let before = world.watch.epochs.get(&id.slot).copied();
@@ -88,12 +88,12 @@ fn fencing(world: &mut Simulation, host: usize, id: &WorkloadId) {
     }
 }
 
-/// A slot was given up: whoever gets it next may count anew if nobody remembers.
+/// Forgets the epoch of a released slot. The next holder may restart the count if no node remembers it.
 pub(crate) fn forget_epoch(world: &mut Simulation, id: &WorkloadId) {
     world.watch.epochs.remove(&id.slot);
 }
 
-/// A drained node takes nothing new, and one that is cordoned neither.
+/// A drained or cordoned node starts no new replicas.
 fn on_closed(world: &mut Simulation, host: usize, id: &WorkloadId) {
     let h = &world.hosts[host];
     let engine = h.engine.as_ref();
@@ -108,7 +108,7 @@ fn on_closed(world: &mut Simulation, host: usize, id: &WorkloadId) {
     }
 }
 
-/// What a dead attempt left behind is removed, never a living one.
+/// A host removes only the remains of a dead attempt, never a running one.
 pub(crate) fn removal_is_harmless(world: &mut Simulation, host: usize, id: &WorkloadId) {
     if world.hosts[host].runtime.is_alive(id) {
         world.violation(format!(
@@ -118,7 +118,7 @@ pub(crate) fn removal_is_harmless(world: &mut Simulation, host: usize, id: &Work
     }
 }
 
-/// Counts daemons that run and that somebody who could reach them believes down.
+/// Counts running daemons that this host has marked down although it can reach them.
 pub(crate) fn false_downs(world: &mut Simulation, host: usize) {
     let Some(engine) = &world.hosts[host].engine else {
         return;
@@ -146,8 +146,8 @@ pub(crate) fn false_downs(world: &mut Simulation, host: usize) {
     }
 }
 
-/// An update whose image is not there stops nothing: what takes the place of another specification was made
-/// ready before. Of one that is not known any more nothing could have gone on.
+/// An update with a missing image must stop nothing, so the new revision must be prepared before it replaces the old
+/// one. The check is skipped if the old revision is no longer known, since that could not have kept running.
 pub(crate) fn start_is_prepared(world: &mut Simulation, host: usize, workload: &Workload) {
     let (id, runtime) = (&workload.id, &world.hosts[host].runtime);
     let engine = world.hosts[host].engine.as_ref();
@@ -163,14 +163,14 @@ pub(crate) fn start_is_prepared(world: &mut Simulation, host: usize, workload: &
     }
 }
 
-/// Starts of one slot on one host within [`STORM`] that are still no storm. A replica that dies at
-/// once is started with delays of 0.5 s, 1 s, 2 s and 4 s, and its revision may change meanwhile.
+/// Maximum starts of one slot on one host within [`STORM`]. A replica that dies at once is restarted after 0.5 s, 1 s,
+/// 2 s and 4 s, and its revision may change meanwhile.
 const STORM_STARTS: usize = 12;
 
 /// Period in which starts are counted, in microseconds.
 const STORM: u64 = 10 * SECOND;
 
-/// No replica is started again and again in quick succession, whatever it does.
+/// No replica is restarted in rapid succession, however it fails.
 pub(crate) fn no_restart_storm(world: &mut Simulation, host: usize, id: &WorkloadId) {
     let now = world.now;
     let starts = world

@@ -1,5 +1,4 @@
-//! I5: of what must never run twice there are never two, and what must never be begun twice is begun
-//! once at most.
+//! I5: a strict singleton never runs twice, and a part of an at-most-once job never starts twice.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,7 @@ use dunlin_state::model::{RunId, SlotId};
 use crate::workload::Variety;
 use crate::world::Simulation;
 
-/// Lets runtimes kill what has outlived its lease, and counts what is left.
+/// Lets the runtimes kill workloads with expired leases, then counts the remaining ones.
 pub(super) fn singletons(world: &mut Simulation) {
     if !matches!(
         world.ops.variety,
@@ -36,7 +35,7 @@ pub(super) fn singletons(world: &mut Simulation) {
     broken.into_iter().for_each(|b| world.violation(b));
 }
 
-/// A part of a job starts: no other attempt at it ever did, on any host.
+/// Checks that no other attempt at this job part ever started, on any host.
 pub(crate) fn start_is_the_only_one(world: &mut Simulation, host: usize, workload: &Workload) {
     let id = &workload.id;
     if !workload.spec.policy.is_strict() || RunId::of_service(&id.slot.service).is_none() {

@@ -1,4 +1,4 @@
-//! How long it takes until a crash is noticed, lost slots are back, and routes are right.
+//! Checks how long it takes to detect a crash, replace lost slots and correct the routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,16 +9,16 @@ use crate::scenario::OBSERVE_EVERY;
 use crate::workload::Variety;
 use crate::world::{SECOND, Simulation};
 
-/// A lost slot answers again within so many microseconds, where nothing but crashes goes wrong.
+/// Microseconds within which a lost slot must respond again, if crashes are the only faults.
 const REPLACED_WITHIN: u64 = 12 * SECOND;
-/// A route to a replica that does not answer is gone after so many microseconds.
+/// Microseconds within which a route to an unresponsive replica must disappear.
 const ROUTES_WITHIN: u64 = 5 * SECOND;
 /// Microseconds between route checks, which are slow.
 const LOOK_AT_ROUTES: u64 = SECOND / 4;
 /// With fewer running daemons, no timing is guaranteed.
 const MIN_UP: usize = 3;
 
-/// A host has gone down: who will notice, and who takes over?
+/// Starts timing the detection of a host's crash and the replacement of its slots.
 pub(crate) fn watch_crash(world: &mut Simulation, host: usize, with_workloads: bool) {
     let node = world.hosts[host].id;
     world.watch.crashed.insert(node, world.now);
@@ -31,7 +31,7 @@ pub(crate) fn watch_crash(world: &mut Simulation, host: usize, with_workloads: b
         .map(|(id, _)| id.slot.clone())
         .collect();
     let elsewhere = answering(world, Some(host));
-    // The place of a daemon service on a dead host is nobody else's.
+    // No other node takes over a dead host's slot of a daemon service.
     let moves = |slot: &&SlotId| matches!(slot.slot, Slot::Replica(_));
     for slot in held.difference(&elsewhere).filter(moves) {
         world.watch.lost.entry(slot.clone()).or_insert(world.now);
@@ -44,7 +44,7 @@ pub(crate) fn forget_crash(world: &mut Simulation, host: usize) {
     world.watch.crashed.remove(&node);
 }
 
-/// Slots are no longer expected soon: the network is cut, or people have changed their minds.
+/// Drops the deadlines for lost slots, because the network is cut or the desired state has changed.
 pub(crate) fn forget_lost(world: &mut Simulation) {
     world.watch.lost.clear();
     world.watch.crashed.clear();
@@ -101,7 +101,7 @@ pub(crate) fn observe(world: &mut Simulation) {
     }
 }
 
-/// Slots that were lost and nobody has taken over in good time.
+/// Reports lost slots that no node has taken over in time.
 fn overdue(world: &mut Simulation) {
     let up = world.hosts.iter().filter(|h| h.is_up()).count();
     if !world.watch.fair || !world.watch.epochs_are_kept || up < MIN_UP {
@@ -136,7 +136,7 @@ fn is_wanted_and_able(world: &Simulation, slot: &SlotId) -> bool {
     })
 }
 
-/// I6 against the truth: routes to what does not answer end soon.
+/// I6 against the ground truth: routes to unresponsive replicas disappear soon.
 fn dead_routes(world: &mut Simulation) {
     let mut stale = BTreeMap::new();
     for host in world
@@ -173,7 +173,7 @@ fn dead_routes(world: &mut Simulation) {
     }
 }
 
-/// I6: nobody is offered a replica that the node knows not to be ready.
+/// I6: a node never routes to a replica that it knows is not ready.
 fn routes(world: &mut Simulation) {
     let mut broken = Vec::new();
     for host in &world.hosts {
@@ -208,7 +208,7 @@ fn routes(world: &mut Simulation) {
     broken.into_iter().for_each(|b| world.violation(b));
 }
 
-/// Slots that answer somewhere, on hosts whose daemon runs.
+/// The slots that respond on any host with a running daemon.
 pub(crate) fn answering(world: &Simulation, except: Option<usize>) -> BTreeSet<SlotId> {
     world
         .hosts

@@ -1,8 +1,8 @@
-//! A slot with a volume never runs where its data is not, unless there was none anywhere.
+//! Checks that a slot with a volume runs only where its data is, unless no data exists anywhere.
 //!
-//! What data truly exists is on the simulated hosts and outlives everything. Two rules: a node never
-//! begins with an empty volume of which it knows another copy; and of a volume that was made before
-//! any trouble began, nobody ever makes a second one, whatever he knows.
+//! The simulated hosts hold the real data, which survives every fault. There are two rules. A node never creates an
+//! empty volume if it knows of another copy. And no node ever creates a second copy of a volume that existed before the
+//! faults began, whether or not it knows of the first.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::node::Host;
 use crate::scenario::QUIET_UNTIL;
 use crate::world::Simulation;
 
-/// A replica is about to be started: is its data here?
+/// Checks that a starting replica's data is on this host.
 pub(crate) fn start_has_its_data(world: &mut Simulation, host: usize, workload: &Workload) {
     let slot = &workload.id.slot;
     let h = &world.hosts[host];
@@ -48,7 +48,7 @@ pub(crate) fn start_has_its_data(world: &mut Simulation, host: usize, workload: 
     }
 }
 
-/// Two hosts have the data of a volume only when it was moved, and never run with it at the same time.
+/// Two hosts have a volume's data only after a move, and never run with it at the same time.
 pub(crate) fn start_writes_alone(world: &mut Simulation, host: usize, workload: &Workload) {
     let slot = &workload.id.slot;
     let old = |index: usize, volume: &VolumeId| {
@@ -81,7 +81,7 @@ fn knows_elsewhere(host: &Host, volume: &VolumeId) -> bool {
     copies.any(|copy| copy.held.volume == *volume && copy.node != host.id && copy.held.used)
 }
 
-/// Whether a host may run a slot as far as data goes, by what all nodes agree on at rest.
+/// Whether the location of a slot's data allows a host to run it, according to the settled cluster's view.
 pub(super) fn admits(world: &Simulation, host: &Host, service: &Service, slot: &SlotId) -> bool {
     let (_, spec) = service.target(slot.slot);
     let pinned: BTreeSet<VolumeId> = spec

@@ -1,5 +1,5 @@
-//! No volume has two writers, and no replica goes on without what was written to its data, unless its host says so or a
-//! person has decided it.
+//! Checks that no volume has two writers, and that no replica continues with writes missing from its data, unless its
+//! host reports the loss or a user accepted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +10,21 @@ use crate::runtime::Writes;
 use crate::workload::Variety;
 use crate::world::{SECOND, Simulation};
 
-/// A host says what is missing when it starts a replica, or just after that.
+/// A host must report missing writes within this time after it starts a replica.
 const SAID_WITHIN: u64 = SECOND / 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Losses {
-    /// What people know to be missing elsewhere, by volume.
+    /// Lost writes that users have been informed of, by volume.
     known: BTreeMap<VolumeId, Writes>,
-    /// Hosts that have gone on without something, and since when.
+    /// Losses that hosts have not reported yet, with the time at which each began.
     unsaid: Vec<(usize, VolumeId, u64)>,
-    /// Volumes that a person has given up on a lost host, which may live and write until it hears of that.
+    /// Volumes that a user has given up on a lost host. That host may be alive and may write until it learns of the
+    /// decision.
     given_up: BTreeSet<(usize, VolumeId)>,
 }
 
-/// What was written to a volume on other hosts and is not on this one, as far as people do not know it.
+/// Writes to a volume that other hosts have and this host lacks, excluding losses that users know of.
 fn missing(world: &Simulation, host: usize, volume: &VolumeId) -> Writes {
     let own = world.hosts[host].runtime.data(volume);
     let others = world.hosts.iter().filter(|other| other.index != host);
@@ -53,7 +54,7 @@ pub(crate) fn start_has_all_writes(world: &mut Simulation, host: usize, workload
     }
 }
 
-/// A host may say that it goes on without something.
+/// Records a loss if this event text reports one.
 pub(crate) fn note_losses(world: &mut Simulation, host: usize, text: &str) {
     let Some((_, rest)) = text.split_once("goes on with a copy of volume ") else {
         return;
@@ -64,7 +65,7 @@ pub(crate) fn note_losses(world: &mut Simulation, host: usize, text: &str) {
     }
 }
 
-/// People know of these writes, and of what they knew before.
+/// Adds these writes to the losses that users know of.
 fn learn(known: &mut BTreeMap<VolumeId, Writes>, volume: &VolumeId, writes: &Writes) {
     let known = known.entry(volume.clone()).or_default();
     for (writer, until) in writes {
@@ -73,7 +74,7 @@ fn learn(known: &mut BTreeMap<VolumeId, Writes>, volume: &VolumeId, writes: &Wri
     }
 }
 
-/// People know what is missing in a volume on this host.
+/// Records that users know which writes this host's copy of the volume lacks.
 fn note_loss(world: &mut Simulation, host: usize, volume: &VolumeId) {
     let missing = missing(world, host, volume);
     let losses = &mut world.watch.losses;
@@ -83,7 +84,7 @@ fn note_loss(world: &mut Simulation, host: usize, volume: &VolumeId) {
         .retain(|(at, unsaid, _)| (*at, unsaid) != (host, volume));
 }
 
-/// A person goes on with a volume on this host, whatever others still write to theirs.
+/// Records that a user has promoted this host's copy, and accepts the loss of later writes on other hosts.
 pub(crate) fn accept_loss(world: &mut Simulation, host: usize, volume: &VolumeId) {
     note_loss(world, host, volume);
     let others = world.hosts.iter().map(|other| other.index);
@@ -92,7 +93,7 @@ pub(crate) fn accept_loss(world: &mut Simulation, host: usize, volume: &VolumeId
     world.watch.losses.given_up.extend(given_up);
 }
 
-/// Notes what is written, and by how many hosts.
+/// Records the current writes and checks how many hosts write to each volume.
 pub(super) fn writers(world: &mut Simulation) {
     if world.ops.variety != Variety::Standby {
         return;

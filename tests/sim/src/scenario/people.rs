@@ -1,4 +1,4 @@
-//! What people ask for, and when.
+//! Schedules the simulated users' operations.
 
 use dunlin_state::desired::RolloutChange;
 use rand::RngExt as _;
@@ -7,13 +7,13 @@ use super::{FORMED, Scenario};
 use crate::workload::{Op, PROJECT};
 use crate::world::{SECOND, Simulation};
 
-/// What people do where it is bounded: all of it before the trouble ends.
+/// Number of user operations in the quota scenario. All happen before the faults end.
 const BOUNDED_OPS: usize = 50;
 
-/// Rollouts that are paused, resumed or undone by hand, in sequence.
+/// Number of rollouts that a user pauses, resumes or rolls back, in sequence.
 const STEERED: u32 = 6;
 
-/// Their images are numbered from here: no other change writes the same.
+/// The first image version of those rollouts, so that no other change writes the same image.
 const STEERED_FROM: u32 = 1_000;
 
 pub(super) fn plan_people(world: &mut Simulation, scenario: Scenario, services: usize) {
@@ -39,7 +39,7 @@ pub(super) fn plan_people(world: &mut Simulation, scenario: Scenario, services: 
     let quiet = quiet || scenario == Scenario::Rebalance;
     let edits = if quiet { 0 } else { services * 3 };
     if !quiet && services > 1 {
-        // Only the last one is removed, and nobody edits it.
+        // Only the last service is removed, and no operation edits it.
         let at = FORMED + world.rng.random_range(8 * SECOND..40 * SECOND);
         let service = services;
         let replicas = Some(2);
@@ -53,7 +53,7 @@ pub(super) fn plan_people(world: &mut Simulation, scenario: Scenario, services: 
         );
         world.plan_op(at, Op::Remove { service });
     }
-    // What has no replicas holds up those that wait for it, as it should.
+    // A service without replicas would rightly block its dependents.
     let least = u32::from(scenario == Scenario::Depend);
     for edit in 0..edits {
         let at = FORMED + 6 * SECOND + world.rng.random_range(0..40 * SECOND);
@@ -79,8 +79,8 @@ pub(super) fn plan_people(world: &mut Simulation, scenario: Scenario, services: 
     }
 }
 
-/// Somebody tries a specification on a few slots, or holds a rollout soon after it has begun; later it
-/// goes on, is undone, or stays so.
+/// A user deploys a canary, or pauses a rollout soon after it starts. Later the rollout continues, is rolled back, or
+/// is left as it is.
 fn plan_steering(world: &mut Simulation, services: usize) {
     for n in 0..STEERED {
         let service = world.rng.random_range(0..services);
@@ -130,8 +130,8 @@ fn plan_projects(world: &mut Simulation, services: usize) {
     }
 }
 
-/// People deploy and scale up to a bound that somebody changes. Where nothing goes wrong, one after the
-/// other, with time for each change to reach everybody.
+/// Users deploy and scale under a quota that also changes. In runs without faults the operations are sequential, with
+/// time for each to reach all nodes.
 fn plan_bounded(world: &mut Simulation, services: usize) {
     let mut at = FORMED;
     for n in 0..BOUNDED_OPS {

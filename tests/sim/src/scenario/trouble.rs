@@ -1,4 +1,4 @@
-//! What goes wrong, and when.
+//! Schedules the faults.
 
 use rand::RngExt as _;
 
@@ -35,7 +35,7 @@ pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64
             plan_crashes(world, 3);
             plan_splits(world);
             if world.ops.variety == Variety::Strict {
-                // Which runs of jobs there are follows from the clock.
+                // Only without jobs, because the clock determines which scheduled runs exist.
                 plan_jumps(world);
                 plan_absence(world);
             }
@@ -74,8 +74,8 @@ fn some_host(world: &mut Simulation) -> usize {
     world.rng.random_range(0..hosts)
 }
 
-/// Nearly half of the hosts come when the others have filled up. Somebody asks for moves, or waits for
-/// those that come by themselves.
+/// Nearly half of the hosts join after the others have filled up. A user requests rebalancing, or the run waits for
+/// automatic moves.
 fn plan_joins(world: &mut Simulation) {
     let hosts = world.hosts.len();
     for host in hosts - (hosts - 1) / 2..hosts {
@@ -96,7 +96,7 @@ fn plan_joins(world: &mut Simulation) {
             2 => Fault::Stall(host, SECOND),
             _ => Fault::PowerOff(host),
         };
-        // While replicas are on their way, or shortly before.
+        // While replicas are moving, or shortly before.
         let strikes = at + world.rng.random_range(SECOND..8 * SECOND);
         world.plan(strikes, fault);
         let back = strikes + world.rng.random_range(SECOND..6 * SECOND);
@@ -144,7 +144,7 @@ fn plan_splits(world: &mut Simulation) {
         };
         world.plan(at, fault);
         for rival in 0..2 {
-            // Wherever the two ask, they want the same port.
+            // Both services publish the same port, on whichever node they are deployed.
             let service = RIVALS + 2 * n as usize + rival;
             let (replicas, version) = (Some(1), 1);
             let deploy = Op::Deploy {
@@ -182,7 +182,7 @@ fn plan_disks(world: &mut Simulation) {
     }
 }
 
-/// All hosts lose power, and one does not come back before the trouble ends.
+/// All hosts lose power, and one stays down until the faults end.
 fn plan_darkness(world: &mut Simulation) {
     world.plan(TROUBLE_ENDS - 20 * SECOND, Fault::Blackout);
     let missing = some_host(world);
@@ -192,14 +192,14 @@ fn plan_darkness(world: &mut Simulation) {
     }
 }
 
-/// A host is away for longer than its votes last, so that others go on with their copies of its data.
+/// A host is down for longer than its votes last, so that other hosts fail over to their copies of its data.
 fn plan_absence(world: &mut Simulation) {
     let (host, at) = (some_host(world), FORMED + 10 * SECOND);
     world.plan(at, Fault::PowerOff(host));
     world.plan(at + 30 * SECOND, Fault::Start(host));
 }
 
-/// One host with data after the other is hit, and somebody promotes copies now and then.
+/// Faults hit the hosts with data one after another, and a user occasionally promotes copies.
 fn plan_hits(world: &mut Simulation, ends: u64) {
     let mut at = FORMED + 8 * SECOND;
     while at + 10 * SECOND < ends {
@@ -212,7 +212,7 @@ fn plan_hits(world: &mut Simulation, ends: u64) {
     }
 }
 
-/// Data moves, and a host of the two may die at each step.
+/// Volumes move, and either host may die at each step.
 fn plan_moves(world: &mut Simulation) {
     for n in 0..12 {
         let at = FORMED + (6 + 4 * n) * SECOND + world.rng.random_range(0..3 * SECOND);
@@ -276,13 +276,13 @@ fn plan_drains(world: &mut Simulation) {
             },
         );
     }
-    // This one is still drained when the cluster has come to rest, and must be empty then.
+    // This host is still drained when the cluster has settled, and must be empty then.
     let host = some_host(world);
     let drained = true;
     world.plan_op(TROUBLE_ENDS - 4 * SECOND, Op::Drain { host, drained });
 }
 
-/// Some hosts take nothing new for a while, the last one until the end, and one is maintained.
+/// Cordons some hosts for a while, the last one until the end, and gives one host a maintenance window.
 fn plan_cordons(world: &mut Simulation) {
     for n in 0..3 {
         let host = some_host(world);
@@ -295,7 +295,7 @@ fn plan_cordons(world: &mut Simulation) {
         }
     }
     let host = some_host(world);
-    // It closes while people still change things, or when all comes to rest.
+    // The window closes either while users still make changes or while the cluster settles.
     let opens_in = world.rng.random_range(-50_000..5_000);
     world.plan_op(FORMED + 12 * SECOND, Op::Maintain { host, opens_in });
 }

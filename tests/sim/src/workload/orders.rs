@@ -1,4 +1,4 @@
-//! The commands for what people want.
+//! Translates user operations into commands.
 
 use dunlin_state::desired::{Command, RolloutChange};
 use dunlin_state::model::{Availability, Opens, Quota, Rebalancing, Window};
@@ -7,7 +7,7 @@ use super::specs::spec;
 use super::{Change, Op, Variety, service};
 use crate::world::Simulation;
 
-/// The command for what a person wants, and what it will have changed.
+/// Returns the command for an operation, and the change that it will make.
 pub(super) fn order(world: &Simulation, host: usize, op: Op) -> (Change, Command) {
     match op {
         Op::Stack { first, .. } => unreachable!("a file of services from s{first} is taken apart"),
@@ -75,7 +75,7 @@ pub(super) fn order(world: &Simulation, host: usize, op: Op) -> (Change, Command
     }
 }
 
-/// What comes with a deploy that is for some replicas only.
+/// The extra command that limits a canary deploy to some slots.
 pub(super) fn reach(op: &Op) -> Option<Command> {
     match op {
         Op::Canary { service, slots, .. } => Some(steer(*service, RolloutChange::Canary(*slots))),
@@ -142,7 +142,7 @@ fn deploy(
         world.ops.variety,
         Variety::Strict | Variety::Standby | Variety::Once
     ) {
-        // Each service has other voters.
+        // Each service has different voters.
         let voters = (0..3).map(|n| world.hosts[(number + n) % world.hosts.len()].id);
         spec.policy.voters = voters.collect();
     }

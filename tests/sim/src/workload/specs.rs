@@ -1,4 +1,4 @@
-//! What people deploy: a specification for each kind of service, by its number.
+//! The specifications of the simulated services, derived from variety and service number.
 
 use dunlin_state::model::{
     Aim, Autoscale, CatchUp, Condition, Constraint, ConstraintOp, Dependency, Failover,
@@ -54,8 +54,8 @@ pub(super) fn spec(number: usize, version: u32, variety: Variety) -> ServiceSpec
 }
 
 fn roll(spec: &mut ServiceSpec, number: usize, version: u32) {
-    // Of four updates one names an image that nobody has, and one has replicas that seem to be well
-    // and cannot be reached; the first is a good one.
+    // Of every four updates, one has a missing image and one has replicas that look healthy but are unreachable. The
+    // first version always works.
     match (version as usize + number) % 4 {
         0 if version > 1 => spec.image = format!("{MISSING_IMAGE}s{number}:{version}"),
         2 if version > 1 => {
@@ -82,8 +82,8 @@ fn roll(spec: &mut ServiceSpec, number: usize, version: u32) {
     };
 }
 
-/// One that its replicas share, one that each has for itself, one that two services share, and one
-/// that may be empty.
+/// Adds one of four kinds of volume: shared by the service's replicas, per replica, allowed to be empty, or shared
+/// between services.
 fn hold(spec: &mut ServiceSpec, number: usize) {
     let mount = |source: String, scope, allow_empty| VolumeMount {
         target: format!("/{source}"),
@@ -103,7 +103,7 @@ fn hold(spec: &mut ServiceSpec, number: usize) {
     spec.reservation.cpu_millis = 50;
 }
 
-/// Every second one has data for each slot, and goes on by itself with copies of it.
+/// Gives every second service a per-replica volume with automatic failover to standby copies.
 fn inherit(spec: &mut ServiceSpec, number: usize) {
     if number.is_multiple_of(2) {
         return;
@@ -123,7 +123,7 @@ fn inherit(spec: &mut ServiceSpec, number: usize) {
     });
 }
 
-/// Has one volume or two, with copies that others go on with by themselves, when somebody says so, or never.
+/// Adds one or two volumes with standby copies. Failover is automatic, manual or disabled.
 fn stand_by(spec: &mut ServiceSpec, number: usize) {
     let failover = match number % 4 {
         0 | 1 => Failover::Auto,
@@ -147,17 +147,17 @@ fn stand_by(spec: &mut ServiceSpec, number: usize) {
     }
 }
 
-/// Services of a file whose data is to be on one node.
+/// Services per project. A project's data must be on one node.
 pub(crate) const PROJECT: usize = 4;
 
-/// Keeps data, as all others of its file do.
+/// Gives the service a volume and assigns it to a project.
 fn belong(spec: &mut ServiceSpec, number: usize) {
     hold(spec, 0);
     spec.volumes[0].source = format!("v{number}");
     spec.policy.project = Some(format!("p{}", number / PROJECT));
 }
 
-/// Follows its load, every second one down to nothing; in seconds instead of minutes.
+/// Enables autoscaling, down to zero for every second service, with windows of seconds instead of minutes.
 fn follow(spec: &mut ServiceSpec, number: usize) {
     spec.reservation.cpu_millis = 50;
     spec.drain_ms = Some(500);
@@ -193,7 +193,7 @@ fn chain(spec: &mut ServiceSpec, number: usize) {
         .collect();
 }
 
-/// A hook before each deploy, that holds it now and then, and one after it.
+/// A pre-deploy hook, which sometimes fails and holds the deploy, and a post-deploy hook.
 fn hooks(number: usize) -> Hooks {
     let hook = |retries| {
         Some(Hook {
@@ -208,8 +208,8 @@ fn hooks(number: usize) -> Hooks {
     }
 }
 
-/// Of three services the first is a job, the second one that runs every ten seconds, and the third
-/// waits for the first, and has hooks.
+/// Of every three services, the first is a job, the second is a job that runs every ten seconds, and the third waits
+/// for the first and has hooks.
 fn work(spec: &mut ServiceSpec, number: usize) {
     let mut job = Job {
         completions: 3,
@@ -242,8 +242,7 @@ fn work(spec: &mut ServiceSpec, number: usize) {
     spec.job = Some(Box::new(job));
 }
 
-/// Every second one is a job that begins each of its parts once at most: with pauses between its runs,
-/// in which the cluster can be seen at rest.
+/// Makes every second service an at-most-once job. The pauses between its runs let the cluster settle.
 fn begin_once(spec: &mut ServiceSpec, number: usize) {
     if number.is_multiple_of(2) {
         return;
@@ -277,8 +276,8 @@ fn check_health(spec: &mut ServiceSpec, number: usize) {
     }
 }
 
-/// Services from this number on publish one and the same port on all nodes: only one of them can be
-/// had, but in a divided cluster.
+/// Services from this number on all publish the same port on all nodes. Only one can be deployed, except in a
+/// partitioned cluster.
 pub(crate) const RIVALS: usize = 1_000_000;
 
 /// The port that all services from [`RIVALS`] on publish.

@@ -20,7 +20,7 @@ impl Simulation {
     }
 
     pub(super) fn workload_ends(&mut self, host: usize, id: WorkloadId, end: End) {
-        // It may have been stopped, or its host have lost power.
+        // The workload may have been stopped, or its host may have lost power.
         let Some(event) = self.hosts[host].runtime.end(&id, end) else {
             return;
         };

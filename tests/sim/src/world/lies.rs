@@ -1,8 +1,8 @@
-//! A member that lies: beside its honest daemon, somebody on its host speaks in its name.
+//! A lying member: beside the host's honest daemon, an attacker sends messages with the host's identity.
 //!
-//! What it says is made by the project's own machines, which have got false inputs. It
-//! can sign for its own host only: in the simulator seals are checksums, and a datagram that comes in
-//! another's name is what a daemon drops before its engine sees it.
+//! The project's own state machines produce the lies, from false inputs. The liar can sign only for its own host. In
+//! the simulator seals are checksums, and a real daemon drops a datagram with a forged sender before its engine sees
+//! it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,14 +19,13 @@ use rand::RngExt as _;
 use super::Simulation;
 use crate::node::address;
 
-/// For how long a machine gets false inputs before its gossip is taken, in milliseconds: until
-/// it is convinced that somebody is gone.
+/// Milliseconds for which the liar's state machine runs on false inputs, long enough to declare the victim down.
 const CONVINCED_MS: u64 = 4_000;
 
-/// Messages to the liar that it remembers, to say them again.
+/// Number of received messages that the liar keeps for replay.
 const REMEMBERED: usize = 64;
 
-/// Datagrams of one lie that reach their victim.
+/// Number of datagrams per lie that reach their target.
 const SAID: usize = 40;
 
 #[derive(Debug, Default)]
@@ -78,7 +77,7 @@ impl Simulation {
         }
     }
 
-    /// A life of the victim that never was, where somebody else lives.
+    /// A boot epoch that the victim never had, at another host's address.
     fn false_boot(&self, victim: usize, at: usize) -> MemberId {
         MemberId {
             boot: u64::MAX - 1,
@@ -87,8 +86,8 @@ impl Simulation {
         }
     }
 
-    /// Gossip of the liar about a node that it knows from others only: that there is such a life, and
-    /// then, since nobody answers, that it is over.
+    /// Sends the liar's second-hand gossip about a node: first that this identity exists, and then, since it never
+    /// responds, that it is down.
     fn gossip_of(&mut self, liar: usize, to: usize, about: MemberId) {
         let me = self.identity(liar);
         let start = 1_000;
@@ -103,7 +102,7 @@ impl Simulation {
             for effect in puppet.handle(join, at(start)) {
                 if let Effect::Send { bytes, .. } = effect {
                     let from = known.address;
-                    // What it answers is for a puppet, which does not listen.
+                    // The replies are addressed to a puppet, so they are dropped.
                     let _unsaid = machine.handle(Input::Datagram { from, bytes }, at(start));
                 }
             }
@@ -113,7 +112,7 @@ impl Simulation {
             .poll_timeout()
             .filter(|due| *due < start + CONVINCED_MS)
         {
-            // Whom it speaks to is alive, also in the eyes of this machine.
+            // Keeps the recipient alive in this state machine's view.
             let node = self.hosts[to].id;
             let heard = Input::Heard { node };
             let mut effects = machine.handle(heard, at(due));
@@ -136,7 +135,7 @@ impl Simulation {
         }
     }
 
-    /// A register of the victim, in which it has given up everything.
+    /// Forges a register in which the victim has given up all its claims.
     fn forge_register(&mut self, liar: usize, to: usize, victim: usize) {
         let seal = self.hosts[liar].seal();
         let version = Version {
@@ -152,7 +151,7 @@ impl Simulation {
         }
     }
 
-    /// Slots for which nobody has bid, and bids for which nobody has asked.
+    /// Sends awards without a bid, and unsolicited bids.
     fn award_in_vain(&mut self, liar: usize, to: usize) {
         let round = RoundId {
             boot: self.hosts[to].boot,

@@ -1,4 +1,4 @@
-//! Data that moves between hosts: what the daemon's shell does for [`dunlin_core::handover`], with its failures.
+//! Simulates the daemon's I/O for volume moves ([`dunlin_core::handover`]), including its failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,33 +11,33 @@ use super::{Next, Simulation};
 use crate::node::Host;
 use crate::runtime::Data;
 
-/// Microseconds for which a host waits for one that does not answer.
+/// Microseconds for which a host waits for an unresponsive peer.
 const SILENCE: u64 = 2_000_000;
 
-/// What happens to a move outside the engines.
+/// A step of a move that happens outside the engines.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// An engine hears of it.
+    /// An engine receives a change of the move's state.
     Change {
         host: usize,
         boot: u64,
         change: Change,
     },
-    /// A host takes the copies of another one, which waits for the answer.
+    /// The destination takes over the copies, while the source waits for the response.
     Take {
         from: (usize, u64),
         to: usize,
         id: u64,
         generations: Vec<(VolumeId, u64)>,
     },
-    /// A host puts its copy of a volume in the place of lost data.
+    /// A host promotes its copy of a volume to replace lost data.
     TakeOver {
         host: usize,
         boot: u64,
         volume: VolumeId,
         generation: u64,
     },
-    /// It answers if its disk has taken note of that.
+    /// The destination responds if it has saved the takeover to disk.
     Answer {
         from: (usize, u64),
         to: (usize, u64),
@@ -49,14 +49,14 @@ pub(super) enum Step {
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
     next: u64,
-    /// Copies that are like their originals: by whom and of what.
+    /// Complete copies, by destination host and volume.
     whole: BTreeMap<(usize, VolumeId), Data>,
-    /// What stops for a move, by host.
+    /// The volumes of moves in progress, for which replicas stop, by host and move.
     under_way: BTreeMap<(usize, u64), BTreeSet<VolumeId>>,
 }
 
 impl Simulation {
-    /// Somebody moves a volume from its host to another one.
+    /// A user moves a volume from its host to another one.
     pub(crate) fn move_data(&mut self) {
         let up = self.hosts.iter().filter(|host| host.is_up());
         let mut all: Vec<(usize, VolumeId)> = Vec::new();
@@ -87,7 +87,7 @@ impl Simulation {
         self.deliver(host, Input::Handover(Change::Begin(order)));
     }
 
-    /// Whether replicas run only with this data: of others, each host has its own.
+    /// Whether replicas require this data. For a volume that may be empty, each host has its own copy.
     fn is_needed(&self, host: &Host, volume: &VolumeId) -> bool {
         let services = host.engine.iter().flat_map(|e| &e.desired().services);
         let mut mounts = services.flat_map(|(key, service)| {
@@ -101,7 +101,7 @@ impl Simulation {
         self.hosts[to].is_up() && self.network.connects(from, to) && self.network.connects(to, from)
     }
 
-    /// Does what an engine wants done for a move.
+    /// Performs an engine's task for a move.
     pub(super) fn hand_over(&mut self, host: usize, task: Task) {
         let boot = self.hosts[host].boot;
         match task {
@@ -146,7 +146,7 @@ impl Simulation {
                     }
                 }
             }
-            // Only services that say so move with their data, and none does here.
+            // Only services that opt in move with their data, and none does here.
             Task::Move { .. } => {}
             Task::TakeOver { volume, generation } => {
                 crate::worst::taken_over(self, host, &volume);

@@ -1,4 +1,4 @@
-//! Copies of volumes on other hosts: what the daemon's shell does to keep them, and with them.
+//! Simulates how the daemon updates and promotes standby copies of volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +11,19 @@ use super::Simulation;
 use crate::check;
 use crate::runtime::Data;
 
-/// A copy, and what is in it.
+/// A standby copy and its content.
 #[derive(Debug, Clone)]
 struct Copy {
     reported: StandbyCopy,
     data: Data,
 }
 
-/// By the host that has them.
+/// Standby copies, by host and volume.
 #[derive(Debug, Default)]
 pub(crate) struct Copies(BTreeMap<(usize, VolumeId), Copy>);
 
 impl Simulation {
-    /// Brings copies up to date, most of them.
+    /// Updates the standby copies, skipping some at random.
     pub(crate) fn keep_copies(&mut self) {
         for host in 0..self.hosts.len() {
             let from = &self.hosts[host];
@@ -54,7 +54,7 @@ impl Simulation {
             let mut own = copies.filter(|copy| copy.node == host.id);
             own.find(|copy| copy.held.volume == *volume)
         };
-        // Data that would be lost is refused.
+        // The destination refuses a copy that would overwrite its own data.
         let is_kept = own(to).is_some_and(|own| own.held.used && own.held.given.is_none());
         let (Some(original), Some(data)) = (own(from), sender.runtime.data(volume)) else {
             return;
@@ -81,8 +81,8 @@ impl Simulation {
         }
     }
 
-    /// A person goes on with the newest copy of a volume whose host is lost and with what belongs together with it, and
-    /// is told how old that is.
+    /// A user promotes the newest copy of a volume on a lost host, with the volumes that belong with it, and learns how
+    /// old the copy is.
     pub(crate) fn promote(&mut self) {
         let copies = self.standby.0.iter();
         let lost = copies.filter_map(|((host, volume), copy)| {
@@ -101,7 +101,7 @@ impl Simulation {
         self.report_copies(host);
     }
 
-    /// What goes with a volume whose host is lost, if this host has copies of it all.
+    /// The volumes that must be promoted with a volume of a lost host, if this host has copies of them all.
     fn lost_with(&self, host: usize, volume: &VolumeId, copy: &Copy) -> Option<BTreeSet<VolumeId>> {
         let there = &self.hosts[host];
         let engine = there.engine.as_ref();
@@ -148,7 +148,7 @@ impl Simulation {
         self.hosts[host].runtime.put_data(volume.clone(), data);
         let event = VolumeEvent::TakenOver(volume.clone(), generation);
         self.deliver(host, Input::Volume(event));
-        // It counts when those of all volumes of its slot are in place.
+        // A copy becomes active once the copies of all the slot's volumes are in place.
         let id = self.hosts[host].id;
         let engine = self.hosts[host].engine.iter();
         let own = engine.flat_map(|engine| engine.volumes());

@@ -1,4 +1,4 @@
-//! Packets, connections and disks of the world: how long things take, and what gets lost.
+//! Latency and loss of simulated packets, connections and disk writes.
 
 use std::net::SocketAddr;
 
@@ -134,7 +134,7 @@ impl Simulation {
         }
     }
 
-    /// Opens a connection if it can be had. When it will be up, after now.
+    /// Opens a connection if possible. Returns the delay until it is up.
     pub(super) fn dial(&mut self, from: usize, to: usize) -> Option<u64> {
         if self.links.contains_key(&pair(from, to)) {
             return Some(0);

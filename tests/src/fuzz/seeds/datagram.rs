@@ -1,4 +1,4 @@
-//! Sealed membership datagrams, and what members could seal.
+//! Sealed membership datagrams, and plaintexts that a member could seal.
 
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
@@ -20,8 +20,8 @@ fn datagram(text: &[u8]) -> Vec<u8> {
     sealed.unwrap_or_default()
 }
 
-/// What somebody with the cluster's key can make of any bytes: the nonce, and then what the seal
-/// covers.
+/// Seals arbitrary bytes as a holder of the cluster key could. The first bytes are the nonce, and the rest is the
+/// plaintext.
 pub fn sealed(bytes: &[u8]) -> Vec<u8> {
     let (nonce, text) = bytes.split_at(bytes.len().min(SEALED_NONCE));
     let mut padded = [0; SEALED_NONCE];

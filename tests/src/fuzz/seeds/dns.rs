@@ -29,8 +29,8 @@ pub fn queries() -> Vec<Vec<u8>> {
     encodings().split_off(3)
 }
 
-/// Answers to [`queries`]: an address, a denial with its SOA record, EDNS at the end and in the
-/// middle, an answer that is cut, and one of a server that does not know EDNS.
+/// Responses to [`queries`]: an address, a negative response with its SOA record, EDNS at the end and in the middle, a
+/// truncated response, and one from a server without EDNS.
 pub(super) fn replies() -> Vec<Vec<u8>> {
     let question = &queries()[0][12..];
     let edns = [0, 0, 41, 0x10, 0, 0, 0, 0, 0, 0, 0];

@@ -1,5 +1,5 @@
-//! One host stands behind a router that lets nobody in: its replicas are reached over connections that it has
-//! opened. Then the router gets another address.
+//! One host is behind a router that blocks inbound connections, so its replicas are reached over connections that the
+//! host opened. Then the router's address changes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::lab::{Figures, Lab, eventually, within};
 /// Port that is published on every host.
 const PORT: u16 = 8_091;
 
-/// How long others may take to reach the host again: some 2 s, and twice as long on a busy machine.
+/// How long other hosts may take to reach the host again. It takes about 2 s, and twice that on a busy machine.
 const BACK: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabError> {
@@ -79,7 +79,7 @@ async fn on(lab: &Lab, host: usize) -> Result<Replica, LabError> {
     found.ok_or_else(|| LabError::broken(format!("{name} has no replica")))
 }
 
-/// Whether one of some calls to a host's published port gets to the replica.
+/// Whether any of several calls to a host's published port reaches the replica.
 fn answers_at(lab: &Lab, host: usize, replica: &Replica) -> bool {
     let ip = lab.network.address(host).parse();
     let address = SocketAddr::new(ip.unwrap_or([0, 0, 0, 0].into()), PORT);
@@ -89,7 +89,7 @@ fn answers_at(lab: &Lab, host: usize, replica: &Replica) -> bool {
         .any(|_| get(address).is_some_and(|body| body.contains(&slot) || body.contains(&unquoted)))
 }
 
-/// Whether a command runs beside the replica when it is asked for at a host.
+/// Whether `dunlin exec` from a host succeeds in the replica.
 fn runs_beside(lab: &Lab, host: usize, replica: &Replica) -> Result<bool, LabError> {
     let name = format!("hidden.{}", replica.slot);
     let mut command = lab.hosts[host].command();

@@ -7,7 +7,7 @@ use crate::lab::{Figures, Lab, eventually};
 pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabError> {
     deploy(lab, 0, "survivor", whoami(), 5).await?;
     exactly(lab, "survivor", 5, 20).await?;
-    // Accepted by one node a moment before the lights go out.
+    // Accepted by one node just before the power cut.
     deploy(lab, 1, "latest", whoami(), 1).await?;
     lab.hosts.iter_mut().for_each(super::super::Host::power_off);
     for host in &mut lab.hosts {

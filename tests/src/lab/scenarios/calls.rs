@@ -1,8 +1,8 @@
-//! Containers that call each other as programs do: by a short name, which their C library looks up
-//! at the daemon's DNS server, at a virtual address, which the daemon's proxy carries to any host.
+//! Containers call each other as real programs do. The C library resolves a short name at the daemon's DNS server to a
+//! virtual address, and the daemon's proxy forwards the connection to any host.
 //!
-//! A caller is ready when its call is answered, or, where networks should keep it apart, when the
-//! name is known and the call is not answered. So what the nodes say of readiness is the verdict.
+//! A caller is ready when its call succeeds or, if networks should isolate it, when the name resolves but the call
+//! fails. So the readiness that the nodes report is the verdict.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::lab::{Figures, Lab};
 /// The container port, which no host has open.
 const PORT: u16 = 8_080;
 
-/// How long one call may take: longer than a replica of a lost host is waited for.
+/// Timeout of one call. It is longer than the proxy waits for a replica of a lost host.
 const CALL: u64 = 20_000;
 
 /// Longest wait for all callers to be ready, in seconds.
@@ -59,7 +59,7 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
         exactly(lab, caller, hosts, PATIENCE).await?;
         figures.add(figure, start.elapsed());
     }
-    // The same call, by those that share no network with it.
+    // The same call, from callers that share no network with the server.
     let refused = format!("! {}", call("server"));
     deploy(lab, 0, "outside", caller_of(&refused, &["front"])?, each).await?;
     exactly(lab, "outside", hosts, PATIENCE).await?;
@@ -77,7 +77,7 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
     Ok(())
 }
 
-/// A command of bash that calls a name and reads the answer's first line.
+/// A bash command that calls a name and reads the first line of the response.
 fn call(name: &str) -> String {
     format!(
         "( exec 3<>/dev/tcp/{name}/{PORT} && printf 'GET /hostname HTTP/1.0\\r\\n\\r\\n' >&3 && \
@@ -98,7 +98,7 @@ fn container(script: &str, networks: &[&str]) -> Result<ServiceSpec, LabError> {
     })
 }
 
-/// A container that is ready when its call ends well, one on each host.
+/// A container, one per host, that is ready when its call succeeds.
 fn caller_of(call: &str, networks: &[&str]) -> Result<ServiceSpec, LabError> {
     let mut spec = container("exec sleep 10000", networks)?;
     spec.placement.max_per_node = Some(1);
@@ -112,7 +112,7 @@ fn caller_of(call: &str, networks: &[&str]) -> Result<ServiceSpec, LabError> {
     Ok(spec)
 }
 
-/// Whether every host has refused somebody for networks: what did not answer was not merely broken.
+/// Checks that every host has rejected a call for network isolation, so that the failed calls were not merely broken.
 async fn isolated(lab: &Lab) -> Result<(), LabError> {
     for host in &lab.hosts {
         crate::lab::within(

@@ -1,4 +1,5 @@
-//! Public certificates: one node orders, all serve them, and the one that orders is killed in the middle of it.
+//! Public certificates: one node orders a certificate and all nodes serve it. The ordering node is killed in the middle
+//! of an order.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use crate::lab::https::Https;
 use crate::lab::net::LabError;
 use crate::lab::{Figures, Lab, eventually};
 
-/// What the authority logs when a node has come so far, in the order in which it happens.
+/// The authority's log lines for the stages of an order, in sequence.
 const MOMENTS: [&str; 5] = [
     "POST /order-plz ",
     "POST /authZ/ ",
@@ -20,10 +21,10 @@ const MOMENTS: [&str; 5] = [
     "POST /certZ/ ",
 ];
 
-/// Later rounds kill so much later, to meet what lies between.
+/// Later rounds delay the kill by this much more, to hit the moments between the stages.
 const LATER: Duration = Duration::from_millis(60);
 
-/// Rounds that are too few to show anything.
+/// Minimum number of rounds; fewer would show nothing.
 const FEWEST: usize = 3;
 
 pub(super) async fn run(
@@ -64,7 +65,7 @@ async fn back(lab: &Lab) -> Result<(), LabError> {
     Ok(())
 }
 
-/// A service names a new host, whose name leads to the first node.
+/// Deploys a service with a new host name that resolves to the first node.
 async fn publish(lab: &Lab, authority: &Authority, name: &str) -> Result<(), LabError> {
     authority.name(name, &lab.network.address(0))?;
     let mut spec = whoami();
@@ -75,7 +76,7 @@ async fn publish(lab: &Lab, authority: &Authority, name: &str) -> Result<(), Lab
     deploy(lab, 0, "shop", spec, 1).await
 }
 
-/// Waits until each of these hosts shows a certificate for the name that browsers would take.
+/// Waits until each of these hosts serves a certificate for the name that browsers would accept.
 async fn all_serve(
     lab: &Lab,
     hosts: impl Iterator<Item = usize>,
@@ -123,7 +124,7 @@ async fn killed(
     let line = format!("ordering a certificate for {name}");
     let victim = lab.hosts.iter().position(|host| host.has_logged(&line));
     let victim = victim.ok_or_else(|| LabError::broken("nobody says that it orders"))?;
-    // Whoever is asked has to be there.
+    // The authority must validate the name at a host that stays up.
     let other = lab.network.address((victim + 1) % lab.hosts.len());
     authority.name(&name, &other)?;
     let moment = MOMENTS[index % MOMENTS.len()];

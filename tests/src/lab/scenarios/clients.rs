@@ -1,5 +1,5 @@
-//! A UDP program in a container sees its clients' addresses and ports, whichever node they send to, and what it
-//! asks others from the port that it serves goes out as it is.
+//! A UDP program in a container sees its clients' addresses and ports, whichever node they send to. Requests that it
+//! sends to others from its serving port go out unchanged.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -17,11 +17,11 @@ use crate::lab::{Figures, Lab, eventually};
 const NAME: &str = "seen";
 const PORT: u16 = 5_400;
 
-/// Where a program of the lab is asked, which is no client.
+/// The address of a lab program that is not a client and that the server queries.
 const THIRD: &str = "10.98.0.254:5401";
 
-/// Ports of the clients on each host, one for each node that they send to: two ways from one port to one
-/// program would end in the same address, and one of them gets another port.
+/// Client ports on each host, one per destination node. Two routes from one port to one program would collide on the
+/// same source address, and one of them would get another port.
 const CLIENTS: [u16; 3] = [4_500, 4_501, 4_502];
 
 /// How long an answer may take.
@@ -34,7 +34,7 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
         protocol: Protocol::Udp,
         ..PortSpec::default()
     };
-    // It stays where it is while that host has no daemon.
+    // Pins the service, so that it stays in place while its host has no daemon.
     let nodes = lab.hosts[0].client().nodes().await;
     let nodes = nodes.map_err(|e| LabError::new("list nodes", e))?;
     let last = nodes.last().ok_or_else(|| LabError::broken("no node"))?;
@@ -53,7 +53,7 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
     let took = all_are_seen(lab, &program).await?;
     figures.add("docker-clients: an answer by UDP", took);
     program.ask_another()?;
-    // The next daemon finds the rules of the one before.
+    // The next daemon finds the previous daemon's firewall rules.
     lab.hosts[program.host].stop_daemon()?;
     start_again(lab, program.host).await?;
     all_are_seen(lab, &program).await?;
@@ -75,11 +75,11 @@ async fn start_again(lab: &mut Lab, host: usize) -> Result<(), LabError> {
     exactly(lab, NAME, 1, 30).await
 }
 
-/// A program in the network of the service's container: it answers with the address that it sees.
+/// A program in the network namespace of the service's container. It replies with the source address that it sees.
 struct Program {
     host: usize,
     socket: UdpSocket,
-    /// What came from other than clients.
+    /// Datagrams that did not come from clients.
     others: Receiver<Vec<u8>>,
 }
 
@@ -96,7 +96,7 @@ impl Program {
             Ok((socket, copy))
         })?;
         let (sender, others) = channel();
-        // Ends with the lab's process: it has nothing to clean up.
+        // The thread ends with the lab's process and has nothing to clean up.
         std::thread::spawn(move || serve(&copy, |other| sender.send(other).is_ok()));
         Ok(Self {
             host,
@@ -105,7 +105,7 @@ impl Program {
         })
     }
 
-    /// Asks a third program from the port that it serves, and waits for the answer.
+    /// Queries a third program from the serving port, and waits for the reply.
     fn ask_another(&self) -> Result<(), LabError> {
         let trouble = |e: io::Error| LabError::new("ask from a served port", e);
         let third = UdpSocket::bind(THIRD).map_err(trouble)?;
@@ -143,7 +143,7 @@ async fn all_are_seen(lab: &Lab, program: &Program) -> Result<Duration, LabError
             let server = address(lab, server, PORT)?;
             let space = lab.network.namespace(client);
             let seen = move |seen: SocketAddr| {
-                // On the host of the program the client has the port itself.
+                // On the program's own host the client occupies the port, so only the IP address must match.
                 seen == own || (client == program.host && seen.ip() == own.ip())
             };
             let what = format!("the program sees {own} by {server}");
@@ -165,7 +165,7 @@ fn address(lab: &Lab, host: usize, port: u16) -> Result<SocketAddr, LabError> {
         .map_err(|e| LabError::new("read an address", e))
 }
 
-/// What address the program sees.
+/// Returns the source address that the program sees.
 fn ask(own: SocketAddr, server: SocketAddr) -> io::Result<SocketAddr> {
     let socket = UdpSocket::bind(own)?;
     socket.set_read_timeout(Some(PATIENCE))?;
@@ -177,7 +177,7 @@ fn ask(own: SocketAddr, server: SocketAddr) -> io::Result<SocketAddr> {
     text.parse().map_err(io::Error::other)
 }
 
-/// Rules of a host for what containers answer.
+/// A host's firewall rules for replies from containers.
 fn rules(namespace: &str) -> Result<String, LabError> {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{namespace}"));

@@ -1,5 +1,5 @@
-//! Containers: thirty at once, and those of a host that is lost. What counts is what the engines
-//! say, not what the daemons do.
+//! Containers: deploying thirty at once, and replacing those of a lost host. The engines' reports decide the result,
+//! not the daemons'.
 
 use std::time::{Duration, Instant};
 
@@ -63,7 +63,7 @@ pub(super) async fn kill(
     for turn in 0..times {
         deploy(lab, 0, "few", sleeper(), FEW).await?;
         exactly(lab, "few", FEW as usize, 60).await?;
-        // Not the first, which is asked; and a host whose engine is just back may run none.
+        // Never the first host, which the lab queries. A host with a just-restarted engine may have no containers.
         let before = per_host(lab)?;
         let victim = (1..before.len()).rev().find(|host| before[*host] > 0);
         let victim = victim.ok_or_else(|| LabError::broken("one host runs all containers"))?;
@@ -108,7 +108,7 @@ fn per_host(lab: &Lab) -> Result<Vec<usize>, LabError> {
     lab.hosts.iter().map(|host| host.containers()).collect()
 }
 
-/// Removes a service and waits until no engine runs anything of it.
+/// Removes a service and waits until no engine runs any container.
 async fn gone(lab: &Lab, name: &str) -> Result<(), LabError> {
     remove(lab, name).await?;
     eventually("no container is left", 30, async || {

@@ -45,7 +45,7 @@ async fn once(lab: &Lab, figures: &mut Figures) -> Result<(), LabError> {
     remove(lab, "many").await
 }
 
-/// Has so many processes started and removed; the time from the request until all were ready.
+/// Starts and removes `replicas` processes. Returns the time from the request until all were ready.
 pub async fn processes_ready(lab: &Lab, replicas: u32) -> Result<Duration, LabError> {
     let taken = until_ready(lab, replicas).await?;
     remove(lab, "many").await?;

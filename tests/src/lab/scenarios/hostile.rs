@@ -1,7 +1,6 @@
-//! Peers that mean harm, against real daemons: strangers, a member that lies, one that was removed
-//! and goes on, connections without end and bytes that mean nothing. After each of them the honest
-//! nodes see each other, nothing has moved, API, DNS and the published port answer, and no daemon
-//! has grown by more than 20 MB.
+//! Attacks on real daemons: unknown peers, a lying member, a removed member that keeps trying, connection floods and
+//! garbage bytes. After each attack the honest nodes must see each other, no replica may have moved, the API, DNS and
+//! the published port must respond, and no daemon may have grown by more than 20 MB.
 
 mod flood;
 mod lies;
@@ -35,7 +34,7 @@ const HERE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 98, 0, 254));
 /// Port that is published on every host.
 const PUBLISHED: u16 = 8_080;
 
-/// A service that its specification gives to the first host, and its secret.
+/// A service that is constrained to the first host, and its secret.
 const KEEPER: &str = "keeper";
 const GUARDED: &str = "default/guarded";
 
@@ -46,8 +45,8 @@ const REPLICAS: usize = 6;
 /// Longest wait for an exchange, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often a lie is repeated when something has moved, because that can be bad luck: a host
-/// that was too busy to answer.
+/// How often a lie is repeated if a replica has moved, because the move may be bad luck: a host that was too busy to
+/// respond.
 const AGAIN: usize = 3;
 
 /// How much traffic an attack sends to each port.
@@ -154,7 +153,7 @@ async fn clear_up(lab: &Lab) -> Result<(), LabError> {
         .map_err(|e| LabError::new("remove a secret", e))
 }
 
-/// Who has no credential of this cluster is let in nowhere, and is nobody's member.
+/// A peer without a credential of this cluster is refused by every host and becomes a member on none.
 async fn outsiders(lab: &Lab, peace: &Peace) -> Result<(), LabError> {
     let seed = fresh();
     let mut outsider = Mallory::start(seed, 1, HERE, Role::outsider(seed))?;
@@ -183,7 +182,7 @@ async fn outsiders(lab: &Lab, peace: &Peace) -> Result<(), LabError> {
     peace.holds(lab, "strangers").await
 }
 
-/// It is connected with nobody, and no host has it as a living member.
+/// Checks that the peer has no connection and that no host lists it as a live member.
 async fn is_refused(lab: &Lab, who: &Mallory) -> Result<(), LabError> {
     if !who.connected.is_empty() || who.welcome.is_some() {
         return Err(LabError::broken("somebody was let in who does not belong"));
@@ -202,7 +201,7 @@ async fn is_refused(lab: &Lab, who: &Mallory) -> Result<(), LabError> {
     Ok(())
 }
 
-/// A host with a ticket for a node becomes a member, and then spreads every lie there is.
+/// A host joins with a node ticket and then spreads every lie.
 async fn liar(lab: &Lab, peace: &mut Peace) -> Result<Mallory, LabError> {
     let request = TicketRequest::default();
     let ticket = lab.hosts[0].client().ticket(&request).await;
@@ -289,8 +288,8 @@ async fn resists(
     Err(LabError::broken(format!("{} has moved {slots}", lie.name)))
 }
 
-/// Waits until the liar believes itself: its machine is the project's own, and passes on what it
-/// believes. Else nothing would have been tried.
+/// Waits until the liar's own state machine holds the false state. It is the project's real machine and spreads only
+/// its own state, so otherwise the attack would not take place.
 async fn believes(mallory: &mut Mallory, lie: &Lie, honest: &[Honest]) -> Result<(), LabError> {
     let victim = honest.last().map(|honest| honest.node);
     let Some((state, victim)) = lie.believes.zip(victim) else {
@@ -301,7 +300,7 @@ async fn believes(mallory: &mut Mallory, lie: &Lie, honest: &[Honest]) -> Result
     mallory.until(&what, PATIENCE, so).await
 }
 
-/// The liar is removed. Neither it nor anybody whom it admits comes back with what it had.
+/// Removes the liar. Neither the liar nor a node that it admits can return with its old credentials.
 async fn outcast(
     lab: &Lab,
     peace: &Peace,
@@ -357,7 +356,7 @@ fn knock(who: &mut Mallory, at: &[Honest]) {
     }
 }
 
-/// What the liar's keyring makes of a key: a node, before it was replaced.
+/// Admits a key as a node with the liar's keyring, which worked until the keyring was replaced.
 fn admission(welcome: &Welcome, seed: u8) -> Admission {
     let subject = SecretKey::from_seed([seed; 32]).public();
     let cluster = ClusterId::of(&welcome.root);

@@ -1,5 +1,5 @@
-//! A thousand requests a second by HTTPS, on connections that stay and on new ones, while a service is updated, a host
-//! dies and a daemon is restarted. Only what was under way at the dead host may fail, and only if it may not be sent twice.
+//! A thousand HTTPS requests a second, on kept-alive and new connections, while a service is updated, a host dies and a
+//! daemon is restarted. A request may fail only if it was in flight at the dead host and is not idempotent.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use crate::lab::{Figures, Lab, eventually};
 const HOST: &str = "shop.lan";
 const REPLICAS: u32 = 6;
 
-/// Every other one keeps its connection.
+/// Number of callers. Every second one keeps its connection alive.
 const CALLERS: u32 = 50;
 
-/// Of all callers together.
+/// Request rate of all callers together.
 const PER_SECOND: u32 = 1_000;
 
-/// Bytes of a request that has a body: more than comes in one piece.
+/// Size of a request body: too large to arrive in one piece.
 const BODY: usize = 20_000;
 
-/// How long the load goes on before and after what happens.
+/// How long the load runs before and after each event.
 const AROUND: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabError> {
@@ -46,7 +46,7 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
     updated(lab, figures).await?;
     load.end("an update")?.judge(None)?;
 
-    // Its clients have gone elsewhere, but not its replicas.
+    // Clients no longer connect to the victim, but it still runs replicas.
     let victim = lab.hosts.len() - 1;
     let load = Load::start(&client, &all[..victim]);
     thread::sleep(AROUND);
@@ -138,7 +138,7 @@ struct Load {
     began: Instant,
 }
 
-/// What a caller has seen.
+/// A caller's request counts and failures.
 #[derive(Default)]
 struct Counted {
     sent: usize,
@@ -197,13 +197,13 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        // Also when the scenario fails: nobody calls on.
+        // Stops the callers even if the scenario fails.
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
 impl Counted {
-    /// What may fail was under way when a host died, and may have been done there.
+    /// A request may fail only if it was a POST in flight when a host died, since that host may have processed it.
     fn judge(self, died: Option<Instant>) -> Result<(), LabError> {
         let is_excused = |f: &&Failure| f.method == "POST" && died.is_some_and(|at| f.began < at);
         let failed: Vec<_> = self.failed.iter().filter(|f| !is_excused(f)).collect();
@@ -270,7 +270,7 @@ impl Caller {
         };
         let mut asked = connection.ask(method, "/some/path", body);
         if asked.is_err() && !is_new && method != "POST" {
-            // Every client does so: the server may close a connection that nobody uses at any time.
+            // Retries as every client does, because the server may close an idle connection at any time.
             connection = self.connect()?;
             asked = connection.ask(method, "/some/path", body);
         }

@@ -1,4 +1,4 @@
-//! What a daemon costs while nothing happens: memory and processor time.
+//! Measures an idle daemon's memory and processor time.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ const MEASURED: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(lab: &mut Lab, _figures: &mut Figures) -> Result<(), LabError> {
     deploy_services(lab, SERVICES).await?;
-    // What the deploys still pass around is not part of being idle.
+    // Excludes the gossip that follows the deploys.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let pids: Vec<(String, u32)> = lab
         .hosts

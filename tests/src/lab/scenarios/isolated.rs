@@ -1,12 +1,12 @@
-//! A host reboots while it is cut off, and starts its own work with nobody's help.
+//! A host reboots while it is cut off, and restarts its replicas without any other node.
 
 use super::{deploy, exactly, key, ready, remove, whoami};
 use crate::lab::net::LabError;
 use crate::lab::{Figures, Lab, eventually};
 
 pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabError> {
-    // Two for each host and no more on any, so that the last one holds some although it may still be
-    // doubted after the partition before.
+    // Exactly two per host, so that the last host gets some although the others may still distrust it after the
+    // previous partition.
     let replicas = lab.hosts.len() * 2;
     let mut spec = whoami();
     spec.placement.max_per_node = Some(2);

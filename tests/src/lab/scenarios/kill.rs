@@ -1,4 +1,4 @@
-//! A host is lost, with its power or its cable, and its work moves.
+//! A host loses power or its network cable, and its replicas move.
 
 use std::time::{Duration, Instant};
 

@@ -19,11 +19,12 @@ use crate::lab::{Figures, Lab, eventually};
 /// Port that is published on every host.
 const PORT: u16 = 18_080;
 const REPLICAS: u32 = 12;
-/// Callers, each with one request under way.
+/// Number of callers, each with one request in flight.
 const CALLERS: usize = 4;
-/// A pause after each request: some hundreds a second on two cores, which leaves the daemons room.
+/// Pause after each request. It gives a few hundred requests a second on two cores, which leaves CPU time for the
+/// daemons.
 const PAUSE: Duration = Duration::from_millis(5);
-/// A request that takes longer has failed. Long: what counts is whether an answer comes.
+/// Request timeout. It is long, because the test checks only that a response arrives.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Hosts are drained until this many requests were made.
 const ENOUGH: u64 = 20_000;
@@ -179,7 +180,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        // Also when the scenario fails: nobody calls on.
+        // Stops the callers even if the scenario fails.
         self.stop.store(true, Ordering::Relaxed);
     }
 }
@@ -195,7 +196,7 @@ impl Counts {
     }
 }
 
-/// One request over a connection of its own, answered in full.
+/// Makes one request on a new connection and reads the whole response.
 fn call(address: SocketAddr) -> Result<(), String> {
     let failed = |what: &str| {
         let what = what.to_owned();

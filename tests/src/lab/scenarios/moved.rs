@@ -1,6 +1,6 @@
-//! All hosts come back from a power cut with other addresses, and one of them has lost its disk.
-//! The addresses that they remember and that a ticket holds lead nowhere: only mDNS is left. The same again while
-//! their daemons run.
+//! All hosts return from a power cut with new addresses, and one has lost its disk. The addresses that the hosts
+//! remember and those in the ticket are stale, so only mDNS can find peers. Then the addresses change again while the
+//! daemons run.
 
 use super::{deploy, exactly, remove, whoami};
 use crate::lab::net::LabError;

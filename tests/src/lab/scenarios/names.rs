@@ -1,5 +1,5 @@
-//! How fast the names of all nodes follow a change, and that they come back by themselves after a
-//! host has lost its network for a while.
+//! Measures how fast DNS on all nodes follows a change, and checks that it recovers after a host has lost its network
+//! for a while.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use crate::lab::net::LabError;
 use crate::lab::resolve::{Asker, Outside, Said};
 use crate::lab::{Figures, Lab, eventually};
 
-/// How long the host is cut off: longer than it takes to be held for gone and have its work moved.
+/// How long the host is cut off: long enough to be marked down and have its replicas moved.
 const DROP: Duration = Duration::from_secs(15);
 
-/// How long all nodes may take to agree before something is wrong.
+/// How long all nodes may take to agree.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A name that the daemons forward to the lab's own resolver.
@@ -32,8 +32,8 @@ pub(super) async fn run(
     cut_off(lab, &askers, figures).await
 }
 
-/// From an accepted change until the last node's DNS has it. The nodes are asked in turn, so that
-/// the figure contains a question to each.
+/// Measures the time from an accepted change until the last node's DNS has it. The nodes are queried in turn, so the
+/// figure includes one query to each.
 async fn changes(
     lab: &Lab,
     times: usize,
@@ -65,7 +65,7 @@ async fn changes(
     Ok(())
 }
 
-/// Waits until every node says what it should; how long that took.
+/// Waits until every node gives the right answer, and returns the time taken.
 fn agree(
     askers: &[Asker],
     name: &str,
@@ -112,7 +112,7 @@ async fn cut_off(lab: &Lab, askers: &[Asker], figures: &mut Figures) -> Result<(
     }
     figures.add("names: a lost host's replicas are named nowhere", withdrawn);
     while cut.elapsed() < DROP {
-        // It goes on answering from what it knows, and never denies what exists.
+        // The isolated host keeps answering from its last state, and never denies a name that exists.
         let said = askers[lost].ask(tasks);
         if !matches!(&said, Said::Addresses(_)) {
             return Err(LabError::broken(format!(

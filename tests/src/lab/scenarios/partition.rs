@@ -1,4 +1,4 @@
-//! A cluster splits, people change different things on both sides, and it comes together again.
+//! The cluster splits, users make different changes on both sides, and the partition heals.
 
 use std::collections::BTreeMap;
 
@@ -54,11 +54,11 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
     remove(lab, "split").await
 }
 
-/// Words in which `ps` says that both sides have changed the same.
+/// The note with which `ps` reports that both sides changed the same specification.
 const UNSEEN: &str = "contested: two sides have changed its spec unseen by each other";
 
-/// Of a specification that both sides have changed, all nodes run one and say so, until somebody
-/// changes it again.
+/// After both sides changed a specification, all nodes run the same version and report the conflict until the next
+/// change.
 async fn settle(lab: &Lab) -> Result<(), LabError> {
     exactly(lab, "contested", 1, 40).await?;
     all_say(lab, true).await?;
@@ -66,7 +66,7 @@ async fn settle(lab: &Lab) -> Result<(), LabError> {
     all_say(lab, false).await
 }
 
-/// Every host comes to say that there are two changes, or does not any more.
+/// Waits until every host reports the conflict, or no longer reports it.
 async fn all_say(lab: &Lab, unseen: bool) -> Result<(), LabError> {
     for host in &lab.hosts {
         let what = format!("{} says '{UNSEEN}': {unseen}", host.name());

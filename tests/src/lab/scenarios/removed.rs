@@ -1,5 +1,5 @@
-//! A host is removed for good: everybody cuts it off, its work moves, it learns why, and its disk
-//! is worth nothing. Then a new node is made of it, which joins with a ticket.
+//! A host is removed permanently: all nodes cut it off, its replicas move, it learns why, and its stored credentials
+//! are useless. Then it joins as a new node with a ticket.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ pub(super) async fn run(
 ) -> Result<(), LabError> {
     deploy(lab, 0, "web", whoami(), REPLICAS as u32).await?;
     exactly(lab, "web", REPLICAS, 20).await?;
-    // Always the same: what a removed admin has granted ends too, and the others shall stay admins.
+    // Always the same host, because roles granted by a removed admin end too, and the other hosts must stay admins.
     let victim = lab.hosts.len() - 1;
     for _ in 0..times {
         remove(lab, victim, figures).await?;

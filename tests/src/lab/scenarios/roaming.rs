@@ -1,5 +1,5 @@
-//! Daemons that get no address by a flag. One host gets another one while everything runs, and one starts
-//! its daemon before it has a network.
+//! Daemons that detect their own address. One host's address changes at run time, and one host starts its daemon before
+//! it has a network.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -41,7 +41,7 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
     let replicas = u32::try_from(all).unwrap_or(u32::MAX);
     deploy(lab, 0, "roamer", spec, replicas).await?;
     exactly(lab, "roamer", all, 20).await?;
-    // A VPN that takes the default route is no way to the other members.
+    // A VPN that takes the default route does not lead to the other members.
     lab.network.tunnel(1, true)?;
     another_address(lab, figures).await?;
     lab.network.tunnel(1, false)?;

@@ -1,5 +1,5 @@
-//! Hosts as they are: daemons are restarted one after the other, power goes in the middle of an update, a
-//! clock is hours behind, a disk takes no writes any more, a cluster begins in 1970.
+//! Real-world host trouble: daemons restart one after another, power fails during an update, a clock is hours behind, a
+//! disk becomes read-only, and a cluster is founded in 1970.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
@@ -13,13 +13,13 @@ use super::{deploy, exactly, key, ready, remove, whoami};
 use crate::lab::net::LabError;
 use crate::lab::{Figures, Lab, eventually};
 
-/// A daemon that is back within this time was not gone for the others.
+/// The other nodes do not mark a daemon down if it is back within this time.
 const UNNOTICED: Duration = Duration::from_millis(1_500);
 
 /// Published port with an open connection while a daemon stops.
 const PORT: u16 = 8_091;
 
-/// Others take a host that is silent for so long for gone: a daemon that waits for connections is not silent.
+/// Other nodes mark a host down after this much silence. A daemon that is draining connections must not be silent.
 const DRAINED: Duration = Duration::from_millis(2_500);
 
 /// How far behind the clock is, in seconds.
@@ -33,7 +33,7 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
     begun_in_1970(lab).await
 }
 
-/// As in an upgrade. Of a strict singleton there must never be two, and it must not be away for that.
+/// Restarts the daemons as in an upgrade. A strict singleton must neither run twice nor be interrupted.
 async fn restarts(lab: &mut Lab) -> Result<(), LabError> {
     let nodes = lab.hosts[0].client().nodes().await;
     let nodes = nodes.map_err(|e| LabError::new("list nodes", e))?;
@@ -125,11 +125,11 @@ async fn power_in_an_update(lab: &mut Lab, figures: &mut Figures) -> Result<(), 
     remove(lab, "updated").await
 }
 
-/// A host boots with a clock that is behind: it is a member like any other, and hears of changes.
+/// A host boots with a clock that is behind. It must be a normal member and receive changes.
 async fn wrong_clock(lab: &mut Lab) -> Result<(), LabError> {
     let last = lab.hosts.len() - 1;
     lab.hosts[last].has_saved().await?;
-    // Nor does anybody hold its listeners.
+    // A power cut also ends the process that holds the host's listeners.
     lab.hosts[last].power_off();
     lab.hosts[last].with_own_hardware()?;
     if !lab.hosts[last].has_clock() {
@@ -166,7 +166,7 @@ async fn wrong_clock(lab: &mut Lab) -> Result<(), LabError> {
     remove(lab, "late").await
 }
 
-/// What the host with the broken disk is given goes to the others.
+/// Replicas awarded to the host with the broken disk go to the other hosts.
 async fn locked_disk(lab: &Lab) -> Result<(), LabError> {
     let last = lab.hosts.len() - 1;
     let broken = &lab.hosts[last];

@@ -1,4 +1,4 @@
-//! How fast an accepted write is visible everywhere.
+//! Measures how fast an accepted write is visible on all hosts.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ pub(super) async fn run(
     remove(lab, "seen").await
 }
 
-/// A host accepts a write of a service without replicas; the time from its answer until all show it.
+/// Writes a service without replicas on one host. Returns the time from its response until all hosts show the write.
 pub async fn write_seen(lab: &Lab, at: usize) -> Result<Duration, LabError> {
     let wanted = lowest(&numbers(lab).await?) + 1;
     let mut spec = whoami();

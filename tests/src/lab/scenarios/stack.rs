@@ -1,7 +1,7 @@
-//! The most ordinary Compose file, as people have it: a database with a volume, one with nothing but what
-//! its image says, a web program, and a server in front that alone has a port. No service declares what
-//! it listens on. Rows are written all the time. Whatever is killed, restarted, updated or without power:
-//! every row that was acknowledged is there, and no call fails in an update.
+//! A typical Compose file: a database with a volume, a database with only its image's defaults, a web program, and a
+//! reverse proxy that alone publishes a port. No service declares its listening ports. Rows are written continuously.
+//! Through kills, restarts, updates and power cuts, every acknowledged row must survive, and no call may fail during an
+//! update.
 
 mod project;
 mod rows;
@@ -14,11 +14,11 @@ pub(super) use self::rows::Rows;
 use crate::lab::net::LabError;
 use crate::lab::{Figures, Host, Lab, eventually};
 
-/// Where the project `shop` is published, and `blog` with its equal names.
+/// The published ports of the project `shop`, and of `blog`, which has the same service names.
 const SHOP: u16 = 8_080;
 const BLOG: u16 = 8_081;
 
-/// Seconds until nothing is left of a project that was removed.
+/// Seconds within which a removed project must be gone.
 const REMOVED: u64 = 60;
 
 pub(super) async fn run(
@@ -41,7 +41,7 @@ pub(super) async fn run(
             beside_another(lab, &rows).await?;
         }
         restart_engine(lab, &rows, figures).await?;
-        // Data that only an image has asked for does not keep its replica on a host that is dark.
+        // A volume that only the image declares does not pin its replica to a host without power.
         drop(cache);
         cut_power(lab, &database, figures).await?;
     }
@@ -63,7 +63,7 @@ async fn settle(rows: &[&Rows], when: &str) -> Result<Duration, LabError> {
     Ok(longest)
 }
 
-/// Changes each part, and the name of one. Callers wait, and none is turned away.
+/// Updates each service and renames one. Callers may wait, but none may be rejected.
 async fn update(
     lab: &Lab,
     shop: &mut Project,

@@ -1,10 +1,9 @@
-//! Torture: a seeded mix of faults and of people's changes, again and again, each time followed by
-//! peace, in which the cluster has to come to rest and is then judged from outside.
+//! Torture: repeated rounds of seeded faults and user changes. After each round the faults end, the cluster must
+//! settle, and it is checked from outside.
 //!
-//! The seed decides what is done and in which order; the machine decides how long each step takes,
-//! so that a seed brings back the same plan and not the same run. At most a minority of the hosts
-//! is in trouble at a time. Everything that was done stands in a history, which is printed when
-//! something is wrong.
+//! The seed decides the actions and their order, but the machine decides how long each step takes, so a seed reproduces
+//! the plan and not the exact run. At most a minority of the hosts has a fault at a time. Every action is recorded in a
+//! history, which is printed on failure.
 
 mod calls;
 mod check;
@@ -31,16 +30,16 @@ use faults::{Can, Trouble};
 use ledger::Ledger;
 use watch::Watch;
 
-/// How long trouble lasts before there is peace: long enough for a lost host's work to move and
-/// come back, short enough for many rounds.
+/// Duration of a round's fault phase: long enough for a lost host's replicas to move and come back, short enough for
+/// many rounds.
 const TROUBLE: Duration = Duration::from_secs(20);
-/// Within this the cluster has to come to rest after everything is mended.
+/// The cluster must settle within this time after all faults have ended.
 const REST: Duration = Duration::from_secs(60);
-/// The cluster is at rest when it looks so twice, this far apart.
+/// The cluster has settled when it passes the checks twice, this far apart.
 const STILL: Duration = Duration::from_secs(1);
-/// Between two looks at a cluster that is not at rest: each look is hundreds of requests.
+/// Interval between checks of an unsettled cluster. Each check takes hundreds of requests.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Lines of a long history that are printed, the newest.
+/// Number of most recent history lines to print.
 const SHOWN: usize = 500;
 
 #[derive(Debug)]
@@ -69,7 +68,7 @@ struct Torture {
     story: Story,
     can: Can,
     troubles: BTreeMap<usize, Trouble>,
-    /// The hosts to which something was done since the cluster was last at rest.
+    /// The hosts that were disturbed since the cluster last settled.
     touched: BTreeSet<String>,
     ledger: Ledger,
 }
@@ -167,7 +166,7 @@ impl Torture {
         Ok(())
     }
 
-    /// What was seen on the way from the last rest to this one.
+    /// Fails on any violation that the watcher saw since the cluster last settled.
     fn look_back(&mut self, watch: &Watch) -> Result<(), LabError> {
         let found = watch.complaints(&std::mem::take(&mut self.touched));
         match found.is_empty() {
@@ -202,7 +201,7 @@ impl Torture {
         Ok(())
     }
 
-    /// Waits until the cluster is at rest and as it should be. How long it took.
+    /// Waits until the cluster has settled in the correct state. Returns the time taken.
     async fn rest(&mut self, lab: &mut Lab) -> Result<Duration, LabError> {
         let start = Instant::now();
         self.story.note("waiting for rest");
@@ -234,7 +233,7 @@ impl Torture {
             let Some(first) = found.first() else {
                 return Ok(());
             };
-            // What keeps it from rest belongs to the story.
+            // Records in the history why the cluster has not settled.
             if last.as_ref() != Some(first) {
                 self.story.note(&format!("not at rest: {first}"));
                 last = Some(first.clone());
@@ -249,7 +248,7 @@ impl Torture {
         }
     }
 
-    /// Takes back all drains, now that everybody has heard of them.
+    /// Undoes all drains, now that every node has received them.
     async fn activate_all(&mut self, lab: &Lab) -> Result<(), LabError> {
         for host in &lab.hosts {
             let request = AvailabilityRequest {

@@ -10,7 +10,7 @@ use crate::lab::{Figures, Lab};
 
 const PORT: u16 = 8_080;
 
-/// Hosts that run this release from the start: the last one alone, and all but that.
+/// Which hosts run this release from the start: only the last one, or all but the last one.
 const MIXES: [[bool; 3]; 2] = [[false, false, true], [true, true, false]];
 
 pub(super) async fn run(
@@ -91,7 +91,7 @@ async fn containers(lab: &Lab, at: usize) -> Result<BTreeSet<Option<String>>, La
     Ok(replicas.map(|replica| replica.workload).collect())
 }
 
-/// A service that asks for protection runs only where that is given.
+/// A service that requests protection runs only on nodes that support it.
 async fn keeps_to_those_who_know(lab: &Lab, new: usize) -> Result<(), LabError> {
     let guarded = Project::guarded("guarded")?;
     guarded.deploy(lab, new)?;

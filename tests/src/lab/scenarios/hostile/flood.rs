@@ -1,4 +1,4 @@
-//! Connections without end, and bytes that mean nothing, on every port.
+//! Floods every port with connections and garbage bytes.
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::lab::net::{LabError, inside};
 
-/// Bytes of one datagram: those of a full QUIC packet.
+/// Size of one datagram, the same as a full QUIC packet.
 const DATAGRAM: usize = 1_200;
 
 /// Datagrams sent in a row before other tasks may run.
@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// How long one connection, or a write on it, may take.
 const IMPATIENCE: Duration = Duration::from_millis(200);
 
-/// How long bytes are pushed at one port: who is refused again and again gets rid of few.
+/// Time limit for flooding one port, because a sender that is refused repeatedly gets few bytes through.
 const ENOUGH: Duration = Duration::from_secs(8);
 
 /// Ports of one host.
@@ -38,7 +38,7 @@ pub(super) struct Thrown {
     pub(super) connections: usize,
 }
 
-/// Bytes of no meaning, some of which begin like what is expected there.
+/// Garbage bytes, which sometimes begin like one of the expected protocols.
 fn noise(seed: usize) -> [u8; DATAGRAM] {
     let mut bytes = [0; DATAGRAM];
     let mut state = seed as u64 ^ 0x9e37_79b9_7f4a_7c15;
@@ -61,8 +61,8 @@ fn noise(seed: usize) -> [u8; DATAGRAM] {
     bytes
 }
 
-/// Throws about so many bytes at every port of a host, and opens so many connections to those that
-/// take any, which then say nothing. Blocks.
+/// Sends about `bytes` bytes to every port of a host, and opens `connections` idle connections to each TCP port.
+/// Blocks.
 pub(super) fn throw(ports: &Ports, bytes: usize, connections: usize) -> Result<Thrown, LabError> {
     let mut thrown = Thrown::default();
     for target in &ports.udp {
@@ -90,7 +90,7 @@ fn datagrams(from: SocketAddr, to: SocketAddr, bytes: usize) -> Result<usize, La
     while sent < bytes && began.elapsed() < ENOUGH {
         for _ in 0..BURST {
             number += 1;
-            // A full buffer here is a full one there.
+            // A full send buffer means that the receiver's buffer is full too.
             let _full = socket.send_to(&noise(number), to);
             sent += DATAGRAM;
         }
@@ -105,7 +105,7 @@ fn connect(to: SocketAddr) -> Option<TcpStream> {
     Some(stream)
 }
 
-/// Bytes over one connection after the other: each is closed by who has had enough.
+/// Sends bytes over successive connections, and reconnects whenever the server closes one.
 fn stream(to: SocketAddr, bytes: usize) -> usize {
     let (mut sent, began) = (0, Instant::now());
     let mut number = 0;
@@ -125,7 +125,7 @@ fn stream(to: SocketAddr, bytes: usize) -> usize {
     sent
 }
 
-/// Connections that say nothing, all open at once. As many as there can be.
+/// Opens as many idle connections at once as possible, up to `connections`.
 fn open(to: SocketAddr, connections: usize) -> usize {
     let began = Instant::now();
     let mut open = Vec::with_capacity(connections);

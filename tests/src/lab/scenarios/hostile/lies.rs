@@ -1,4 +1,4 @@
-//! What a member with a valid certificate can say that is not so.
+//! The false statements that a member with a valid certificate can make.
 
 use std::time::Duration;
 
@@ -26,15 +26,16 @@ const MANY: u32 = 1_500;
 /// Versions of such a register.
 const VERSIONS: u64 = 30;
 
-/// Nodes that do not exist and have such a register each: more than is kept of nodes that nobody has heard.
+/// Number of invented nodes, each with such a register. It exceeds the limit on registers kept for nodes that no member
+/// has heard from.
 const INVENTED: u8 = 16;
 
-/// A lie, and how long it takes to work if it does.
+/// A lie, and the time it would need to take effect.
 pub(super) struct Lie {
     pub(super) name: &'static str,
     pub(super) spread: fn(&mut Mallory, &[Honest]) -> Result<(), LabError>,
     pub(super) takes: Duration,
-    /// What the liar's own machine has to believe of the last honest node first.
+    /// The state that the liar's own machine must first assign to the last honest node.
     pub(super) believes: Option<MemberState>,
 }
 
@@ -58,8 +59,8 @@ impl Lie {
     }
 }
 
-/// All of them. What is signed for another cluster comes last: who has signed it believes nobody of
-/// this one any more.
+/// All lies. The change signed for another cluster comes last, because afterwards the liar no longer trusts this
+/// cluster's members.
 pub(super) const LIES: &[Lie] = &[
     lie("a life that never was", later_epoch, 3).believing(MemberState::Down),
     lie("a goodbye in another's name", goodbye, 3).believing(MemberState::Left),
@@ -75,8 +76,8 @@ pub(super) const LIES: &[Lie] = &[
     lie("a deploy signed for another cluster", foreign_deploy, 2),
 ];
 
-/// Has Mallory's machine believe something about a victim, so that it says so to all: a machine in
-/// the victim's name talks to it directly, without a seal.
+/// Plants a false identity of a victim in Mallory's state machine, which then gossips it. A puppet machine with that
+/// identity talks to Mallory's directly, without a seal.
 fn whisper(mallory: &mut Mallory, false_self: MemberId) {
     let (now, address) = (mallory.now(), mallory.me.address);
     let mut puppet = Membership::new(false_self, Profile::Lan, 1, now);
@@ -108,15 +109,15 @@ fn later_epoch(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabError>
     Ok(())
 }
 
-/// What an honest machine does when an order of removal has come.
+/// Expels the victim, as an honest machine does when it receives a removal order.
 fn goodbye(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabError> {
     let node = victim(honest)?.node;
     mallory.membership_input(Input::Expel { node });
     Ok(())
 }
 
-/// It hears nothing of anybody, also not what others have heard of them, and reports to all nodes that all
-/// of them are gone.
+/// The liar ignores all honest nodes, including second-hand updates about them, and so reports to every node that all
+/// of them are down.
 fn death(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabError> {
     let all = honest.iter().map(|honest| honest.node);
     mallory.deaf_to.extend(all);
@@ -190,7 +191,7 @@ fn name(text: &str) -> Result<ServiceKey, LabError> {
     text.parse().map_err(|e| LabError::new("name a service", e))
 }
 
-/// The slot of a service that a specification gives to one node, and then the secret of it.
+/// Claims the slot of a service that is constrained to another node, and then requests its secret.
 fn stolen_claim(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabError> {
     let claims = vec![claim(name(KEEPER)?, 0, None)];
     let register = register_of(mallory, mallory.me.node, (mallory.me.boot, 1), claims)?;
@@ -229,7 +230,7 @@ fn huge_registers(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabErr
         let register = register_of(mallory, mallory.me.node, own, claims)?;
         say_register(mallory, honest, &register)?;
     }
-    // And small again, as somebody who hopes that it was not noticed.
+    // Then a small register again, as an attacker would send to cover its tracks.
     let own = (mallory.me.boot, 10 + VERSIONS);
     let register = register_of(mallory, mallory.me.node, own, Vec::new())?;
     say_register(mallory, honest, &register)
@@ -330,7 +331,7 @@ fn foreign_deploy(mallory: &mut Mallory, _honest: &[Honest]) -> Result<(), LabEr
     let credential = credential.map_err(|e| LabError::new("make a credential", e))?;
     let rules = Rules::new(Some(root), vec![credential]);
     mallory.replication_input(replication::Input::Rules(Box::new(rules)));
-    // It stands in the document of the liar already, without a signature.
+    // The deploy is already in the liar's document, without a signature.
     let remove = Command::Remove {
         service: name("web")?,
     };

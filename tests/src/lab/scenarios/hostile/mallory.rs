@@ -1,6 +1,5 @@
-//! A peer made of the project's own machines, around which somebody else has built a daemon that
-//! lies: it speaks membership and replication as a member does, believes every register, signs only
-//! what it likes, and can be given false inputs.
+//! A lying daemon built around the project's own state machines. It speaks membership and replication like a member,
+//! accepts every register, signs whatever it chooses, and can be given false inputs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -24,13 +23,13 @@ use dunlin_trust::{
 
 use crate::lab::net::LabError;
 
-/// What daemons put before the digest of a register that they sign.
+/// The prefix that daemons put before a register's digest when they sign it.
 const REGISTER: &[u8] = b"dunlin observed register";
 
 /// Most received messages that are kept.
 const MAX_HEARD: usize = 20_000;
 
-/// The seal of a daemon, whoever has made up the key.
+/// Seals like a daemon, with any given key.
 #[derive(Debug)]
 pub(super) struct NodeSeal(pub(super) SecretKey);
 
@@ -54,11 +53,11 @@ pub(super) struct Mallory {
     pub(super) seal: Arc<dyn Seal>,
     pub(super) welcome: Option<Welcome>,
     pub(super) refusals: Vec<String>,
-    /// Whether a node has shown it the order that removed it.
+    /// Whether a node has shown this peer its removal order.
     pub(super) removed: bool,
     pub(super) connected: BTreeSet<NodeId>,
     pub(super) heard: Vec<(NodeId, PeerMessage)>,
-    /// Nodes whose messages it ignores.
+    /// This peer ignores messages from these nodes.
     pub(super) deaf_to: BTreeSet<NodeId>,
     addresses: BTreeMap<NodeId, SocketAddr>,
     started: Instant,
@@ -84,7 +83,7 @@ impl Role {
     }
 }
 
-/// The seed of a key that nobody has had in this process: a removed one never comes back.
+/// A key seed that this process has not used yet, because a removed key can never return.
 pub(super) fn fresh() -> u8 {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
@@ -97,7 +96,7 @@ pub(super) fn seconds() -> u64 {
 }
 
 impl Mallory {
-    /// Starts on free ports of this address. Whoever was here before lives on in the same name.
+    /// Starts on free ports of this address. The same seed gives the same identity as an earlier instance.
     pub(super) fn start(seed: u8, boot: u64, at: IpAddr, role: Role) -> Result<Self, LabError> {
         let mut last = None;
         for _ in 0..50 {
@@ -313,7 +312,7 @@ impl Mallory {
                         self.say_bytes(to, bytes);
                     }
                 }
-                // It has no disk, and says that it has.
+                // Mallory has no disk, but reports the write as persisted.
                 replication::Effect::Persist { id, .. } => {
                     self.replication_input(replication::Input::Persisted(id));
                 }
@@ -327,7 +326,7 @@ impl Mallory {
         }
     }
 
-    /// Forgets whom it has taken for what, and joins once more, as its next life.
+    /// Resets the membership state and joins again with the next boot epoch.
     pub(super) fn begin_anew(&mut self) {
         self.deaf_to.clear();
         self.me.boot += 1;

@@ -1,5 +1,5 @@
-//! What must stay as it was while somebody attacks: everybody sees everybody, what runs goes on
-//! where it ran, API, DNS and the published port answer, and nobody grows.
+//! The conditions that must hold during an attack: all nodes see each other, replicas stay where they are, the API, DNS
+//! and the published port respond, and no daemon's memory grows.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use crate::lab::{Lab, eventually};
 /// Bytes by which a daemon's memory may grow.
 const GROWTH: u64 = 20 << 20;
 
-/// Seconds for everything to be well again. Attacks take CPU from whoever runs beside them.
+/// Seconds allowed for recovery. Attacks take CPU time from the daemons on the same machine.
 const PATIENCE: u64 = 60;
 
 #[derive(Debug, Clone)]
@@ -117,8 +117,8 @@ impl Peace {
         Ok(())
     }
 
-    /// Nothing has moved. Somebody may be held for gone for a moment on a host that is busy with
-    /// other things, so what moved once is looked at again by who asks.
+    /// Lists the slots that have moved. A busy host may mark a node down for a moment, so the caller retries after a
+    /// single move.
     pub(super) async fn moved(&self, lab: &Lab) -> Result<Vec<SlotId>, LabError> {
         let now = holders(lab).await?;
         let differ = self
@@ -154,7 +154,7 @@ impl Peace {
 
 async fn holders(lab: &Lab) -> Result<BTreeMap<SlotId, (NodeId, u64)>, LabError> {
     let replicas = lab.hosts[0].replicas().await?;
-    // Whatever somebody else says that it holds.
+    // Counts only the lab's hosts, and ignores the attacker's claims.
     let ours = |name: &String| lab.hosts.iter().any(|host| host.name() == *name);
     let ready = replicas
         .into_iter()

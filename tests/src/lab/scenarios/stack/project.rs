@@ -1,4 +1,4 @@
-//! A Compose project in a folder, as people have it.
+//! A typical Compose project in a folder.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,7 +33,7 @@ pub(in crate::lab::scenarios) struct Project {
 }
 
 impl Project {
-    /// One that is published on `port`, and its cache on the port a hundred above.
+    /// A project that is published on `port`, with its cache on `port + 100`.
     pub(in crate::lab::scenarios) fn new(name: &'static str, port: u16) -> Result<Self, LabError> {
         let trouble = |e: std::io::Error| LabError::new("make a folder", e);
         let kept = tempfile::tempdir().map_err(trouble)?;
@@ -56,7 +56,7 @@ impl Project {
         self
     }
 
-    /// One with a service of its own name that may not write into its container.
+    /// A project with one service of the same name, which has a read-only root file system.
     pub(in crate::lab::scenarios) fn guarded(name: &'static str) -> Result<Self, LabError> {
         let mut project = Self::new(name, 0)?;
         project.kind = Kind::Guarded;
@@ -91,7 +91,7 @@ impl Project {
         self.dunlin(lab, 0, &["deploy", "--remove-orphans"])
     }
 
-    /// Removes it with its data.
+    /// Removes the project and its data.
     pub(in crate::lab::scenarios) fn remove(&self, lab: &Lab) -> Result<(), LabError> {
         self.dunlin(lab, 0, &["down", "--volumes", "--yes"])
     }

@@ -1,5 +1,5 @@
-//! Rows that are written all the time, each over a connection of its own through the next host. What was
-//! acknowledged has to be in every later answer.
+//! Writes rows continuously, each over a new connection through the next host. Every acknowledged row must appear in
+//! every later response.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// A call that takes longer has failed.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Seconds for a host to boot, with its engine and what waits for it.
+/// Seconds for a host to boot, including its engine and the replicas that wait for it.
 const BOOT: u64 = 90;
 
 /// Writes rows through one published port until it is dropped.
@@ -33,12 +33,12 @@ pub(in crate::lab::scenarios) struct Rows {
 #[derive(Default)]
 struct Ledger {
     acknowledged: BTreeSet<String>,
-    /// An answer from which rows were missing.
+    /// A response from which rows were missing.
     lost: Option<String>,
     calls: usize,
     failures: usize,
     last_failure: String,
-    /// Calls in a row that were answered and began after this was last set to 0.
+    /// Number of consecutive successful calls that began after the last reset.
     answered: usize,
     /// Answers to calls from before this time do not count in `answered`.
     since: Option<Instant>,
@@ -85,7 +85,7 @@ impl Rows {
         })
     }
 
-    /// Waits until every host answers again with all rows. How long that took.
+    /// Waits until every host responds with all rows again. Returns the time taken.
     pub(in crate::lab::scenarios) async fn settle(&self, when: &str) -> Result<Duration, LabError> {
         {
             let mut ledger = lock(&self.ledger);
@@ -176,7 +176,7 @@ fn lock(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
     ledger.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Adds a row, and returns all there are if it is among them.
+/// Adds a row and returns all rows, which must include the new one.
 fn call(address: SocketAddr, row: &str) -> Result<BTreeSet<String>, String> {
     let began = Instant::now();
     let failed = |what: &str| {

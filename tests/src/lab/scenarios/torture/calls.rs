@@ -24,7 +24,7 @@ pub(super) struct Who {
     pub(super) epoch: u64,
 }
 
-/// The program in a container that says who it is, as `dunlin whoami` does in a process.
+/// The program that reports a container's identity, as `dunlin whoami` does for a process.
 pub(super) const SERVER: &str = "httpd";
 
 impl Who {
@@ -38,7 +38,7 @@ impl Who {
         }
     }
 
-    /// The replica that a process is, unless it only watches over one, or is none.
+    /// The replica that this process is; `None` for a supervisor or an unrelated process.
     pub(super) fn of_process(pid: u32) -> Option<Self> {
         match program(pid)?.as_str() {
             "whoami" | SERVER => {
@@ -70,14 +70,14 @@ impl fmt::Display for Who {
     }
 }
 
-/// Calls all addresses from a namespace at once, so that one that hangs holds up no other: who
-/// answered, or what went wrong. They are few: replicas of six services.
+/// Calls all addresses from a namespace concurrently, so that a hanging call delays no other. Returns each replica's
+/// identity or an error. There are few addresses: the replicas of six services.
 pub(super) fn call(
     namespace: &str,
     addresses: Vec<SocketAddr>,
 ) -> Result<Vec<Result<Who, String>>, LabError> {
     inside(namespace, move || {
-        // Threads begin in the namespace of the one that makes them.
+        // A thread inherits the namespace of the thread that spawns it.
         Ok(std::thread::scope(|scope| {
             let start = |address: &SocketAddr| {
                 let address = *address;
@@ -122,7 +122,7 @@ fn program(pid: u32) -> Option<String> {
     line.split('\0').nth(1).map(str::to_owned)
 }
 
-/// The replicas whose processes run on a host, in containers or not.
+/// The replicas that have a process on a host, in a container or not.
 pub(super) fn running(host: &Host) -> Vec<Who> {
     let all = host.processes().into_iter();
     all.filter_map(Who::of_process).collect()

@@ -1,5 +1,5 @@
-//! The judge: compares what all hosts say, what runs, what answers and what names mean with what
-//! was promised. Everything it knows it sees from outside.
+//! Compares the hosts' reports, the running processes, the replicas' responses and DNS with the accepted changes. It
+//! observes the cluster only from outside.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,8 +29,7 @@ impl Judge {
         })
     }
 
-    /// What is not as it should be. Cheap questions first: while hosts disagree, there is no point
-    /// in calling replicas.
+    /// Lists all problems. The cheap checks come first, because calling replicas is pointless while the hosts disagree.
     pub(super) async fn complaints(&mut self, lab: &Lab, ledger: &Ledger) -> Vec<String> {
         let mut views = Vec::new();
         for at in 0..lab.hosts.len() {
@@ -65,7 +64,7 @@ impl Judge {
         found
     }
 
-    /// Whether every host's DNS names what is ready, and nothing else.
+    /// Checks that every host's DNS lists exactly the ready replicas.
     fn names(&self, view: &View) -> Vec<String> {
         let mut found = Vec::new();
         for service in 0..SERVICES {
@@ -102,7 +101,7 @@ impl Judge {
     }
 }
 
-/// Whether each wanted slot is held once, by a ready replica of the wanted specification.
+/// Checks that each desired slot is held once, by a ready replica of the desired specification.
 fn as_wanted(detail: &ServiceDetail) -> Vec<String> {
     let slots: BTreeSet<_> = detail.replicas.iter().map(|r| r.slot).collect();
     let right = |r: &&Replica| {
@@ -123,7 +122,7 @@ fn as_wanted(detail: &ServiceDetail) -> Vec<String> {
     )]
 }
 
-/// Replicas whose service does not exist.
+/// Replicas of services that do not exist.
 fn unwanted(view: &View) -> Vec<String> {
     let known: BTreeSet<_> = view.services.iter().map(|s| &s.service).collect();
     let list = view.replicas.replicas.iter();
@@ -132,7 +131,7 @@ fn unwanted(view: &View) -> Vec<String> {
         .collect()
 }
 
-/// Whether what the replicas of a host reserve, by the specifications, is more than the host has.
+/// Lists hosts on which the replicas' specified reservations exceed the capacity.
 fn overcommitted(view: &View) -> Vec<String> {
     let details = || view.wanted.values().chain(&view.fixed);
     let reserved = |name: &str| {
@@ -174,7 +173,7 @@ fn engines(lab: &Lab) -> Vec<String> {
     hosts.filter_map(complaint).collect()
 }
 
-/// Whether exactly the replicas run that are said to, by the process table.
+/// Checks that the process table has exactly the reported replicas.
 fn processes(lab: &Lab, view: &View) -> Vec<String> {
     let mut said: Vec<(usize, Who)> = Vec::new();
     let mut found: Vec<(usize, Who)> = Vec::new();
@@ -203,8 +202,8 @@ fn processes(lab: &Lab, view: &View) -> Vec<String> {
     )]
 }
 
-/// Whether every replica answers at its own address, and as the one that it should be: to the first
-/// host, but a container to its own, for nobody else reaches the network between containers.
+/// Checks that every replica responds at its own address with the right identity. Calls come from the first host,
+/// except that a container is called from its own host, because no other host can reach the container network.
 fn answers(lab: &Lab, view: &View) -> Vec<String> {
     let mut targets: BTreeMap<usize, Vec<(SocketAddr, Who)>> = BTreeMap::new();
     let mut found = Vec::new();
@@ -236,9 +235,9 @@ fn answers(lab: &Lab, view: &View) -> Vec<String> {
     found
 }
 
-/// Whether each published port is answered on every host by a replica of its service, and by
-/// nobody when there is no such service. A service without replicas is passed over: its port may
-/// keep a caller waiting until there is one.
+/// Checks that a replica of the right service responds on each published port on every host, and that nothing responds
+/// if the service does not exist. Skips services without replicas, since their ports may keep a caller waiting until
+/// there is one.
 fn ports(lab: &Lab, view: &View) -> Vec<String> {
     let mut found = Vec::new();
     let empty = |service: &usize| view.wanted.get(service).is_some_and(|d| d.scale == 0);

@@ -1,4 +1,4 @@
-//! What is done to hosts, and how it is mended.
+//! Injects faults into hosts and repairs them.
 
 use std::process::Command;
 
@@ -10,7 +10,7 @@ use crate::lab::net::LabError;
 /// Prefix of every fault's line in the history.
 const FAULT: &str = "fault: ";
 
-/// Seconds by which a clock is wrong at most: certificates stand skew of minutes.
+/// Maximum clock error in seconds. Certificates tolerate a skew of minutes.
 const WRONG_BY_S: i32 = 240;
 
 /// Which faults this machine supports.
@@ -21,8 +21,8 @@ pub(super) struct Can {
 }
 
 impl Can {
-    /// Finds out; hosts have their own hardware already. Fails where something is missing and
-    /// `DUNLIN_REQUIRE_FAULTS` is set to anything.
+    /// Detects the supported faults. The hosts must already have their own hardware. Fails if a fault is unsupported
+    /// and `DUNLIN_REQUIRE_FAULTS` is set to any non-empty value.
     pub(super) fn find_out(lab: &Lab) -> Result<Self, LabError> {
         let can = Self {
             filter: can_filter(&lab.network.namespace(0)),
@@ -43,11 +43,11 @@ impl Can {
     }
 }
 
-/// What a host needs to have an engine of its own.
+/// The programs that a host needs for an engine of its own.
 const ENGINE_NEEDS: &str = "dockerd, docker and a static busybox";
 
-/// Says which faults there will be. Each that not every machine lets us make stands with whether this
-/// one does, and with what it needs.
+/// Describes the faults that will be used. `some` lists the optional faults, each with whether this machine supports
+/// it, its name, and its requirement.
 fn describe(some: &[(bool, &str, &str)], all: bool) -> Result<String, LabError> {
     let mut text =
         "faults: killed and frozen daemons, power cuts, cut links, full disks".to_owned();
@@ -71,14 +71,14 @@ fn describe(some: &[(bool, &str, &str)], all: bool) -> Result<String, LabError> 
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trouble {
-    /// Its daemon was killed; its replicas go on.
+    /// The daemon was killed; its replicas keep running.
     DaemonKilled,
-    /// Everything on it was killed.
+    /// All processes on the host were killed.
     PowerCut,
     /// Its daemon is suspended with SIGSTOP.
     Frozen,
     Unplugged,
-    /// It is on the other side of a partition, with all others of whom this is so.
+    /// The host is on the other side of a partition, together with all other hosts that have this fault.
     Apart,
     /// It receives no packets.
     Deaf,
@@ -89,10 +89,10 @@ pub(super) enum Trouble {
     DiskFull,
     /// Seconds by which its wall clock is fast; negative is slow.
     WrongClock(i32),
-    /// Its container engine was killed; the containers go on, and nobody can reach them.
+    /// The container engine was killed; the containers keep running but are unreachable.
     EngineKilled,
-    /// Its container engine was asked to end, and ends its containers first, unless it is configured
-    /// to let them live.
+    /// The container engine was stopped gracefully. It stops its containers first, unless it is configured to keep them
+    /// running.
     EngineStopped,
 }
 
@@ -155,7 +155,8 @@ impl Torture {
         Ok(())
     }
 
-    /// Trouble that can be made here. Whatever that is, each draw takes as much from the seed.
+    /// Picks a fault that this machine supports. Each draw consumes the same amount of randomness, whichever faults are
+    /// supported.
     fn draw(&mut self, engine: bool) -> Trouble {
         let percent = self.rng.random_range(5..50);
         let seconds = self.rng.random_range(-WRONG_BY_S..WRONG_BY_S);
@@ -210,7 +211,7 @@ fn filter(lab: &Lab, host: usize, rule: &str) -> Result<(), LabError> {
 
 fn nft(namespace: &str, rules: &str) -> Result<(), LabError> {
     let space = format!("--net=/run/netns/{namespace}");
-    // Debian has it where only root looks for programs.
+    // Debian installs `nft` in a folder that is only on root's `PATH`.
     let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
     let output = Command::new("nsenter")
         .env("PATH", path)

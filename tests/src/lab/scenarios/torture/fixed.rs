@@ -1,4 +1,4 @@
-//! Services that nobody changes, so that all that happens to them is for the daemons to answer for.
+//! Services that torture never changes, so that the daemons are responsible for everything that happens to them.
 
 use std::collections::BTreeSet;
 
@@ -8,20 +8,20 @@ use super::Lab;
 use crate::lab::net::LabError;
 use crate::lab::scenarios::{deploy, exactly, whoami};
 
-/// A service whose replicas are so large that two fill a host.
+/// A service with replicas so large that two fill a host.
 pub(super) const STEADY: &str = "steady";
 /// A service that never has two running replicas.
 pub(super) const ALONE: &str = "alone";
 pub(super) const NAMES: [&str; 2] = [STEADY, ALONE];
 
-/// How many replicas the first has: they fit on two hosts, should the others be in trouble.
+/// Replicas of [`STEADY`]. They fit on two hosts, in case the others have faults.
 const REPLICAS: u32 = 4;
 /// How many replicas of [`STEADY`] fit on a host.
 pub(super) const FIT: usize = 2;
-/// What one of them takes of a host's CPUs, in percent: a third one does not fit, and there is room for
-/// what people deploy.
+/// Each replica's share of a host's CPUs, in percent. A third replica does not fit, and capacity remains for the users'
+/// deploys.
 const PERCENT: u64 = 42;
-/// Number of hosts that vote on who may run [`ALONE`].
+/// Number of hosts that vote on the lease for [`ALONE`].
 const VOTERS: usize = 3;
 const PATIENCE: u64 = 60;
 

@@ -1,8 +1,8 @@
-//! What people asked for and were promised, and so what may be wanted in the end.
+//! Tracks the users' requests and their outcomes, to derive which final desired states are valid.
 //!
-//! The greater stamp wins, and outsiders see no stamps. What they know: a host's later write beats
-//! its earlier ones, and any accepted write beats what all agreed on before. So the end is the last
-//! accepted write of one of the hosts, or one of which nobody knows what came of it.
+//! The greater stamp wins, but clients see no stamps. They know only that a host's later write beats its earlier ones,
+//! and that any accepted write beats the previously agreed value. So the final value is the last accepted write of one
+//! of the hosts, or a write with an unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,9 +31,9 @@ pub(super) enum Outcome {
 /// The possible values of one setting, as far as clients can know.
 #[derive(Debug, Default)]
 struct Register<T> {
-    /// What all agreed on when the cluster was last at rest.
+    /// The agreed value when the cluster last settled.
     base: T,
-    /// Each host's last accepted write since the cluster was last at rest.
+    /// Each host's last accepted write since the cluster last settled.
     accepted: BTreeMap<usize, T>,
     unclear: BTreeSet<T>,
 }
@@ -68,8 +68,8 @@ struct Entry {
     /// Number of the deploy; none if the service does not exist.
     tag: Register<Option<u64>>,
     scale: Register<u32>,
-    /// Whether it was created or removed since the last rest: which scale survives then depends
-    /// on stamps that nobody sees.
+    /// Whether the service was created or removed since the cluster last settled. If so, the surviving scale depends on
+    /// stamps that clients cannot see.
     came_or_went: bool,
 }
 
@@ -119,7 +119,7 @@ impl Ledger {
         }
     }
 
-    /// What is wrong with what a host wants of a service.
+    /// Checks a host's desired state of a service against the possible values.
     pub(super) fn judge(&self, service: usize, wanted: Option<&ServiceDetail>) -> Option<String> {
         let name = name(service);
         let Some(entry) = self.services.get(&service) else {
@@ -142,7 +142,7 @@ impl Ledger {
         None
     }
 
-    /// What is wanted now is the new beginning: all have it.
+    /// Takes the current desired state, which all hosts share, as the new baseline.
     pub(super) async fn settle(&mut self, lab: &Lab) -> Result<(), LabError> {
         for (service, entry) in &mut self.services {
             let detail = inspect(&lab.hosts[0].client(), &name(*service)).await;

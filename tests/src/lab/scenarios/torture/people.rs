@@ -1,4 +1,4 @@
-//! What people change meanwhile, on all hosts at once.
+//! The changes that users make during the faults, on all hosts concurrently.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use crate::lab::IMAGE;
 use crate::lab::net::LabError;
 use crate::lab::scenarios::{key, whoami};
 
-/// People do not wait long for a host that is frozen.
+/// Request timeout. Users do not wait long for a frozen host.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Replicas of a service at most: few, so that rollouts end within the time for rest.
+/// Maximum replicas of a service. It is small, so that rollouts end within the time to settle.
 const MOST_REPLICAS: u32 = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
-    /// A service with this number in its specification, and so many replicas.
+    /// Deploys a service with this tag in its specification and this many replicas.
     Deploy {
         service: usize,
         tag: u64,
@@ -46,8 +46,7 @@ pub(super) fn name(service: usize) -> String {
 }
 
 impl Torture {
-    /// Some people ask for something, each on another host, all at once. What came of it is known
-    /// when this returns.
+    /// Sends concurrent requests, each to a different host. Their outcomes are recorded when this returns.
     pub(super) async fn people(&mut self, lab: &Lab) {
         let engines = lab.hosts[0].has_engine();
         let mut asked = JoinSet::new();
@@ -78,7 +77,7 @@ impl Torture {
     fn change(&mut self, hosts: usize) -> Change {
         let service = self.rng.random_range(0..SERVICES);
         let replicas = self.rng.random_range(0..=MOST_REPLICAS);
-        // Only some hosts are ever drained, so that the others have something to do.
+        // Only some hosts are ever drained, so that the others can run the replicas.
         let host = hosts - 1 - self.rng.random_range(0..(hosts - 1).clamp(1, 2));
         let kind = self.rng.random_range(0..100);
         match kind {
@@ -112,7 +111,7 @@ impl Torture {
 }
 
 async fn ask(client: &Client, change: &Change, engines: bool) -> Result<(), ClientError> {
-    // The lab's own names are good ones.
+    // The lab's own names are always valid.
     let key = |service: usize| key(&name(service));
     match change {
         Change::Deploy {
@@ -161,13 +160,12 @@ fn spec(service: usize, tag: u64, engines: bool) -> ServiceSpec {
     };
     spec.ports[0].published = Some(PORT + service as u16);
     spec.environment.insert(TAG.to_owned(), tag.to_string());
-    // A host with a full disk starts nothing, and an update that fails there would wait for people.
+    // A host with a full disk starts nothing, and an update that fails there would otherwise pause until a user acts.
     spec.update.failure_action = FailureAction::Continue;
     spec
 }
 
-/// A container that says who it is. Its shell hears signals, which a first process without a handler does
-/// not.
+/// A container that reports its identity. Its shell traps SIGTERM, because process 1 ignores signals without a handler.
 fn contained() -> ServiceSpec {
     let answer = r#"{"service":"%s","slot":%s,"node":"%s","epoch":%s}"#;
     let script = format!(

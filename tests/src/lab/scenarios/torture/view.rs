@@ -1,4 +1,4 @@
-//! What a host says of the cluster, and whether all hosts say the same.
+//! A host's view of the cluster, and the comparison of all hosts' views.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ impl View {
         })
     }
 
-    /// What is wrong with the members, as this host sees them.
+    /// Lists problems with the membership as this host sees it.
     fn outsiders(&self, hosts: usize) -> Vec<String> {
         let alive = self.nodes.iter().filter(|n| n.state == NodeState::Alive);
         let (host, alive) = (&self.host, alive.count());
@@ -129,7 +129,7 @@ pub(super) fn claim(r: &Replica) -> String {
     )
 }
 
-/// Whether the hosts still have to find each other and hear what they missed.
+/// Lists the hosts that have not yet reconnected or caught up.
 pub(super) async fn apart(lab: &Lab) -> Vec<String> {
     let mut first: Option<NodeStatus> = None;
     let mut found = Vec::new();
@@ -155,7 +155,7 @@ pub(super) async fn apart(lab: &Lab) -> Vec<String> {
     found
 }
 
-/// What a host knows of a service, or nothing when it says that there is none.
+/// A host's view of a service, or `None` if the host reports that it does not exist.
 pub(super) async fn inspect(client: &Client, name: &str) -> Result<Option<ServiceDetail>, String> {
     let key = key(name).map_err(|e| e.to_string())?;
     match client.inspect(&key).await {

@@ -1,8 +1,7 @@
-//! What happens on the way, by the process table: nobody is stopped without a reason (I2), no host takes
-//! more than it has (I4), and of a strict singleton there are never two (I5).
+//! Watches the process table during the faults. No replica may stop without a reason (I2), no host may exceed its
+//! capacity (I4), and a strict singleton may never run twice (I5).
 //!
-//! It watches the [services that nobody changes](super::fixed). Processes and not claims are what counts
-//! here.
+//! It watches the [fixed services](super::fixed), and judges by processes, not by claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,10 +17,10 @@ use super::fixed::{ALONE, FIT, NAMES, STEADY};
 use crate::lab::net::LabError;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// A replica may end when another one of its slot was seen so recently: that one may have been hit by
-/// trouble while this one was ending.
+/// A replica may end if another replica of its slot was seen this recently, since a fault may have hit the other one in
+/// the meantime.
 const RECENT: Duration = Duration::from_secs(10);
-/// After a longer time without a look nobody knows who was there meanwhile.
+/// After a longer gap between scans, the watcher cannot know which replicas ran in between.
 const BLIND: Duration = Duration::from_secs(2);
 
 /// Watches the replicas' processes until it is dropped.
@@ -34,11 +33,11 @@ pub(super) struct Watch {
 
 #[derive(Debug, Default)]
 struct Seen {
-    /// Replicas that ended while no other of their slot was about.
+    /// Replicas that ended while their slot had no other replica.
     ended: Vec<Who>,
     /// Violations that no fault can excuse.
     wrong: Vec<String>,
-    /// Who runs, and when it was last seen, for a while after its end.
+    /// When each replica was last seen. Entries are kept for a while after the replica ends.
     known: BTreeMap<(u32, Who), Instant>,
     last: Option<Instant>,
 }
@@ -66,7 +65,7 @@ impl Watch {
         })
     }
 
-    /// What was wrong since the last call. Whoever was on a touched host may have ended.
+    /// Returns the violations since the last call. Replicas on a `touched` host were allowed to end.
     pub(super) fn complaints(&self, touched: &BTreeSet<String>) -> Vec<String> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let mut found = std::mem::take(&mut seen.wrong);
@@ -91,7 +90,7 @@ impl Drop for Watch {
 fn look(spaces: &BTreeSet<u64>, seen: &Mutex<Seen>) {
     let now = Instant::now();
     let running = running(spaces);
-    // A look takes a while, in which one can end and the next begin: only who is still there counts.
+    // A scan takes long enough for one replica to end and the next to start, so only those still running count.
     let still = |pid: u32, who: &Who| Who::of_process(pid).as_ref() == Some(who);
     let mut wrong = Vec::new();
     for crowd in crowds(&running) {
@@ -117,7 +116,7 @@ impl Seen {
         self.known
             .extend(running.iter().map(|one| (one.clone(), now)));
         let ended = self.known.iter().filter(|((pid, who), at)| {
-            // It was there at the last look, and is not now.
+            // The replica was there in the last scan and is gone now.
             Some(**at) == before && !running.contains(&(*pid, who.clone()))
         });
         let alone = ended.filter(|((_, who), _)| {
@@ -148,7 +147,7 @@ fn crowds(running: &BTreeSet<(u32, Who)>) -> Vec<Vec<(u32, Who)>> {
     found
 }
 
-/// The replicas that run in these namespaces, of the services that nobody changes.
+/// The replicas of the fixed services that run in these namespaces.
 fn running(spaces: &BTreeSet<u64>) -> BTreeSet<(u32, Who)> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
@@ -181,7 +180,7 @@ mod tests {
         running.iter().map(one).collect()
     }
 
-    /// Who has ended without a reason, after looks at these replicas at these times.
+    /// The replicas that ended without a reason, given these timed scans.
     fn ended(looks: &[(u64, &[Process<'_>])]) -> Vec<Who> {
         let (mut seen, start) = (Seen::default(), Instant::now());
         for (ms, running) in looks {
