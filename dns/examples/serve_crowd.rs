@@ -1,5 +1,5 @@
-//! Serves the names of many services on one thread, to be measured with dnsperf, and says what a
-//! change of one service costs: `serve_crowd ADDRESS SERVICES REPLICAS`.
+//! Serves the names of many services on one thread for measurement with dnsperf, and prints the cost of changing one
+//! service: `serve_crowd ADDRESS SERVICES REPLICAS`.
 
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -61,7 +61,7 @@ fn time_changes(table: &RouteTable) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Services `s0`, `s1`, … each with so many replicas at addresses of their own.
+/// Services `s0`, `s1`, … with `replicas` replicas each. Every replica has its own address.
 fn crowd(services: u32, replicas: u32) -> Result<RouteTable, Box<dyn Error>> {
     let range = VipRange::new(Some(Ipv4Addr::new(10, 93, 0, 0)), None);
     let mut table = RouteTable {

@@ -1,4 +1,4 @@
-//! Putting an answer together: header, the client's question, records, EDNS.
+//! Builds an answer: header, the client's question, records, EDNS.
 
 use hickory_proto::op::ResponseCode;
 
@@ -6,7 +6,7 @@ use crate::wire::{OPT, Query, flag, opt};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Manner {
-    /// Whether it asks others about names that are not its own, which each answer says.
+    /// Whether the server forwards queries for other names. Every answer reports this in its RA flag.
     pub recursion: bool,
 }
 
@@ -28,8 +28,8 @@ pub(crate) struct Out<'a, 'p> {
 }
 
 impl Out<'_, '_> {
-    /// Starts an answer with the client's question in the case that it came in, which clients that
-    /// mix the case against forgery compare (RFC 5452, 9.1). The counts come last.
+    /// Starts an answer with the client's question in its original letter case, because clients that randomize the case
+    /// against forgery compare it (RFC 5452, 9.1). The counts are filled in last.
     pub(crate) fn start(&mut self, code: ResponseCode, third: u8) {
         let (asked, asked_fourth) = self.query.flags();
         let third = flag::QR | third | (asked & (flag::OPCODE | flag::RD));

@@ -1,13 +1,12 @@
-//! Other names: asked of the resolvers that the host has, and kept for as long as they say.
+//! Forwards queries for names outside the cluster to the host's resolvers, and caches the answers for their TTL.
 //!
-//! [`Forwarder`] is what the servers hold: it answers from the cache, or hands the question over.
-//! [`Asking`] is the one task that asks. Questions in flight are bounded, and the same question is
-//! asked once however many clients wait for it, which also ends every loop: a question that comes
-//! back to us joins those who wait for its answer.
+//! The servers hold a [`Forwarder`], which answers from the cache or passes the query to [`Asking`], the single task
+//! that queries upstreams. The number of queries in flight is bounded, and identical queries are sent once however many
+//! clients wait. That also breaks forwarding loops: a query that comes back to this server joins the clients that wait
+//! for its answer.
 //!
-//! Nothing is rewritten: an answer is passed on byte by byte, with its lifetimes counted down, the
-//! client's id, question and EDNS, and only after it has been found well-formed and an answer to
-//! what was asked (RFC 5452).
+//! Answers are not rewritten. An answer is validated as well-formed and as matching the query (RFC 5452), then relayed
+//! byte for byte with reduced TTLs and the client's id, question and EDNS.
 
 mod cache;
 mod exchange;
@@ -32,24 +31,23 @@ use cache::Cache;
 pub(crate) use task::Asking;
 pub use upstreams::Upstreams;
 
-/// Questions that may wait for the task that asks. It only starts exchanges and never waits for
-/// one, so this fills only when it does not get to run.
+/// Capacity of the forwarding task's queue. The task only starts exchanges and never waits for one, so the queue fills
+/// only when the task is not scheduled.
 const QUEUE: usize = 256;
 
-/// Longest cached lifetime: an answer that says "for a week" may still be wrong tomorrow, and a day
-/// of one question is cheap.
+/// Longest time in the cache. An answer with a TTL of a week may still be wrong tomorrow, and repeating one query is
+/// cheap.
 const LONGEST: Duration = Duration::from_secs(3_600);
 
-/// Longest lifetime of a denial in the cache. Resolvers that lose their network for some seconds
-/// deny what exists; names must not stay away for long after that.
+/// Longest time in the cache for a negative answer. Resolvers that lose their network for a few seconds deny names that
+/// exist, and those names must resolve again soon afterwards.
 const LONGEST_DENIAL: Duration = Duration::from_secs(30);
 
-/// How long a failure is kept: long enough that a program which repeats a hopeless question at once
-/// does not repeat it upstream (RFC 9520, 3.2 asks for a second), short enough that nobody notices
-/// after the cause is gone.
+/// How long a failure is cached: long enough that a program's immediate retries do not reach the upstream (RFC 9520,
+/// 3.2 asks for a second), and short enough to go unnoticed once the cause is fixed.
 const FAILURE: Duration = Duration::from_secs(1);
 
-/// What is asked: the same for all clients who may share an answer.
+/// Identifies a query. Clients with equal keys may share an answer.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Key {
     /// In wire form and lower case, with the root label.
@@ -73,13 +71,13 @@ impl Key {
     }
 }
 
-/// Where to send an answer.
+/// The destination of an answer.
 pub(crate) enum Back {
     Datagram {
-        /// The socket that its question came to.
+        /// The socket that received the query.
         socket: Arc<Datagrams>,
         client: SocketAddr,
-        /// The address that its question was sent to.
+        /// The destination address of the query.
         local: Option<IpAddr>,
     },
     /// To the task that serves a TCP client.
@@ -97,11 +95,11 @@ pub(crate) struct Waiter {
 /// Requests to the forwarding task.
 enum Job {
     Ask(Arc<Key>, Waiter),
-    /// The probe that was sent to this upstream has come back.
+    /// The loop probe sent to this upstream came back to this server.
     Looped(usize),
 }
 
-/// The answer to a question about a name that is not ours, as far as it is known at once.
+/// The result of trying to answer a query for a name outside the cluster without an upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Now {
     Answered,
@@ -109,7 +107,7 @@ pub(crate) enum Now {
     Ask,
 }
 
-/// Answers other names from the cache, and has them asked for.
+/// Answers names outside the cluster from the cache, and passes cache misses to the forwarding task.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     cache: Arc<Mutex<Cache>>,
@@ -118,8 +116,8 @@ pub(crate) struct Forwarder {
     manner: Manner,
 }
 
-/// Makes a forwarder and the task that it hands questions to. `own` are the addresses that the
-/// servers answer on, which are never asked.
+/// Creates a forwarder and its forwarding task. `own` lists the servers' own addresses, which are never used as
+/// upstreams.
 pub(crate) fn forwarder(upstreams: Upstreams, own: Vec<SocketAddr>) -> (Forwarder, Asking) {
     let (jobs, received) = mpsc::channel(QUEUE);
     let manner = Manner { recursion: true };
@@ -134,7 +132,7 @@ pub(crate) fn forwarder(upstreams: Upstreams, own: Vec<SocketAddr>) -> (Forwarde
 }
 
 impl Forwarder {
-    /// Answers at once when that is possible: names that are nobody's, and what is cached.
+    /// Answers immediately if possible: for special-use names and from the cache.
     pub(crate) fn try_now(
         &self,
         query: &Query<'_>,
@@ -149,7 +147,7 @@ impl Forwarder {
             reply,
         };
         if let Some(index) = self.policy.probe_index(&query.name) {
-            // A full queue loses a report, and the next probe makes another.
+            // A full queue drops the report. The next probe produces another.
             let _full = self.jobs.try_send(Job::Looped(index));
             out.empty(ResponseCode::Refused, 0);
             return Now::Answered;
@@ -174,7 +172,7 @@ impl Forwarder {
         }
     }
 
-    /// Has a question asked; the answer goes `back`. False when too many wait already.
+    /// Queues a query for the upstreams; the answer goes to `back`. Returns false if the queue is full.
     pub(crate) fn ask(&self, query: &Query<'_>, client: IpAddr, back: Back) -> bool {
         let waiter = Waiter {
             packet: query.packet().to_vec(),
@@ -190,9 +188,8 @@ impl Forwarder {
     }
 }
 
-/// The answer to a client that asked `query` when an upstream answers `reply` under the id that it
-/// was asked with; `None` when the query is none, or the reply no answer to it. For tests with
-/// hostile input.
+/// The answer that a client gets to `query` when an upstream sends `reply` with the expected id. `None` if `query` is
+/// not a query or `reply` does not answer it. For tests with hostile input.
 pub fn relay(query: &[u8], reply: &[u8], transport: Transport, age: Duration) -> Option<Vec<u8>> {
     let Packet::Query(query) = Packet::read(query) else {
         return None;
@@ -212,7 +209,7 @@ pub fn relay(query: &[u8], reply: &[u8], transport: Transport, age: Duration) ->
 
 impl Waiter {
     fn deliver(self, stored: Option<&stored::Stored>, manner: Manner) {
-        // It was read before, so it is a query.
+        // The packet was parsed as a query before.
         let Packet::Query(query) = Packet::read(&self.packet) else {
             return;
         };

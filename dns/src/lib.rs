@@ -1,12 +1,10 @@
-//! Names for services: answers DNS queries from the current route table, and passes other names on
-//! to the host's resolvers.
+//! DNS for services: answers queries from the current route table, and forwards other names to the host's resolvers.
 //!
-//! [`zone`] turns one snapshot of the route table into an index of encoded records and looks names
-//! up in it; it is pure. [`respond()`] turns the bytes of a query into the bytes of its answer, also
-//! without touching the world. [`DnsServer`] carries both over UDP and TCP and decides who is served, and
-//! asks others about other names ([`Upstreams`]).
+//! [`zone`] turns one snapshot of the route table into an index of encoded records and looks up names in it; it is
+//! pure. [`respond()`] turns the bytes of a query into the bytes of its answer, also without I/O. [`DnsServer`] serves
+//! both over UDP and TCP, decides which clients to answer, and forwards other names ([`Upstreams`]).
 //!
-//! # Which names there are
+//! # Names
 //!
 //! Below the suffix (`dunlin.internal` unless configured):
 //!
@@ -18,14 +16,14 @@
 //! | `_<port>._tcp.<service>.<namespace>` | | that port of every ready replica |
 //! | `<node>.node` | that node | |
 //!
-//! and, for an address that belongs to one service, one ready replica or one node alone, its
-//! reverse name. A service that exists and has no ready replica keeps its names; only what does not
-//! exist is denied. `docs/protocols/dns.md` has the rest: lifetimes, limits, who is refused.
+//! An address that belongs to exactly one service, ready replica or node also has a reverse name. A service without
+//! ready replicas keeps its names; only names that do not exist get NXDOMAIN. `docs/protocols/dns.md` covers TTLs,
+//! limits and refused clients.
 //!
-//! # What is not here
+//! # Not supported
 //!
-//! - No signatures (DNSSEC) for the cluster's own names, no zone transfers, no dynamic updates.
-//! - It resolves nothing itself: other names are asked of the resolvers that the host has.
+//! - Signatures (DNSSEC) for the cluster's own names, zone transfers and dynamic updates.
+//! - Recursive resolution: other names are forwarded to the host's resolvers.
 
 mod answer;
 mod forward;

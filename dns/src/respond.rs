@@ -1,4 +1,4 @@
-//! From a query to the bytes of its answer, by copying records that are encoded already.
+//! Builds the answer to a query by copying pre-encoded records.
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{DNSClass, RecordType};
@@ -16,11 +16,11 @@ pub enum Outcome<'p> {
     /// The packet gets no answer.
     Silent,
     Answered,
-    /// A question about a name that is not ours. Nothing has been written.
+    /// A query for a name outside the cluster. Nothing has been written.
     Elsewhere(Query<'p>),
 }
 
-/// Writes the answer to `packet` into `reply`, replacing what is there.
+/// Writes the answer to `packet` into `reply`, replacing its contents.
 ///
 /// `turn` rotates the records, see [`RecordSet::write`](crate::zone::RecordSet::write).
 pub fn respond<'p>(
@@ -49,7 +49,7 @@ pub fn respond<'p>(
         out.empty(ResponseCode::BADVERS, 0);
         return Outcome::Answered;
     }
-    // A transfer is none of a client's business, and an answer to it would be the largest of all.
+    // Clients have no need for a zone transfer, and its answer would be the largest of all.
     let transfer = matches!(query.record_type, RecordType::AXFR | RecordType::IXFR);
     if query.class != DNSClass::IN || transfer {
         out.empty(ResponseCode::Refused, 0);
@@ -65,8 +65,8 @@ pub fn respond<'p>(
     Outcome::Answered
 }
 
-/// Answers a question about a name that is not below the suffix, with the records that it has for who
-/// asks; with none where they are of another type.
+/// Answers a query for a name outside the suffix with the records that were found for this client, or with no records
+/// if the name has only other types.
 pub(crate) fn respond_with(
     query: &Query<'_>,
     found: Option<&RecordSet>,
@@ -97,8 +97,8 @@ pub(crate) fn decline(query: &Query<'_>, code: ResponseCode, manner: Manner, rep
     out.empty(code, 0);
 }
 
-/// Writes the answer to a packet from someone who is not served: a bare header, never longer than
-/// the packet. False when there is none.
+/// Writes a REFUSED answer for a client that is not served: a bare header, never longer than the packet. Returns false
+/// if the packet gets no answer.
 pub(crate) fn refuse(packet: &[u8], reply: &mut Vec<u8>) -> bool {
     match Packet::read(packet) {
         Packet::Silent => false,
@@ -109,7 +109,7 @@ pub(crate) fn refuse(packet: &[u8], reply: &mut Vec<u8>) -> bool {
     }
 }
 
-/// An answer of nothing but a header: the query's id, operation and wish for recursion.
+/// Writes a header-only answer with the query's id, opcode and RD flag.
 fn bare(packet: &[u8], code: ResponseCode, reply: &mut Vec<u8>) {
     reply.clear();
     let [id0, id1, third, ..] = packet else {
@@ -120,7 +120,7 @@ fn bare(packet: &[u8], code: ResponseCode, reply: &mut Vec<u8>) {
     reply.resize(HEADER, 0);
 }
 
-/// NXDOMAIN or NODATA: the authority section says for how long (RFC 2308, 3).
+/// Writes NXDOMAIN or NODATA, with the negative TTL in the authority section (RFC 2308, 3).
 fn denial(out: &mut Out<'_, '_>, code: ResponseCode, zone: &Zone) {
     out.start(code, flag::AA);
     let mut counts = Counts::default();
@@ -132,9 +132,8 @@ fn denial(out: &mut Out<'_, '_>, code: ResponseCode, zone: &Zone) {
     out.finish(code, counts);
 }
 
-/// Leaves out the additional records before anything else, without a word (RFC 2181, 9). An
-/// answer that does not fit is sent empty: the client must ask again over TCP and may not use
-/// a part of it.
+/// If space is short, omits the additional records first, without setting TC (RFC 2181, 9). An answer that still does
+/// not fit is sent empty: the client must retry over TCP and may not use a partial answer.
 fn records(out: &mut Out<'_, '_>, set: &RecordSet, turn: u32) {
     let code = ResponseCode::NoError;
     out.start(code, flag::AA);

@@ -1,13 +1,12 @@
-//! The shell: sockets, the newest index of names, and who is let in.
+//! The I/O layer: sockets, the current name index and client admission.
 //!
-//! The loops are ours and not hickory's: its server starts a task for each datagram, takes any
-//! number of TCP connections from anyone, and logs each answer at the level of this program's own
-//! messages. Here one task for each address answers datagrams in turn, since an answer takes less
-//! than a microsecond and waits for nothing; what comes faster stays in the socket's buffer and is
-//! dropped by the kernel. Names that others must be asked about leave this task at once.
+//! This module does not use hickory's server, which spawns a task per datagram, accepts unlimited TCP connections from
+//! any client, and logs each answer at the level of this program's own messages. Here one task per address answers
+//! datagrams in sequence, since an answer takes less than a microsecond and never waits. Excess queries stay in the
+//! socket buffer, and the kernel drops them when it is full. Queries that need an upstream are handed off immediately.
 //!
-//! Another task renews the index when the route table changes. Readers hold an [`Arc`] of the last
-//! one and take no lock unless there is a newer one.
+//! Another task rebuilds the index when the route table changes. Readers hold an [`Arc`] of the last index and take a
+//! lock only when there is a newer one.
 
 mod admission;
 mod current;
@@ -39,7 +38,7 @@ pub use current::Guests;
 use current::{Current, keep_current};
 pub(crate) use udp::Datagrams;
 
-/// Tries to find a port that is free for UDP and TCP alike, when the system may choose.
+/// Attempts to find a port that is free for both UDP and TCP, when the system chooses the port.
 const PORT_TRIES: u32 = 16;
 
 /// A bound server that does not answer yet.
@@ -57,7 +56,7 @@ struct Listener {
     address: SocketAddr,
 }
 
-/// The sockets of one address, which a server may leave to the one after it.
+/// The sockets of one address, which a server can hand over to its successor.
 #[derive(Debug)]
 pub struct Bound {
     pub udp: OwnedFd,
@@ -86,7 +85,7 @@ pub enum ServeError {
 }
 
 impl DnsServer {
-    /// Takes an address for UDP and TCP. Port 0 lets the system choose one.
+    /// Binds an address for UDP and TCP. With port 0 the system chooses the port.
     pub async fn bind(address: SocketAddr) -> Result<Self, BindError> {
         let listener = Listener::bind(address).await?;
         Ok(Self {
@@ -98,10 +97,10 @@ impl DnsServer {
         })
     }
 
-    /// Answers on sockets that are bound to this address already, and what has queued in them.
+    /// Uses sockets that are already bound to this address. Queries queued in them are answered too.
     ///
     /// # Errors
-    /// They are no such sockets, or bound to another address.
+    /// The sockets are of the wrong kind or bound to another address.
     pub fn on(address: SocketAddr, bound: Bound) -> io::Result<Self> {
         Ok(Self {
             listeners: vec![Listener::on(address, bound)?],
@@ -112,7 +111,7 @@ impl DnsServer {
         })
     }
 
-    /// The sockets once more, by their addresses: as long as one of them is open, queries queue.
+    /// Duplicates of the sockets, by address. Queries keep queueing while a duplicate is open.
     pub fn bound(&self) -> io::Result<Vec<(SocketAddr, Bound)>> {
         let listeners = self.listeners.iter();
         listeners.map(|l| Ok((l.address, l.bound()?))).collect()
@@ -123,22 +122,21 @@ impl DnsServer {
         Ok(())
     }
 
-    /// Also serves the clients that `allow` lets in. Without it, only those on this host are served.
+    /// Also serves the clients that `allow` accepts. By default only clients on this host are served.
     #[must_use]
     pub fn allow(mut self, allow: Allow) -> Self {
         self.allow = Some(allow);
         self
     }
 
-    /// Answers names that are not below the suffix too where they stand for a service in a namespace of
-    /// who asks.
+    /// Also answers names outside the suffix if they name a service in one of the client's namespaces.
     #[must_use]
     pub fn guests(mut self, guests: Guests) -> Self {
         self.guests = Some(guests);
         self
     }
 
-    /// Asks these about names that are not the cluster's. Without it such names are refused.
+    /// Forwards names outside the cluster to these upstreams. By default such names are refused.
     #[must_use]
     pub fn upstreams(mut self, upstreams: Upstreams) -> Self {
         self.upstreams = Some(upstreams);
@@ -149,7 +147,7 @@ impl DnsServer {
         self.counters.clone()
     }
 
-    /// The addresses that were taken, with their ports; the first is that of [`DnsServer::bind`].
+    /// The bound addresses with their ports. The first is the address given to [`DnsServer::bind`].
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.listeners.iter().map(|l| l.address).collect()
     }

@@ -1,4 +1,4 @@
-//! The domain that a cluster's names stand below.
+//! The DNS suffix of a cluster's names.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,8 +18,7 @@ pub struct Suffix(Name);
 pub struct BadSuffix(pub String);
 
 impl Suffix {
-    /// What clusters use that configure nothing. `internal` is reserved by ICANN (2024) for private
-    /// use, so this never collides with a public name.
+    /// The default suffix. ICANN reserved `internal` for private use in 2024, so it never collides with a public name.
     pub const DEFAULT: &'static str = "dunlin.internal";
 
     /// Longest suffix in characters. A name in front of it takes up to 140 octets (a port, a
@@ -48,7 +47,7 @@ impl Suffix {
 impl Default for Suffix {
     fn default() -> Self {
         let labels = Self::DEFAULT.split('.').map(str::as_bytes);
-        // The constant is well-formed (a test says so); the root stands in for the impossible.
+        // A test checks that the constant is well-formed, so the fallback to the root is unreachable.
         Self(Name::from_labels(labels).unwrap_or_else(|_impossible| Name::root()))
     }
 }

@@ -1,14 +1,14 @@
-//! What the server has counted since the daemon started.
+//! The server's counters since the daemon started.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::wire::Transport;
 
-/// Where an answer has its code, and the bits that it takes there (RFC 1035, 4.1.1).
+/// Byte offset and bit mask of an answer's response code (RFC 1035, 4.1.1).
 const CODE: (usize, u8) = (3, 0x0f);
 
-/// Counters of a server, cheap to clone. Each is read alone, so nothing orders them.
+/// A server's counters, cheap to clone. Each is read independently, so they need no memory ordering.
 #[derive(Debug, Clone, Default)]
 pub struct Counters(Arc<Inner>);
 
@@ -24,7 +24,7 @@ struct Inner {
     silent: AtomicU64,
 }
 
-/// The same at one moment: queries of those who are let in, by transport and by outcome.
+/// A snapshot of the counters: queries from admitted clients, by transport and by outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DnsTally {
     pub udp: u64,

@@ -1,8 +1,8 @@
-//! Reading a query without allocating, and the few bytes of an answer that are no records.
+//! Parses a query without allocating, and encodes the fixed parts of an answer.
 //!
-//! Queries come from strangers. A query that is served has exactly one question, no records but
-//! EDNS and a signature, no compressed question name, and nothing after its last record. Hickory
-//! would decode more, and allocate for it; it is what the tests compare this reader with.
+//! Queries are untrusted input. A query is served only if it has exactly one question, no records except EDNS and a
+//! signature, no compressed question name, and no trailing bytes. Hickory would decode more and allocate for it; the
+//! tests compare this parser with it.
 
 use hickory_proto::op::{OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
@@ -40,7 +40,7 @@ pub(crate) mod flag {
     pub(crate) const OPCODE: u8 = 0x78;
     /// Third byte: authoritative.
     pub(crate) const AA: u8 = 0x04;
-    /// Third byte: truncated, ask over TCP.
+    /// Third byte: truncated, retry over TCP.
     pub(crate) const TC: u8 = 0x02;
     /// Third byte: recursion desired.
     pub(crate) const RD: u8 = 0x01;
@@ -82,7 +82,7 @@ impl WireName {
         }
     }
 
-    /// Reads an uncompressed name at `at` of `packet`; also gives where it ends.
+    /// Reads an uncompressed name at offset `at` of `packet`. Also returns the offset of its end.
     pub(crate) fn read(packet: &[u8], mut at: usize) -> Option<(Self, usize)> {
         let mut name = Self {
             bytes: [0; MAX_NAME],
@@ -126,7 +126,7 @@ impl std::fmt::Debug for WireName {
 /// The EDNS fields of a query (RFC 6891).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Edns {
-    /// Largest datagram it takes, in bytes.
+    /// Largest datagram that the client accepts, in bytes.
     pub payload: u16,
     pub version: u8,
     /// Whether the client wants DNSSEC signatures (RFC 3225).
@@ -150,8 +150,8 @@ pub struct Query<'p> {
     reason = "a box would cost an allocation per query"
 )]
 pub enum Packet<'p> {
-    /// Too short for a header, or itself an answer: it gets none, or two servers could answer each
-    /// other for ever.
+    /// Too short for a header, or itself a response. It gets no answer, since two servers could otherwise answer each
+    /// other forever.
     Silent,
     /// Refuse the packet with this code.
     Bad(ResponseCode),
@@ -205,7 +205,7 @@ impl<'p> Query<'p> {
         self.packet
     }
 
-    /// The question as it came, in the client's case: name, type and class.
+    /// The question section as received, in the client's letter case: name, type and class.
     pub fn question(&self) -> &'p [u8] {
         let question = self.packet.get(HEADER..self.question_end);
         question.unwrap_or_default()
@@ -230,16 +230,16 @@ impl<'p> Query<'p> {
     }
 }
 
-/// How a query came, which says how large its answer may be.
+/// The transport of a query, which limits the size of its answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
     Udp,
-    /// A stream, in which each message follows its length.
+    /// A stream of length-prefixed messages.
     Tcp,
 }
 
-/// Reads the records after the question, which must fill the rest of the packet. The outer option
-/// is whether they are well-formed, the inner one whether there is EDNS among them.
+/// Reads the records after the question, which must fill the rest of the packet. The outer `None` means malformed; the
+/// inner `None` means no EDNS record.
 fn read_additional(packet: &[u8], mut at: usize, count: u16) -> Option<Option<Edns>> {
     let mut edns = None;
     for _ in 0..count {
@@ -276,7 +276,7 @@ fn are_options(mut data: &[u8]) -> bool {
     data.is_empty()
 }
 
-/// Where the name at `at` ends. A pointer ends a name, so this follows none and always ends.
+/// Returns the end offset of the name at `at`. A pointer ends a name and is not followed, so this always terminates.
 pub(crate) fn skip_name(packet: &[u8], mut at: usize) -> Option<usize> {
     loop {
         match *packet.get(at)? {
@@ -298,8 +298,8 @@ pub(crate) fn u32_at(packet: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.try_into().ok()?))
 }
 
-/// The EDNS record of an answer: what this server takes, the upper bits of the code, and the
-/// client's wish for signatures, copied (RFC 3225, 3).
+/// The EDNS record of an answer: this server's payload size, the upper bits of the response code, and the client's DO
+/// bit (RFC 3225, 3).
 pub(crate) fn opt(code: ResponseCode, dnssec_ok: bool) -> [u8; OPT] {
     let [high, low] = MAX_UDP.to_be_bytes();
     let flags = if dnssec_ok { 0x80 } else { 0 };

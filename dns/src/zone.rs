@@ -1,8 +1,8 @@
-//! One snapshot of the route table as an index of names, and the look-up in it.
+//! The name index built from one snapshot of the route table, and lookups in it.
 //!
-//! All records are encoded when a snapshot is taken, and only those of services that have changed
-//! since the last one, so that a query costs two searches and no allocation, and a change costs as
-//! much as what changed. Nothing here knows sockets or time.
+//! Records are encoded when a snapshot is taken, and only for services that changed since the last one. A query
+//! therefore costs two searches and no allocation, and an update costs in proportion to the change. This module uses no
+//! sockets or clocks.
 
 mod further;
 mod nodes;
@@ -31,27 +31,25 @@ use service::{ServiceNames, pointer};
 use shards::Shards;
 pub(crate) use soa::Soa;
 
-/// How long a client may reuse an answer about replicas, in seconds, and also a denial.
+/// TTL of answers about replicas and of negative answers, in seconds.
 ///
-/// One: a cached answer keeps sending traffic to a replica that is gone, and a cached denial hides
-/// a service that has come. One second still shields the server from a program that resolves the
-/// name for each of its requests.
+/// It is short because a cached answer keeps sending traffic to a replica that is gone, and a cached negative answer
+/// hides a new service. One second still shields the server from a program that resolves the name for each request.
 pub const TTL: u32 = 1;
 
-/// How long a client may reuse the virtual address of a service, in seconds. It stays the same for
-/// the life of the service; what changes is where it leads, and that asks no client.
+/// TTL of a service's virtual address, in seconds. The address is stable while the service exists, and clients need not
+/// know when its backends change.
 pub const VIP_TTL: u32 = 5;
 
-/// How long a client may reuse the address of a node, in seconds. It changes when a host moves.
+/// TTL of a node's address, in seconds. The address changes when a host moves.
 pub const NODE_TTL: u32 = 30;
 
-/// Most addresses in one answer to a service's own name. A client needs one to connect to and some
-/// to fall back on; eight fit into a datagram of 512 bytes beside a name of 85 characters, so that
-/// hardly any client is sent to TCP for them. `tasks.` gives all.
+/// Most addresses in one answer for a service's own name. A client needs one to connect to and a few fallbacks. Eight
+/// fit into a 512-byte datagram with a name of 85 characters, so hardly any client must retry over TCP. `tasks.`
+/// returns all.
 pub const MAX_SERVICE_ADDRESSES: u16 = 8;
 
-/// The label that nodes are named below. A namespace of this name keeps its services except those
-/// named like a node.
+/// The parent label of node names. In a namespace of this name, a node shadows a service with the same name.
 pub(crate) const NODE: &str = "node";
 
 #[derive(Debug, Clone)]
@@ -79,12 +77,12 @@ pub enum Found<'z> {
     NotOurs,
     /// There is no such name, nor any below it (NXDOMAIN).
     NoSuchName,
-    /// The same for the reverse name of a virtual address that no service has.
+    /// NXDOMAIN for the reverse name of an unassigned virtual address.
     NoSuchAddress,
     /// The name exists and has no record of this type now (NODATA).
     Empty,
     Records(&'z RecordSet),
-    /// The records asked for, of a name that is not below the suffix.
+    /// The requested records of a reverse name, which is outside the suffix.
     Reverse(&'z RecordSet),
 }
 
@@ -111,7 +109,7 @@ impl Zone {
         Self::empty(suffix).updated(&RouteTable::default(), routes)
     }
 
-    /// The index of `new`, given that this is the one of `old`. The zone's serial number goes up.
+    /// Returns the index for `new`, given that `self` is the index for `old`. Increments the zone's serial number.
     #[must_use]
     pub fn updated(&self, old: &RouteTable, new: &RouteTable) -> Self {
         let mut zone = self.clone();
@@ -203,8 +201,8 @@ impl Zone {
         addresses.map_or(Found::Empty, Found::Records)
     }
 
-    /// What a whole name stands for in a namespace: people call a service `db.example.com`, and programs
-    /// that ask for a name with two dots ask for nothing shorter. `None` when it stands for nothing.
+    /// Looks up a full name as an alias in a namespace. Users name a service `db.example.com`, and resolvers do not
+    /// apply search domains to a name with two dots. `None` if there is no such alias.
     pub(crate) fn find_in(
         &self,
         name: &WireName,
@@ -218,8 +216,8 @@ impl Zone {
         }
     }
 
-    /// The zones of addresses belong to whoever gave them out, so only an address known here is
-    /// answered for, and none is denied but virtual ones.
+    /// Reverse zones belong to the authority that assigned the addresses, so this answers only for known addresses and
+    /// returns NXDOMAIN only in the virtual range.
     fn find_reverse(&self, name: &WireName, kind: RecordType) -> Found<'_> {
         if !matches!(kind, RecordType::PTR | RecordType::ANY) {
             return Found::NotOurs;
@@ -286,7 +284,7 @@ impl Zone {
         self.move_holders(&gone, &come);
     }
 
-    /// Keeps the pointers of addresses that stand for exactly one replica.
+    /// Maintains the PTR records of addresses that belong to exactly one replica.
     fn move_holders(&mut self, gone: &[(IpAddr, Name)], come: &[(IpAddr, Name)]) {
         if gone == come {
             return;

@@ -110,7 +110,7 @@ async fn measure(peer: &Peer, echoed: &mut mpsc::Receiver<usize>) -> Result<(), 
         let sent = Instant::now();
         peer.send(Bytes::from_static(&[1; 200]));
         echoed.recv().await.ok_or("no echo")?;
-        // There and back: two messages.
+        // A round trip is two messages.
         echoes.push(sent.elapsed() / 2);
     }
     report("probe", probes);
@@ -136,7 +136,7 @@ async fn measure(peer: &Peer, echoed: &mut mpsc::Receiver<usize>) -> Result<(), 
     Ok(())
 }
 
-/// Answers requests, and echoes messages whose first byte is not zero.
+/// Answers requests, and echoes messages with a non-zero first byte.
 async fn answer(
     mut events: mpsc::Receiver<ControlEvent>,
     control: Control,
@@ -145,7 +145,7 @@ async fn answer(
 ) {
     while let Some(event) = events.recv().await {
         match event {
-            // The asker may have gone.
+            // The requester may be gone.
             ControlEvent::RpcRequest { bytes, reply, .. } => drop(reply.send(bytes)),
             ControlEvent::Message { bytes, .. } if bytes.first() != Some(&0) => {
                 control.send(peer, address, bytes);
@@ -185,7 +185,7 @@ fn start(n: u16) -> Result<(Net, SocketAddr), Box<dyn Error>> {
     }
 }
 
-/// A member of the one cluster that this benchmark founds again for each of its nodes.
+/// Credentials of a member. Fixed keys make every call found the same cluster.
 fn member(seed: [u8; 32]) -> Gatekeeper {
     let key = SecretKey::from_seed(seed);
     let since = SystemTime::now().duration_since(UNIX_EPOCH);

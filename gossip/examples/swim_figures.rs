@@ -1,8 +1,7 @@
-//! Prints what the membership machine does under simulated faults.
+//! Prints measurements of the membership state machine under simulated faults.
 //!
-//! `cargo run -p dunlin-gossip --example swim_figures -- kills|stalls|size|heal|starve [ARGS]`; with
-//! `NO_RELIABLE` in the environment the reliable path is dead, and `PROFILE` is `lan`, `wan` or
-//! `local`.
+//! `cargo run -p dunlin-gossip --example swim_figures -- kills|stalls|size|heal|starve [ARGS]`. Setting `NO_RELIABLE`
+//! in the environment disables the reliable path, and `PROFILE` is `lan`, `wan` or `local`.
 
 #[allow(dead_code, unreachable_pub)]
 #[path = "../tests/swim/sim/mod.rs"]
@@ -82,7 +81,7 @@ fn profile() -> Profile {
     }
 }
 
-/// One node is cut off; until all others hold it for down.
+/// Isolates one node and measures the time until all others have marked it down.
 fn kills(runs: u64, nodes: usize, loss: f64) {
     let (mut first, mut all, mut missed) = (Vec::new(), Vec::new(), 0);
     let is_down = |sim: &Sim| sim.beliefs(1).iter().all(|b| *b == Some(MemberState::Down));
@@ -106,7 +105,7 @@ fn kills(runs: u64, nodes: usize, loss: f64) {
     quantiles("down at all", all);
 }
 
-/// Loss everywhere, and a third of the nodes stand still now and then.
+/// Packet loss on all paths, while a third of the nodes stall now and then.
 fn stalls(hours: f64, loss: f64, seed: u64) {
     let nodes = 9;
     let mut sim = Sim::joined(nodes, profile(), network(loss), seed);
@@ -139,12 +138,12 @@ fn stalls(hours: f64, loss: f64, seed: u64) {
     }
 }
 
-/// What a node pays for being one of so many, and how soon all know of a crash.
+/// Measures the cost per node at this cluster size, and the time until all nodes know of a crash.
 fn size(nodes: usize, loss: f64) {
     let mut sim = Sim::formed(nodes, profile(), network(loss), 1);
     sim.tape = Some(Tape::new());
     sim.advance(5_000);
-    // As many periods of nodes in a small cluster as in a large one.
+    // Simulates the same number of node-seconds in a small cluster as in a large one.
     let seconds = (NODE_SECONDS / nodes as u64).max(30);
     let before = sim.figures;
     let start = sim.tape.as_ref().map_or(0, Tape::len);
@@ -183,7 +182,7 @@ fn size(nodes: usize, loss: f64) {
     quantiles("down at each", each);
 }
 
-/// Processors that are slow anyway are so many times slower for a while.
+/// Makes already slow processors `times` times slower for a while.
 fn starve(nodes: usize, slowness: u64, times: u64, seconds: u64, seed: u64) {
     let mut sim = Sim::formed(nodes, profile(), Network::default(), seed);
     sim.slow_down(slowness);
@@ -225,10 +224,10 @@ fn starve(nodes: usize, slowness: u64, times: u64, seconds: u64, seed: u64) {
 /// Minimum time to simulate, summed over idle nodes, in seconds.
 const NODE_SECONDS: u64 = 20_000;
 
-/// Processor time in ms that the first node takes in a minute for its input from `start` on. The input is
-/// replayed, alone and a few times over: next to thousands of others it would look slower than a daemon
-/// is, which has a host to itself. `cold` drops the processor's caches before each input, as the tens of
-/// milliseconds do in which a daemon waits for the next: others use them, or they are switched off.
+/// CPU time in ms per minute that the first node spends on its input from `start` on. The input is replayed in
+/// isolation several times, because among thousands of simulated nodes it would look slower than a daemon on its own
+/// host. `cold` flushes the CPU caches before each input, as happens during the tens of milliseconds that a daemon
+/// waits: other programs use the caches, or they are powered down.
 fn replayed_ms(nodes: usize, tape: &Tape, start: usize, cold: bool) -> f64 {
     let until = tape[start].0 + REPLAYED_MS;
     let mut others = vec![0_u8; if cold { CACHES } else { 0 }];

@@ -1,8 +1,8 @@
-//! Who is in the cluster, and how facts reach everyone.
+//! Cluster membership and the spreading of state to all nodes.
 //!
-//! [`membership`] (SWIM), [`replication`] (push and anti-entropy of both state planes) and
-//! [`overlay`] (which peers to keep a connection with) are deterministic machines. `net`, behind
-//! the feature of that name, carries them over UDP and libp2p.
+//! [`membership`] (SWIM), [`replication`] (push and anti-entropy of both state planes) and [`overlay`] (which peers to
+//! stay connected to) are deterministic state machines. `net`, behind the feature of that name, runs them over UDP and
+//! libp2p.
 
 pub mod membership;
 #[cfg(feature = "net")]

@@ -1,14 +1,11 @@
-//! The shell that carries the pure machines: membership over sealed UDP datagrams, everything else
-//! over libp2p.
+//! The I/O layer for the pure state machines: membership over sealed UDP datagrams, everything else over libp2p.
 //!
-//! It decides nothing. It seals and opens, connects and accepts, bounds and counts. Whoever is not
-//! a member of the cluster meets closed doors: an unsealed datagram is dropped, an unproven
-//! connection is closed before any protocol sees it. What belonging means is decided in
-//! `dunlin-trust`.
+//! It holds no policy. It seals and opens datagrams, dials and accepts connections, enforces limits and counts.
+//! Non-members are rejected: an unsealed datagram is dropped, and a connection without proof of membership is closed
+//! before any protocol sees it. `dunlin-trust` defines membership.
 //!
-//! [`Net::start`] is given the bound membership socket and binds the port after it for the control
-//! plane, UDP and TCP. It spawns tasks only into [`NetTasks`], which whoever starts it supervises
-//! and shuts down.
+//! [`Net::start`] takes the bound membership socket and binds the next port for the control plane, UDP and TCP. It
+//! spawns tasks only into [`NetTasks`], which the caller supervises and shuts down.
 
 mod control;
 mod counters;
@@ -44,19 +41,19 @@ pub use self::trust::{Trust, TrustEvent};
 use self::control::{ControlTask, Listen};
 use self::datagram::DatagramTask;
 
-/// Time for all tasks of the shell to end; beyond, they are cut off.
+/// Time for all network tasks to end before they are aborted.
 const SHUTDOWN: Duration = Duration::from_secs(4);
 
 pub struct NetConfig {
     /// Seed of the node's ed25519 key (RFC 8032).
     pub seed: NodeSeed,
-    /// Which life of the node this is: greater than all before it.
+    /// The node's boot epoch, greater than all earlier ones.
     pub boot: u64,
     pub gatekeeper: Gatekeeper,
     /// The membership socket, bound. The control plane listens on the same address and the next
     /// port.
     pub membership: UdpSocket,
-    /// Whether to look for other nodes on the local network, and to be seen there.
+    /// Whether to discover other nodes on the local network and to advertise this node there.
     pub mdns: bool,
 }
 
@@ -76,7 +73,7 @@ impl fmt::Debug for NodeSeed {
     }
 }
 
-/// Why the shell did not start. Nothing is left bound or running.
+/// Why the network layer did not start. Nothing is left bound or running.
 #[derive(Debug, Error)]
 pub enum NetError {
     #[error("cannot use the membership socket: {0}")]
@@ -168,15 +165,15 @@ impl NetTasks {
         }
     }
 
-    /// Waits until a task ends, which none does by itself: the node must stop then. Returns the
-    /// task's name, or its panic. Cancel safe.
+    /// Waits until a task ends. No task ends normally, so the node must then stop. Returns the task's name, or its
+    /// panic. Cancel safe.
     pub async fn ended(&mut self) -> Result<&'static str, JoinError> {
         self.set.join_next().await.unwrap_or(Ok("all tasks"))
     }
 
-    /// Ends all tasks: first the control plane, so that peers see its connections close, then the
-    /// membership socket, after what is still in its queue (a goodbye) has been sent. Afterwards
-    /// the ports can be bound again. False when a task had to be cut off.
+    /// Ends all tasks: first the control plane, so that peers see its connections close, then the membership socket,
+    /// once its queue (a goodbye) has been sent. Afterwards the ports can be bound again. Returns false if a task had
+    /// to be aborted.
     pub async fn shutdown(mut self) -> bool {
         let in_order = async {
             self.stop_control.cancel();

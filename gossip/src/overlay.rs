@@ -1,15 +1,13 @@
-//! Which members to keep a control connection with.
+//! Chooses the members to keep a control connection with.
 //!
-//! A small cluster keeps a full mesh: every fact is then one hop away. Beyond [`FULL_MESH`] peers a
-//! member keeps about [`TARGET`] of them, its neighbours on seeded rings (see `rings`), so that
-//! both ends want the same edge and the graph stays connected whatever single edge breaks. When
-//! rings coincide or neighbours do not answer, a member tops up to [`MIN`] with the peers whose
-//! edges rank first; above [`MAX`] it drops the worst edges that it does not want, slowly.
+//! A small cluster keeps a full mesh, so every update takes one hop. Beyond [`FULL_MESH`] peers a member keeps about
+//! [`TARGET`] connections, to its neighbours on seeded rings (see `rings`). Both ends then want the same edge, and the
+//! graph stays connected if any single edge breaks. When rings coincide or neighbours do not answer, a member tops up
+//! to [`MIN`] with the best-ranked edges. Above [`MAX`] it slowly drops the worst unwanted edges.
 //!
-//! To avoid that both ends dial at once, the smaller key dials first and the other gives
-//! it two seconds. A member without any connection waits shorter: after it was killed and started
-//! again, the others still believe in the connections of its life before, and do not dial.
-//! Who is alive is membership's word; this machine only chooses.
+//! To keep both ends from dialing at once, the smaller key dials first and the other waits two seconds. A member
+//! without any connection waits less: after it was killed and restarted, the others still count on its old connections
+//! and do not dial. Membership decides which nodes are alive; this state machine only chooses among them.
 
 mod rings;
 #[cfg(test)]
@@ -24,26 +22,25 @@ use rand_chacha::ChaCha8Rng;
 
 use rings::{Rings, edge_rank};
 
-/// Up to this many peers everyone is connected with everyone: at about 100 kB per connection a
-/// mesh costs less than 2 MB, and facts need one hop.
+/// Most peers for a full mesh. At about 100 kB per connection the mesh costs less than 2 MB, and updates need one hop.
 pub const FULL_MESH: usize = 16;
 /// Connections a member aims for beyond that: two on each of six rings.
 pub const TARGET: usize = 2 * rings::RINGS;
-/// Fewer working connections than this are topped up: with 8 the loss of a third of the peers at
-/// once still leaves every member several ways out.
+/// A member tops up to this many working connections. With 8, every member keeps several routes even if a third of the
+/// peers fail at once.
 pub const MIN: usize = 8;
-/// More connections than this are pruned. The room above [`TARGET`] keeps two members whose views
-/// differ from dialing and dropping each other in turns.
+/// Connections beyond this are pruned. The margin above [`TARGET`] keeps two members with different views from
+/// repeatedly dialing and dropping each other.
 pub const MAX: usize = 16;
 
 /// Milliseconds that the greater key waits for the smaller one to dial: several round trips of a
 /// slow path, and short against the seconds in which a missing edge matters.
 const GRACE_MS: u64 = 2_000;
-/// The same for a member that has no connection at all: some round trips of a LAN. When both dial
-/// nevertheless, one connection too many is closed later.
+/// The grace period for a member without any connection: a few LAN round trips. If both sides dial anyway, the
+/// duplicate connection is closed later.
 const ALONE_GRACE_MS: u64 = 100;
-/// The first dial is spread over this many milliseconds, so that a member that hears of a whole
-/// cluster at once does not dial neighbours that the next datagram makes strangers.
+/// The first dial is spread over this many milliseconds, so that a member that learns a whole cluster at once does not
+/// dial neighbours that the next datagram replaces.
 const SETTLE_MS: u64 = 50;
 /// Milliseconds a dial may take before it counts as failed.
 const DIAL_MS: u64 = 5_000;
@@ -57,8 +54,8 @@ const FAILURES_TO_REPLACE: u32 = 2;
 const PRUNE_MS: u64 = 1_000;
 /// Milliseconds a connection lives before it may be pruned.
 const PRUNE_AGE_MS: u64 = 10_000;
-/// Milliseconds after which a connection with somebody who is no member is closed. Long, because
-/// over a connection that still works a member wrongly believed gone refutes it.
+/// Milliseconds after which a connection with a non-member is closed. It is long because a member wrongly marked as
+/// gone can refute that over a working connection.
 const UNKNOWN_PEER_MS: u64 = 60_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +69,7 @@ pub enum Input {
     Disconnected(NodeId),
 }
 
-/// What the overlay wants done. Both are harmless when already so.
+/// The overlay's requests to the caller. Both are idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// Dial the node; only success is reported, as [`Input::Connected`].
@@ -83,7 +80,7 @@ pub enum Effect {
 /// An attempt to reach a wanted peer that is not connected.
 #[derive(Debug, Clone, Copy)]
 struct Attempt {
-    /// Mono milliseconds of the next dial, or of the verdict on the running one.
+    /// Time of the next dial, or the deadline of the running one, in monotonic milliseconds.
     due: u64,
     dialing: bool,
     /// Consecutive failures.
@@ -139,7 +136,7 @@ impl Overlay {
             Input::Gone(node) => {
                 if self.alive.remove(&node) {
                     self.rings.remove(node);
-                    // Its time as a stranger starts now.
+                    // The timeout for a non-member starts now.
                     self.connected
                         .entry(node)
                         .and_modify(|since| *since = now.mono);
@@ -163,7 +160,7 @@ impl Overlay {
         self.due
     }
 
-    /// Dials, gives up and prunes what is due. Harmless when early.
+    /// Runs the dials, dial timeouts and pruning that are due. An early call is harmless.
     pub fn handle_timeout(&mut self, now: Now) -> Vec<Effect> {
         match self.due {
             Some(due) if due <= now.mono => self.step(now.mono),
@@ -193,7 +190,7 @@ impl Overlay {
         effects
     }
 
-    /// Recomputes who is wanted: the neighbours, and when too few of them work, the best others.
+    /// Recomputes the wanted peers: the neighbours and, if too few of them work, the best others.
     fn choose(&mut self) {
         if self.alive.len() <= FULL_MESH {
             self.wanted.clone_from(&self.alive);
@@ -207,7 +204,7 @@ impl Overlay {
                 .alive
                 .iter()
                 .filter(|node| !wanted.contains(*node) && self.works(**node))
-                // One that is connected anyway is as good as any and costs nothing.
+                // Prefers a peer that is already connected: it is as good as any and costs nothing.
                 .map(|node| (!self.is_connected(*node), edge_rank(self.me, *node), *node))
                 .collect();
             others.sort_unstable();
@@ -223,8 +220,8 @@ impl Overlay {
             .is_none_or(|attempt| attempt.failures < FAILURES_TO_REPLACE)
     }
 
-    /// Starts an attempt for everyone wanted and missing. Attempts at others are kept only while
-    /// they remember failures of a member, so that a bad peer is not picked again at once.
+    /// Starts an attempt for every wanted peer without a connection. Other attempts are kept only while they record a
+    /// member's failures, so that a bad peer is not picked again at once.
     fn sync_attempts(&mut self, mono: u64) {
         let (wanted, alive) = (&self.wanted, &self.alive);
         self.attempts.retain(|node, attempt| {
@@ -273,8 +270,8 @@ impl Overlay {
         effects
     }
 
-    /// Waits before the next dial: doubling, and between half and all of it, so that the members
-    /// that lost the same peer do not come back in step. The greater key waits the grace on top.
+    /// Schedules the next dial with exponential backoff and jitter (half to all of the delay), so that members that
+    /// lost the same peer do not redial in step. The greater key adds the grace period.
     fn schedule_retry(&mut self, node: NodeId, failures: u32, mono: u64) {
         let doublings = failures.saturating_sub(1).min(10);
         let ceiling = (BACKOFF_MIN_MS << doublings).min(BACKOFF_MAX_MS);
@@ -301,7 +298,7 @@ impl Overlay {
         }
     }
 
-    /// When a connection may be cut next, if any is to be.
+    /// When the next connection may be pruned, if any.
     fn prune_due(&self) -> Option<u64> {
         let unknown = self
             .connected
@@ -318,7 +315,7 @@ impl Overlay {
         Some(first.max(self.next_prune))
     }
 
-    /// Cuts one connection when one is due: a stranger's, else the worst edge above [`MAX`].
+    /// Closes one connection if one is due: a non-member's, or else the worst edge above [`MAX`].
     fn prune(&mut self, mono: u64) -> Option<Effect> {
         if self.prune_due().is_none_or(|due| mono < due) {
             return None;
@@ -338,7 +335,7 @@ impl Overlay {
         };
         let victim = unknown.or_else(surplus)?;
         self.next_prune = mono + PRUNE_MS;
-        // The shell's `Disconnected` follows; until then the age keeps it from being cut twice.
+        // The network layer's `Disconnected` follows. Until then, the reset age prevents a second close.
         self.connected.insert(victim, mono);
         Some(Effect::Disconnect(victim))
     }

@@ -1,13 +1,12 @@
-//! Push and anti-entropy of both state planes, as one deterministic machine.
+//! Push and anti-entropy of both state planes, as one deterministic state machine.
 //!
-//! *Push* is for speed: a new change or register goes to the connected peers at once, and whoever
-//! finds it new passes it on, to all peers when they are few and to a random handful when they are
-//! many. *Anti-entropy* is for correctness: every few seconds, and whenever a connection comes up,
-//! two peers compare summaries of a hundred bytes and exchange only what differs. Any message may
-//! be lost, repeated or overtaken.
+//! *Push* is for speed: a new change or register goes to the connected peers at once. Each node to which it is new
+//! forwards it, to all peers if they are few and to a random handful otherwise. *Anti-entropy* is for correctness:
+//! every few seconds, and whenever a connection comes up, two peers compare summaries of a hundred bytes and exchange
+//! only the differences. Any message may be lost, duplicated or reordered.
 //!
 //! - `documents`: changes of desired state, automerge's sync protocol, whole documents.
-//! - `disk`: local writes, which are durable before anyone sees them.
+//! - `disk`: local writes, which are durable before they become visible.
 //! - `registers`, `table`: observed state.
 
 mod disk;
@@ -52,19 +51,19 @@ use registers::RegisterTimers;
 use seen::Seen;
 use table::Registers;
 
-/// With so many peers or fewer, news is passed on to all of them.
+/// With at most this many peers, updates are forwarded to all of them.
 const PUSH_TO_ALL: usize = 8;
 
-/// With more peers, news is passed on to so many at random. A push that every node repeats to six
-/// others misses one node in 400 (e^-6); anti-entropy brings it the news within seconds. Half as
-/// many would miss one in 20, and all twelve would double the traffic.
+/// With more peers, updates are forwarded to this many at random. A push that every node forwards to six others misses
+/// one node in 400 (e^-6), which anti-entropy repairs within seconds. Three would miss one in 20, and all twelve would
+/// double the traffic.
 const FANOUT: usize = 6;
 
-/// With so many peers, most connections were made for an auction: registers are not compared at
-/// once, and not all hear of this node's own at once. The overlay keeps at most 16.
+/// Beyond this many peers, most connections were made for an auction, since the overlay keeps at most 16. Registers are
+/// then not compared on connect, and only some peers get this node's own register at once.
 const MANY_PEERS: usize = 16;
 
-/// How many of so many peers hear of this node's own register at once.
+/// Beyond [`MANY_PEERS`], the number of peers that get this node's own register at once.
 const OWN_FANOUT: usize = 12;
 
 /// How long a due compaction is left to the peer that ranks first, in milliseconds; after that,
@@ -109,11 +108,11 @@ pub struct Replication {
     misbehaviour: Misbehaviour,
     rate_limiter: RateLimiter,
     warnings: Warnings,
-    /// Number of the last exchange opened; above all of earlier lives.
+    /// Number of the last sync exchange opened; greater than all numbers of earlier boot epochs.
     next_sync: u64,
     /// Mono milliseconds of the next round of anti-entropy.
     next_round: u64,
-    /// The greater document that was asked for last, and when in mono milliseconds.
+    /// The greater document that was last requested, and when, in monotonic milliseconds.
     document_asked: Option<(DocumentId, u64)>,
     /// Nodes removed from the cluster; their data is ignored.
     expelled: BTreeSet<NodeId>,
@@ -124,9 +123,9 @@ pub struct Replication {
 }
 
 impl Replication {
-    /// A machine for node `me` in its `boot`-th life, over the document that was loaded or is new.
-    /// The document's actor must be one of this life. `seal` signs this node's registers and checks
-    /// those of others; `seed` decides the choice of peers.
+    /// A state machine for node `me` in boot epoch `boot`, with a loaded or new document. The document's actor must
+    /// belong to this epoch. `seal` signs this node's registers and verifies those of others; `seed` determines the
+    /// choice of peers.
     pub fn new(
         me: NodeId,
         boot: u64,
@@ -168,8 +167,8 @@ impl Replication {
         self
     }
 
-    /// For a node that has forgotten what it reported before: keeps its register from peers, and asks
-    /// them for the former one ([`Effect::PreviousRegister`]), until [`Input::Release`].
+    /// For a node that has lost its earlier reports: withholds its register from peers and requests the previous one
+    /// from them ([`Effect::PreviousRegister`]), until [`Input::Release`].
     #[must_use]
     pub fn withholding_own(mut self, withheld: bool) -> Self {
         self.registers.withhold_own(withheld);
@@ -248,7 +247,7 @@ impl Replication {
         self.document.history(service)
     }
 
-    /// What does not exist any more, as it was.
+    /// Removed objects, in their last state.
     pub fn removed(&self) -> Removed {
         self.document.removed()
     }
@@ -290,7 +289,7 @@ impl Replication {
         self.document.change_count()
     }
 
-    /// Totals since the start of this life, and how much waits now.
+    /// Totals since this process started, and the current queue depths.
     pub fn metrics(&self) -> Metrics {
         Metrics {
             proposals_waiting: self.disk.waiting(),
@@ -382,16 +381,16 @@ impl Replication {
         self.consider_compaction(mono);
     }
 
-    /// The interval, a quarter more or less, so that nodes started together drift apart.
+    /// Schedules the next round with a jitter of a quarter of the interval, so that nodes started together drift apart.
     fn schedule_round(&mut self, mono: u64) {
         let interval = self.tuning.interval_ms.max(4);
         let wait = self.rng.random_range(interval * 3 / 4..=interval * 5 / 4);
         self.next_round = mono.saturating_add(wait);
     }
 
-    /// Nodes that compact the same document make the same successor, and of different ones the
-    /// greater wins, so who starts matters only for the traffic: the first in rank among us and
-    /// our peers, or anybody when that one does not.
+    /// Nodes that compact the same document produce the same successor, and of different successors the greater wins,
+    /// so the choice of node affects only traffic. The first in rank among this node and its peers compacts, or any
+    /// node if that one does not.
     fn consider_compaction(&mut self, mono: u64) {
         if !self.document.should_compact(self.tuning.compact_at) {
             self.compaction_due = None;

@@ -1,17 +1,17 @@
-//! The load for `scripts/bench-proxy`: requests over TCP, and who answers them, on one thread.
+//! The load generator for `scripts/bench-proxy`: TCP clients and their backend, on one thread.
 //!
 //! ```text
 //! load_proxy backend LISTEN                                answers until it is killed
 //! load_proxy keep TARGET CONNECTIONS SECONDS [LISTEN]      as fast as answers come
 //! load_proxy connect TARGET CLIENTS SECONDS [LISTEN]       the same, a connection for each request
-//! load_proxy paced TARGET CONNECTIONS RATE SECONDS [LISTEN] so many requests a second
+//! load_proxy paced TARGET CONNECTIONS RATE SECONDS [LISTEN] RATE requests a second
 //! load_proxy calls TARGET RATE SECONDS                     the same, a connection for each request
-//! load_proxy bulk TARGET SECONDS [LISTEN]                  one answer without an end
-//! load_proxy idle TARGET CONNECTIONS [LISTEN]              that say nothing, until input ends
+//! load_proxy bulk TARGET SECONDS [LISTEN]                  one endless answer
+//! load_proxy idle TARGET CONNECTIONS [LISTEN]              silent connections, until input ends
 //! ```
 //!
-//! With LISTEN it is its own backend: so both sides of the proxy share a thread, and no scheduler
-//! decides between them. Times are counted from when a request was due.
+//! With LISTEN it is its own backend, so both sides of the proxy share a thread and the scheduler does not choose
+//! between them. Latency is measured from the time that a request was due.
 
 use std::cell::RefCell;
 use std::error::Error;
@@ -48,7 +48,7 @@ const LONGEST: usize = 512;
 /// A request that takes longer has failed.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Requests of which nothing is noted: connections are made and caches filled.
+/// Requests in this initial period are not recorded, while connections open and caches fill.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 const CHUNK: usize = 64 * 1024;
@@ -122,7 +122,7 @@ async fn backend(listener: TcpListener) -> io::Result<()> {
 /// Assumes that each request arrives in one read.
 async fn answer(mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    // Small, and on the stack of no task that is idle: 10,000 of them are measured.
+    // The buffer is small and not part of an idle task's state, since 10,000 idle tasks are measured.
     loop {
         stream.readable().await?;
         let mut buffer = [0; 256];
@@ -150,14 +150,14 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
 struct Pace {
     /// Pause between two requests of a connection.
     pace: Duration,
-    /// Whether the processor is kept busy until a request is due: a timer is too coarse, but
-    /// backends of other processes would be kept from it.
+    /// Whether to busy-wait until a request is due. A timer is too coarse, but spinning takes the CPU from backends in
+    /// other processes.
     exact: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Mode {
-    /// On connections that stay, each with this time between two requests.
+    /// Uses persistent connections, each with this interval between requests.
     Kept { pace: Option<Pace> },
     /// Opens a new connection for every request.
     Fresh,
@@ -212,7 +212,7 @@ async fn load(target: &str, clients: u32, mode: Mode, time: Duration) -> Result<
         tasks.push(spawn_local(async move {
             match mode {
                 Mode::Kept { pace } => {
-                    // Not all at once.
+                    // Staggers the clients.
                     let first = pace.map(|p| Instant::now() + p.pace * n / clients);
                     keep(&target, first.zip(pace), (start, end), &outcome).await;
                 }
@@ -298,7 +298,7 @@ async fn exchange(target: &str, stream: &mut Option<TcpStream>) -> io::Result<()
     Ok(())
 }
 
-/// Whether this is the answer: who forwards HTTP writes its headers anew.
+/// Whether this is the complete answer. Ignores headers, which an HTTP proxy rewrites.
 fn is_whole(answer: &[u8]) -> bool {
     answer.starts_with(GOOD) && answer.ends_with(&ANSWER[ANSWER.len() - BODY..])
 }

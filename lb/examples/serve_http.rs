@@ -1,4 +1,4 @@
-//! The HTTP proxy by itself, on one thread, to be measured by `scripts/bench-http`:
+//! Runs the HTTP proxy alone on one thread, for `scripts/bench-http`:
 //!
 //! ```text
 //! serve_http HTTP HTTPS PEM BACKEND…   PEM holds a chain and its key; every host leads to the backends
@@ -25,7 +25,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 const USAGE: &str = "usage: serve_http HTTP HTTPS PEM BACKEND…";
 
-/// Clients are not sent to HTTPS, and no authority asks for anything.
+/// No redirects to HTTPS and no ACME challenges.
 #[derive(Debug)]
 struct Plain;
 

@@ -180,7 +180,7 @@ fn open(
     Ok(NodeLink::new(config, routes, room())?)
 }
 
-/// What quinn does with the settings of the hop that matter for bulk, and nothing around it.
+/// Baseline: bare quinn with the node link's settings for bulk transfer.
 fn bare_quinn(time: Duration) -> Result<(), Failure> {
     let made = rcgen::generate_simple_self_signed(vec!["node".to_owned()])?;
     let certificate = made.cert.der().clone();

@@ -1,12 +1,10 @@
-//! Which replica gets the next connection. Pure: time and chance are arguments.
+//! Chooses the replica for the next connection. Pure: time and randomness are arguments.
 //!
-//! Each connection goes [`Balancer::pick`], then [`Balancer::connected`] or [`Balancer::failed`],
-//! and in the end always [`Balancer::closed`]. A replica that cannot be connected to, or that ends
-//! [`STRIKES`] connections in a row without having said anything, is *ejected*: it is offered no
-//! connection for a while. Then one connection tries it (*probation*), whose outcome decides for
-//! all. Ejection is a preference and never an outage: when nobody else is left, ejected replicas
-//! are offered too. A bound on connections is no preference: a replica that has as many as it may
-//! have gets none, and the connection waits ([`Pick::Full`]).
+//! Each connection calls [`Balancer::pick`], then [`Balancer::connected`] or [`Balancer::failed`], and finally always
+//! [`Balancer::closed`]. A replica that refuses a connection, or that ends [`STRIKES`] connections in a row without
+//! sending anything, is *ejected*: it gets no connections for a while. Then one trial connection (*probation*) decides
+//! whether it recovers. Ejection never causes an outage: if no other replica is left, ejected replicas are used too. A
+//! connection limit is strict: a replica at its limit gets no more, and the connection waits ([`Pick::Full`]).
 
 mod access;
 mod choose;
@@ -26,12 +24,11 @@ pub use health::{EJECTION, Health, MAX_EJECTION, STRIKES};
 /// Without it, two replicas of the same host would be ranked by noise.
 const LATENCY_FLOOR: u32 = 200;
 
-/// Milliseconds in which a latency that is not measured again loses half of its weight. A replica
-/// that was slow once has to be tried again some time.
+/// Half-life in milliseconds of a latency that is not measured again, so that a replica that was slow once is
+/// eventually retried.
 const LATENCY_HALF_LIFE: u64 = 5_000;
 
-/// A port of a replica. A replica that restarts at another address is another target, with no
-/// failures to its name.
+/// A port of a replica. A replica that restarts at another address is a new target with no recorded failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     pub slot: Slot,
@@ -84,7 +81,7 @@ pub struct Ask<'a> {
     pub only: Option<Slot>,
     /// Any uniformly random number.
     pub entropy: u64,
-    /// A number made of the client's address, the same for each of its connections.
+    /// A hash of the client's address, the same for each of its connections.
     pub source: u64,
     /// Monotonic milliseconds.
     pub now: u64,
@@ -99,7 +96,7 @@ impl Ask<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pick {
     Chosen(Target),
-    /// There are some, and each has as many connections as it may have.
+    /// Targets exist, but all are at their connection limit.
     Full,
     /// Every target has been tried, or there are none.
     NoBackend,
@@ -110,7 +107,7 @@ pub enum Pick {
 pub struct Balancer {
     rules: Rules,
     targets: BTreeMap<Target, State>,
-    /// Whom round robin chose last. It may be gone; the next after it still is well-defined.
+    /// The last choice of round robin. Its successor is well-defined even if it has been removed.
     last: Option<Target>,
     pending: u32,
     ejections: u64,
@@ -118,8 +115,8 @@ pub struct Balancer {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Whether the route table offers it. Others stay until their connections have closed, so that
-    /// one that comes back is not taken for idle.
+    /// Whether the route table lists the target. An unlisted target stays until its connections have closed, so that it
+    /// does not look idle if it returns.
     listed: bool,
     weight: u16,
     distance: Distance,
@@ -135,7 +132,7 @@ struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TargetView {
     pub target: Target,
-    /// Whether the route table offers it; if not, its last connections are ending.
+    /// Whether the route table lists the target. If not, its last connections are draining.
     pub listed: bool,
     /// Connections that are open or being opened.
     pub open: u32,
@@ -159,7 +156,7 @@ impl Balancer {
         self.rules = rules;
     }
 
-    /// Takes over who is ready now. Counts and ejections of those that stay are kept.
+    /// Replaces the set of ready targets. Remaining targets keep their counts and ejections.
     pub fn update(&mut self, ready: impl IntoIterator<Item = Candidate>) {
         for state in self.targets.values_mut() {
             state.listed = false;
@@ -198,7 +195,7 @@ impl Balancer {
         Pick::Chosen(chosen)
     }
 
-    /// Those that may be chosen, of the nearest kind there is if nearness counts.
+    /// The eligible targets; with a locality preference, only the nearest.
     fn candidates(&self, ask: &Ask<'_>, fit: impl Fn(&State) -> bool) -> Vec<Target> {
         let most = self.rules.max_connections.unwrap_or(u32::MAX);
         let may = |(target, state): &(&Target, &State)| {
@@ -218,11 +215,11 @@ impl Balancer {
             .collect()
     }
 
-    /// The connection to a picked target stands, after so many microseconds.
+    /// Records a successful connect to a picked target, which took `micros` microseconds.
     pub fn connected(&mut self, target: &Target, micros: u32, now: u64) {
         if let Some(state) = self.targets.get_mut(target) {
             let before = state.decayed(now);
-            // A quarter of each measurement: some outliers do not turn the choice around.
+            // Each measurement has a weight of a quarter, so that a few outliers do not flip the choice.
             let smoothed = match state.latency {
                 0 => u64::from(micros),
                 _ => (u64::from(before) * 3 + u64::from(micros)) / 4,
@@ -233,16 +230,15 @@ impl Balancer {
         }
     }
 
-    /// A picked target could not be connected to: it is ejected. The time varies by a quarter with
-    /// `entropy`, so that proxies do not try it all at once.
+    /// Records a failed connect and ejects the target. `entropy` varies the ejection time by a quarter, so that proxies
+    /// do not all retry at once.
     pub fn failed(&mut self, target: &Target, entropy: u64, now: u64) {
         if let Some(state) = self.targets.get_mut(target) {
             self.ejections += u64::from(state.health.failed(entropy, now));
         }
     }
 
-    /// A connection that stood has shown whether its target works: it answered something, or ended
-    /// without a byte.
+    /// Records whether the target sent anything on an established connection, or closed it without a byte.
     pub fn judged(&mut self, target: &Target, answered: bool, entropy: u64, now: u64) {
         if let Some(state) = self.targets.get_mut(target) {
             self.ejections += u64::from(state.health.judged(answered, entropy, now));
@@ -261,7 +257,7 @@ impl Balancer {
         }
     }
 
-    /// Whether one more connection may wait; if so it counts until [`Self::waited`].
+    /// Whether one more connection may wait. If so, it counts as pending until [`Self::waited`].
     pub fn wait(&mut self) -> bool {
         let may = self
             .rules
@@ -317,7 +313,7 @@ impl State {
         self.latency.checked_shr(halves.min(32) as u32).unwrap_or(0)
     }
 
-    /// Latency multiplied by the open connections, with one more.
+    /// Latency multiplied by the number of open connections plus one.
     fn cost(&self, now: u64) -> u64 {
         let latency = self.decayed(now).max(LATENCY_FLOOR);
         u64::from(latency) * (u64::from(self.open) + 1)

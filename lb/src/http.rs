@@ -1,11 +1,10 @@
-//! The HTTP proxy: requests by HTTP, led to services by the host and path that they ask for.
+//! The HTTP proxy: routes requests to services by host and path.
 //!
-//! Every node has one, and each leads to all replicas: those on other nodes by the hop between nodes, like
-//! connections to published ports, with the same balancing, ejection and drain. What comes in is a stream that
-//! its owner has accepted, and, for HTTPS, decrypted: this module opens no listener and holds no key. The
-//! keeper of certificates provides them by [`Tls`].
+//! Every node runs one, and each reaches all replicas. Replicas on other nodes are reached over the node link, with the
+//! same balancing, ejection and draining as published ports. The caller accepts each stream and, for HTTPS, decrypts
+//! it: this module opens no listener and holds no key. The certificate manager is reached through [`Tls`].
 //!
-//! Nothing is held as a whole: bodies pass piece by piece, and a slow reader slows the writer down.
+//! Bodies are streamed, never buffered whole, and a slow reader applies backpressure to the writer.
 
 mod begun;
 mod body;
@@ -61,17 +60,17 @@ use self::tasks::Tasks;
 use self::upstream::Upstreams;
 use crate::publish::{Publisher, Views};
 
-/// How long a client may take for the head of a request, and be idle between two. nginx has 60 and 75 s.
-/// Tests wait for its end.
+/// Timeout for a request head, and for idle time between requests. nginx uses 60 and 75 s. Shorter in tests, which wait
+/// for it.
 const HEAD: Duration = Duration::from_secs(if cfg!(test) { 3 } else { 60 });
 
-/// Bytes of the head of a request. Servers behind this take 8 to 64 kB; cookies of single sign-on need some 16.
+/// Largest request head in bytes. Typical backends accept 8 to 64 kB; single sign-on cookies need about 16.
 const MAX_HEAD: usize = 64 * 1024;
 
-/// Requests at a time on one connection with HTTP/2, as nginx.
+/// Most concurrent requests on one HTTP/2 connection, as in nginx.
 const STREAMS: u32 = 128;
 
-/// Bytes that wait for a slow client on each of them.
+/// Send buffer per HTTP/2 stream, in bytes.
 const SEND_BUFFER: usize = 64 * 1024;
 
 /// Time for a client that has just connected to send its first request when the proxy stops.
@@ -84,11 +83,11 @@ pub trait Tls: fmt::Debug + Send + Sync {
     /// The port at which clients reach this host by HTTPS, if there is a certificate for it.
     fn port(&self, host: &str) -> Option<u16>;
 
-    /// What a certificate authority expects to read at this token, when it asks for this host.
+    /// The answer to a certificate authority's challenge with this token for this host.
     fn challenge(&self, host: &str, token: &str) -> Proof<'_>;
 }
 
-/// What a certificate authority expects to read, if it is known.
+/// The answer to a certificate authority's challenge, if it is known.
 pub type Proof<'a> = Pin<Box<dyn Future<Output = Option<String>> + Send + 'a>>;
 
 #[derive(Debug)]
@@ -97,13 +96,13 @@ pub struct HttpProxy {
     upstreams: Arc<Upstreams>,
     tls: Arc<dyn Tls>,
     site: RwLock<Option<Arc<dyn Site>>>,
-    /// Proxies in front of this host, which say who their clients are.
+    /// Upstream proxies that are trusted to report their clients' addresses.
     trusted: Vec<Cidr>,
     routes: RwLock<Arc<RouteTable>>,
     table: RwLock<Arc<Table>>,
     kept: Mutex<BTreeMap<RouteKey, Arc<State>>>,
     passwords: Passwords,
-    /// The header that shows clients by HTTPS where HTTP/3 is answered.
+    /// The `Alt-Svc` value that advertises HTTP/3 to HTTPS clients.
     quic: RwLock<Option<HeaderValue>>,
     tasks: Tasks,
     places: Arc<tokio::sync::Semaphore>,
@@ -115,21 +114,21 @@ type RouteKey = (ServiceKey, String, String);
 #[derive(Debug, Default)]
 struct Table {
     router: Router,
-    /// By the numbers of the entries.
+    /// Indexed by entry number.
     states: Vec<Arc<State>>,
 }
 
-/// What a route keeps while others change.
+/// A route's state, which survives changes to other routes.
 #[derive(Debug, Default)]
 struct State {
     counters: Arc<Counters>,
     steps: Arc<Steps>,
-    /// What the steps were made of.
+    /// The configuration that `steps` was built from.
     source: Vec<HttpStep>,
 }
 
 impl State {
-    /// That of a route whose steps are now these: its counts and limits go on.
+    /// The state for a route with these steps. Keeps the old counters, and the limits too if the steps are unchanged.
     fn with(old: Option<&Arc<Self>>, steps: &[HttpStep]) -> Arc<Self> {
         match old {
             Some(old) if old.source == steps => Arc::clone(old),
@@ -148,8 +147,8 @@ pub trait Client: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Client for T {}
 
 impl HttpProxy {
-    /// Leads to the same replicas as this publisher's ports, with its room for connections. Requests from
-    /// `trusted` networks are those of proxies, which are believed when they say who asks.
+    /// Uses the same replicas and connection limit as the publisher's ports. Clients in `trusted` networks are proxies,
+    /// and the client addresses that they report are believed.
     pub fn new(publisher: &Publisher, tls: Arc<dyn Tls>, trusted: Vec<Cidr>) -> Arc<Self> {
         let (tasks, shared) = (Tasks::default(), publisher.shared());
         let places = Arc::clone(&shared.places);
@@ -196,7 +195,7 @@ impl HttpProxy {
         *self.table.write().unwrap_or_else(PoisonError::into_inner) = table;
     }
 
-    /// Where HTTP/3 is answered now, if it is.
+    /// Sets the HTTP/3 port to advertise, if any.
     pub fn set_quic(&self, port: Option<u16>) {
         let text = port.map(|port| format!("h3=\":{port}\"; ma=86400"));
         let value = text.and_then(|text| HeaderValue::try_from(text).ok());
@@ -220,7 +219,7 @@ impl HttpProxy {
         Ok(answer)
     }
 
-    /// Whether connections from there are those of a proxy that says who asks.
+    /// Whether the address belongs to a trusted proxy.
     pub fn trusts(&self, from: IpAddr) -> bool {
         self.trusted.iter().any(|network| network.contains(from))
     }
@@ -247,15 +246,15 @@ impl HttpProxy {
         Arc::clone(&self.places).acquire_owned().await.ok()
     }
 
-    /// Answers the requests of one connection until it ends. When `stop` is cancelled, it takes no new
-    /// request but the first, and ends what is under way after a moment.
+    /// Serves the requests of one connection until it ends. Once `stop` is cancelled, accepts no new request except the
+    /// connection's first, and aborts running requests after a grace period.
     pub async fn serve(
         self: &Arc<Self>,
         stream: Box<dyn Client>,
         arrival: Arrival,
         stop: CancellationToken,
     ) {
-        // Clients repeat a request when a connection closes that they have used before, not on a new one.
+        // Clients retry a request when a reused connection closes, but not when a new one does.
         let asked = Notify::new();
         let uploads = Arc::new(AtomicBool::new(false));
         let begun = Begun::new(stream, Arc::clone(&uploads));
@@ -265,7 +264,7 @@ impl HttpProxy {
             if !request.body().is_nothing() {
                 uploads.store(true, Ordering::Relaxed);
             }
-            // With HTTP/2 it is moved several times, and it has some kilobytes.
+            // Boxed, because the future has several kilobytes and HTTP/2 moves it several times.
             Box::pin(Arc::clone(self).answer_at_port(request, arrival))
         });
         let mut builder = auto::Builder::new(self.tasks.clone());
@@ -302,12 +301,12 @@ impl HttpProxy {
         }
     }
 
-    /// Closes connections to replicas that nobody has used for a while. To be called every few seconds.
+    /// Closes idle connections to replicas. Call it every few seconds.
     pub fn reap(&self) {
         self.upstreams.reap();
     }
 
-    /// Ends all connections to replicas, those that carry another protocol among them.
+    /// Closes all connections to replicas, including upgraded ones.
     pub async fn end(&self) {
         self.tasks.end().await;
     }

@@ -1,16 +1,15 @@
 //! Spreads connections over the ready replicas of a service.
 //!
-//! [`balance`] decides which replica gets a connection; it is pure. [`proxy`] carries the
-//! connections: to replicas on this node directly, to those on others through its
-//! [`NodeLink`](proxy::hop::NodeLink). [`Publisher`] opens and closes the listeners of all services, on their
-//! virtual addresses and on published ports, as the route table says; [`publish::plan`] holds the
-//! rules for that, pure again. [`http`] leads requests to the same replicas, by host and path.
+//! [`balance`] decides which replica gets a connection; it is pure. [`proxy`] relays the connections: directly to
+//! replicas on this node, and through its [`NodeLink`](proxy::node_link::NodeLink) to those on other nodes.
+//! [`Publisher`] opens and closes the listeners of all services, on their virtual addresses and on published ports,
+//! according to the route table; [`publish::plan`] holds the rules for that and is pure too. [`http`] routes requests
+//! to the same replicas by host and path.
 //!
-//! # What is not here
+//! # Out of scope
 //!
-//! - Ports published in host mode are bound by the replicas themselves and are none of this crate's
-//!   business.
-//! - Nothing looks into what published ports and virtual addresses carry.
+//! - Ports published in host mode are bound by the replicas themselves.
+//! - Traffic on published ports and virtual addresses is not inspected.
 //! - The caller that opens the HTTP proxy supplies certificates and their keys.
 
 pub mod balance;

@@ -1,8 +1,8 @@
-//! The connections of listeners, each carried to a ready replica and back.
+//! Relays each accepted connection to a ready replica.
 //!
-//! A connection that finds no replica waits for one, within [`Limits::patience`]: while the only
-//! replica of a service is being replaced, clients see a slow answer and not an error. Replicas on
-//! this node are connected to directly, those on others through the [`hop`] to their node.
+//! A connection that finds no replica waits for one, up to [`Limits::patience`], so that clients see a slow answer
+//! instead of an error while a service's only replica is replaced. The proxy connects directly to replicas on this
+//! node, and through the [`node_link`] to those on other nodes.
 
 mod carry;
 mod counters;
@@ -34,16 +34,15 @@ pub use self::pool::{PortKey, PortView};
 pub(crate) use self::relay::{Wire, was_reset, with_shared};
 pub(crate) use self::udp::{Listener as UdpListener, serve as serve_udp};
 
-/// Longest wait for one replica to take a connection, when the specification says nothing. Longer
-/// than a lost SYN takes to be sent again (1 s), since a loaded replica is not a dead one.
+/// Default timeout for connecting to one replica. It is longer than a SYN retransmission (1 s), since a loaded replica
+/// is not a dead one.
 pub const DEFAULT_CONNECT: Duration = Duration::from_millis(1_500);
 
-/// Silence after which a TCP connection is ended, when the specification says nothing: none. Database
-/// pools and message queues are silent for hours. An end that has vanished is found by the kernel.
+/// Default idle timeout of a TCP connection: none. Database pools and message queues are silent for hours, and the
+/// kernel detects a vanished peer.
 pub const DEFAULT_IDLE: Duration = Duration::MAX;
 
-/// Pause after a failed accept: it usually means that the process has no free descriptor, and at
-/// once would fail again.
+/// Pause after a failed accept. The process is usually out of file descriptors, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,10 +50,10 @@ pub struct Limits {
     /// Most connections of one listener at once. Further clients wait in the listener's backlog. A
     /// connection takes two descriptors and about 3 kB.
     pub connections: usize,
-    /// Longest wait for one replica to take a connection.
+    /// Timeout for connecting to one replica.
     pub connect: Duration,
-    /// Longest time from a client's connection until a replica has it, over all attempts. Beyond,
-    /// the client's connection is reset. Longer than a replica takes to be replaced (p99 4 s).
+    /// Overall timeout for finding a replica for a client, across all attempts. After it the client's connection is
+    /// reset. It is longer than replacing a replica takes (p99 4 s).
     pub patience: Duration,
     /// How long open connections may go on after the proxy is asked to stop.
     pub drain: Duration,
@@ -82,8 +81,8 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The hop, if a replica on that node is reached by it. Without one, every replica is taken to
-    /// be reachable at its address.
+    /// The node link, if replicas on `node` are reached through it. Without a node link, every replica is assumed to be
+    /// reachable at its address.
     pub(crate) fn link_to(&self, node: NodeId) -> Option<&NodeLink> {
         let node_link = self.node_link.as_deref()?;
         (self.node != Some(node)).then_some(node_link)
@@ -93,15 +92,15 @@ impl Shared {
 #[derive(Debug, Clone)]
 pub(crate) struct Entrance {
     pub(crate) pool: Arc<Pool>,
-    /// Identifies the client, where networks are kept apart; published ports are everybody's.
+    /// Identifies clients for network isolation. Published ports are open to all.
     pub(crate) origins: Option<Arc<dyn Origins>>,
-    /// Leads only to the replica in this slot; to any when absent.
+    /// Restricts connections to the replica in this slot. `None` allows any replica.
     pub(crate) only: Option<Slot>,
     pub(crate) is_virtual: bool,
 }
 
 impl Entrance {
-    /// The pool that a connection is carried by: a share of those to a service may go to another.
+    /// The pool for a new connection. A traffic split may send it to another service.
     fn share(&self) -> Arc<Pool> {
         match self.only {
             Some(_) => Arc::clone(&self.pool),
@@ -109,8 +108,8 @@ impl Entrance {
         }
     }
 
-    /// How long connections may go on when nobody listens here any more. Those to a virtual address end
-    /// with their replica: a program may close its port and go on with who is connected.
+    /// How long connections may drain after the listener closes. Connections to a virtual address end only with their
+    /// replica, since a program may close its port and keep serving connected clients.
     fn drain(&self) -> Option<Duration> {
         (!self.is_virtual).then(|| self.pool.drain())
     }
@@ -120,7 +119,7 @@ impl Entrance {
             return true;
         };
         let networks = self.pool.networks();
-        // One that is not identified in all that time is not let in: it may be anyone's.
+        // A client that is not identified in time is refused, since it could belong to any network.
         let found = timeout(patience, origin(origins, peer, &networks)).await;
         let open = found.is_ok_and(|origin| origin.reaches(&networks));
         if !open {
@@ -138,8 +137,8 @@ pub(crate) struct Ends {
 }
 
 impl Ends {
-    /// Waits until the connections of a closed listener have had their time: that of their service
-    /// while the proxy goes on, else what a stop allows.
+    /// Waits for the drain time of a closed listener: its service's while the proxy runs, or `on_stop` once the proxy
+    /// stops.
     async fn time_is_over(&self, drain: Option<Duration>, on_stop: Duration) {
         let drained = async {
             match drain {
@@ -155,9 +154,9 @@ impl Ends {
     }
 }
 
-/// Accepts and carries connections until the listener is to be closed, and closes it at once then;
-/// this returns when the open connections have ended or had their time. Those that have not ended
-/// then are reset, as all are when this is dropped.
+/// Accepts and relays connections until the listener must close, and then closes it at once. Returns when the open
+/// connections have ended or their drain time is over. Remaining connections are reset, as they are when this future is
+/// dropped.
 pub(crate) async fn serve_tcp(
     listener: Arc<TcpListener>,
     entrance: Entrance,
@@ -212,8 +211,8 @@ fn report(ended: Result<(), JoinError>) {
     }
 }
 
-/// Carries the connections of one listener to one port of one service, by itself: what a node does
-/// for all of its listeners is done by [`crate::Publisher`].
+/// A standalone proxy from one listener to one port of one service. [`crate::Publisher`] does this for all listeners of
+/// a node.
 #[derive(Debug)]
 pub struct Proxy {
     pool: Arc<Pool>,
@@ -249,7 +248,7 @@ impl Proxy {
         self
     }
 
-    /// Reaches replicas on nodes other than `node` through `hop`.
+    /// Reaches replicas on nodes other than `node` through `node_link`.
     #[must_use]
     pub fn node_link(mut self, node: NodeId, node_link: Arc<NodeLink>) -> Self {
         self.shared.node = Some(node);

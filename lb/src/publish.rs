@@ -1,8 +1,8 @@
-//! Opens and closes the listeners of all services, as the route table says: on their virtual
-//! addresses and on published ports.
+//! Opens and closes the listeners of all services according to the route table: on their virtual addresses and on
+//! published ports.
 //!
-//! Every node has all of them, whether it runs a replica or not. A listener that cannot be opened
-//! is tried again for as long as it is wanted, and named in an event.
+//! Every node has all listeners, whether or not it runs a replica. A listener that cannot be opened is reported in an
+//! event and retried for as long as it is wanted.
 
 mod bind;
 mod bpf;
@@ -32,12 +32,12 @@ pub use self::views::{ListenerView, Listeners, Views};
 use crate::proxy::node_link::NodeLink;
 use crate::proxy::{Limits, Shared};
 
-/// Listeners of one node. Four for each of the most services that a cluster may have would be
-/// more; each takes a descriptor and a task.
+/// Most listeners per node, since each takes a file descriptor and a task. That is fewer than four per service in a
+/// cluster with the maximum number of services.
 const MAX_LISTENERS: usize = 16_384;
 
-/// Listeners for ports that no specification names. Programs open them, and shall not be able to take
-/// the places of others.
+/// Most listeners for ports that no specification declares. Programs open such ports at will, and must not crowd out
+/// other listeners.
 const MAX_LEARNED: usize = 4_096;
 
 const RESERVED_DESCRIPTORS: u64 = 1_024;
@@ -45,19 +45,19 @@ const RESERVED_DESCRIPTORS: u64 = 1_024;
 /// Most connections and UDP sessions of one node, whatever the system allows.
 const MAX_PLACES: u64 = 262_144;
 
-/// Something that people want to know of listeners. Shown by its `Display`.
+/// A listener event for the user, shown through `Display`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PublishEvent {
     Opened {
         service: ServiceKey,
         place: Place,
     },
-    /// A published port answers no longer: it is not wanted any more.
+    /// A published port was closed because it is no longer wanted.
     Closed {
         service: ServiceKey,
         place: Place,
     },
-    /// A warning: the address could not be taken. It is tried again.
+    /// A warning: the address could not be bound. The publisher retries.
     Failed {
         service: ServiceKey,
         place: Place,
@@ -129,7 +129,7 @@ fn within_descriptors(most: usize) -> usize {
     usize::try_from(descriptors / 8).map_or(most, |eighth| eighth.min(most))
 }
 
-/// All addresses of this host, where `0.0.0.0` is meant to be all: those of IPv6 too, if it has any.
+/// Expands `0.0.0.0` to all addresses of this host, including IPv6 if the host has it.
 fn all_families(bind_ip: IpAddr) -> Vec<IpAddr> {
     let v6 = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
     let has_v6 = || UdpSocket::bind((v6, 0)).is_ok();
@@ -137,7 +137,7 @@ fn all_families(bind_ip: IpAddr) -> Vec<IpAddr> {
     [bind_ip].into_iter().chain(also).collect()
 }
 
-/// Room for connections in this process: each takes two descriptors, of those that listeners leave.
+/// The connection limit of this process. Each connection takes two of the file descriptors that listeners leave.
 pub fn room() -> Arc<Semaphore> {
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let listeners = (descriptors / 4).min(MAX_LISTENERS as u64);
@@ -147,9 +147,8 @@ pub fn room() -> Arc<Semaphore> {
 }
 
 impl Publisher {
-    /// Publishes on `bind_ip` what names no host address; `0.0.0.0` and `::` are all addresses, of IPv6
-    /// too where this host has it.
-    /// `notify` gets the events. It must not block.
+    /// Publishes ports without a host address on `bind_ip`. `0.0.0.0` and `::` mean all addresses, including IPv6 if
+    /// this host has it. `notify` gets the events and must not block.
     pub fn new(bind_ip: IpAddr, notify: impl Fn(PublishEvent) + Send + Sync + 'static) -> Self {
         Self {
             site: Site {
@@ -175,8 +174,8 @@ impl Publisher {
         self
     }
 
-    /// Reaches replicas on nodes other than `node` by a hop. `places` is the room for connections,
-    /// which both share.
+    /// Reaches replicas on nodes other than `node` through a node link. `places` is the connection limit that the
+    /// publisher and the node link share.
     #[must_use]
     pub fn node_link(
         mut self,
@@ -190,29 +189,30 @@ impl Publisher {
         self
     }
 
-    /// Keeps networks apart on virtual addresses: this identifies the client. Without it,
-    /// everybody reaches every service.
+    /// Enables network isolation on virtual addresses; `origins` identifies each client. Without it, every client
+    /// reaches every service.
     #[must_use]
     pub fn origins(mut self, origins: Arc<dyn Origins>) -> Self {
         self.origins = Some(origins);
         self
     }
 
-    /// Connects to this node's replicas by this, which may know some that see their clients' addresses.
+    /// Connects to this node's replicas through `transparent`, which keeps the client's address for the replicas that
+    /// support it.
     #[must_use]
     pub fn transparent(mut self, transparent: Transparent) -> Self {
         self.transparent = transparent;
         self
     }
 
-    /// Uses the sockets of the daemon before where they are what is wanted.
+    /// Reuses the previous daemon's sockets for the listeners that they match.
     #[must_use]
     pub fn inherit(mut self, sockets: Sockets) -> Self {
         self.inherited = sockets;
         self
     }
 
-    /// When it is asked to stop, `heir` gets the sockets of all listeners. It may block for a moment.
+    /// On stop, `heir` gets the sockets of all listeners. It may block briefly.
     #[must_use]
     pub fn hand_over(mut self, heir: impl FnOnce(Sockets) + Send + Sync + 'static) -> Self {
         self.heir = Some(Box::new(heir));
@@ -233,9 +233,8 @@ impl Publisher {
         self.views.clone()
     }
 
-    /// Follows the table until `stop` is cancelled; then closes all listeners at once and returns
-    /// when the connections have ended, [`Limits::drain`] later at most. Dropped instead, it closes
-    /// everything.
+    /// Follows the table until `stop` is cancelled. Then closes all listeners at once and returns when the connections
+    /// have ended, after at most [`Limits::drain`]. Dropping the future closes everything.
     ///
     /// # Errors
     /// When the task of a listener panicked.

@@ -1,4 +1,4 @@
-//! Answers of upstreams, for as long as they say, and no more of them than there is room for.
+//! A bounded cache that keeps upstream answers for their TTL.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -12,12 +12,11 @@ const MAX_ENTRIES: usize = 4_096;
 
 const MAX_BYTES: usize = 2 * 1_024 * 1_024;
 
-/// The cache. What came first goes first: a cache of this size is seldom full, and what is asked
-/// for often comes back with the next question.
+/// Evicts in FIFO order: a cache of this size is seldom full, and the next query restores a popular entry.
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     entries: HashMap<Arc<Key>, Entry>,
-    /// In the order in which they came, with the number of the entry that is meant.
+    /// Keys in insertion order, each with the sequence number of its entry.
     order: VecDeque<(Arc<Key>, u64)>,
     bytes: usize,
     next: u64,

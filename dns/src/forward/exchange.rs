@@ -1,5 +1,5 @@
-//! One question to the upstreams: over UDP, from a port of its own, then over TCP if the answer
-//! does not fit, then to the next upstream.
+//! Sends one query to the upstreams: over UDP from a fresh port, then over TCP if the answer is truncated, then to the
+//! next upstream.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,22 +15,20 @@ use super::Key;
 use super::stored::{BadReply, Stored, question};
 use crate::wire::MAX_UDP;
 
-/// How long one upstream gets for an answer over UDP. Resolvers answer from their caches in
-/// milliseconds and seldom take a second for the rest; the next one is asked then.
+/// Timeout for one upstream over UDP, after which the next is tried. Resolvers answer from their caches in milliseconds
+/// and otherwise seldom take a second.
 const UDP_PATIENCE: Duration = Duration::from_millis(1_200);
 
 /// Timeout for one upstream over TCP.
 const TCP_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How long a question may take in all: less than the five seconds after which the C library gives
-/// up, so that it gets an answer.
+/// Overall timeout for a query. It is below the C library's five seconds, so that the client still gets an answer.
 const PATIENCE: Duration = Duration::from_millis(4_500);
 
-/// How often all upstreams are asked: datagrams get lost.
+/// How many times each upstream is tried, since datagrams get lost.
 const ROUNDS: usize = 2;
 
-/// Packets that are read and found to be no answer before an upstream is given up: somebody
-/// guesses.
+/// Most non-matching packets to read before giving up on an upstream. Many of them suggest a spoofing attempt.
 const MAX_FOREIGN: usize = 16;
 
 #[derive(Debug, Error)]
@@ -43,7 +41,7 @@ enum Failure {
     Bad(#[from] BadReply),
 }
 
-/// Asks one upstream after the other, beginning with `first`. Gives the answer and who gave it.
+/// Tries the upstreams in turn, starting at `first`. Returns the answer and the index of the upstream that sent it.
 pub(super) async fn ask(
     upstreams: Arc<[SocketAddr]>,
     first: usize,
@@ -63,8 +61,7 @@ pub(super) async fn ask(
     timeout(PATIENCE, tries).await.ok().flatten()
 }
 
-/// Sends a question to one upstream, to see whether it comes back. What it answers is of no
-/// interest.
+/// Sends a loop probe to one upstream to see whether it comes back to this server. Ignores the answer.
 pub(super) async fn probe(upstream: SocketAddr, key: Arc<Key>) {
     if let Err(error) = over_udp(upstream, &key, true).await {
         tracing::debug!(%upstream, %error, "a resolver did not answer a probe");
@@ -87,8 +84,8 @@ async fn ask_one(upstream: SocketAddr, key: &Key) -> Result<Stored, Failure> {
     }
 }
 
-/// The socket is connected, so that only the upstream is heard, and the kernel chooses its port at
-/// random. With a random id that makes an answer hard to forge (RFC 5452, 9.2).
+/// The socket is connected, so it receives only from the upstream, and the kernel picks a random port. Together with a
+/// random id, this makes an answer hard to forge (RFC 5452, 9.2).
 async fn over_udp(upstream: SocketAddr, key: &Key, edns: bool) -> Result<Stored, Failure> {
     let any: SocketAddr = match upstream {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),

@@ -1,4 +1,4 @@
-//! Names that no resolver is asked about.
+//! Names that are never forwarded to an upstream.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,18 +14,17 @@ use crate::zone::reverse;
 /// Lifetime of the addresses of `localhost`, in seconds: they never change.
 const LOCALHOST_TTL: u32 = 3_600;
 
-/// What questions are for that would find a loop. `test` is nobody's (RFC 6761, 6.2), so that an
-/// honest resolver denies them at once.
+/// The domain of loop probes. `test` is reserved (RFC 6761, 6.2), so a conforming resolver denies them immediately.
 const PROBE: &[u8] = b"\x0bdunlin-loop\x04test";
 
-/// Digits of the number that makes a probe ours, and of the upstream that it was sent to.
+/// Hex digits in a probe's label: the nonce of this process, then the index of the upstream.
 const NONCE_DIGITS: usize = 16;
 const INDEX_DIGITS: usize = 4;
 
-/// What is answered here, and whom questions about private addresses may be sent to.
+/// Decides which names are answered locally, and whether reverse queries for private addresses may be forwarded.
 #[derive(Debug)]
 pub(super) struct Policy {
-    /// Chosen at each start: a probe that comes back was sent by this process.
+    /// Random at each start. Identifies the probes of this process.
     nonce: u64,
     /// Whether all upstreams are on this host or in a private network.
     private_upstreams: AtomicBool,
@@ -51,15 +50,14 @@ impl Policy {
         self.private_upstreams.store(all_private, Ordering::Relaxed);
     }
 
-    /// The name whose question is sent to the upstream with this index to see whether it comes
-    /// back, in wire form with the root label.
+    /// The name of the loop probe for the upstream with this index, in wire form with the root label.
     pub(super) fn probe(&self, index: usize) -> Box<[u8]> {
         let label = format!("{:016x}{:04x}", self.nonce, index & 0xffff);
         let length = [(NONCE_DIGITS + INDEX_DIGITS) as u8];
         [&length, label.as_bytes(), PROBE, &[0]].concat().into()
     }
 
-    /// The upstream that a probe of this process was sent to.
+    /// The index of the probed upstream, if `name` is a probe of this process.
     pub(super) fn probe_index(&self, name: &WireName) -> Option<usize> {
         if name.from_label(1) != PROBE {
             return None;
@@ -73,7 +71,7 @@ impl Policy {
             .flatten()
     }
 
-    /// The answer about a name that is nobody's, or not the business of whoever would be asked.
+    /// The local answer for a special-use name, or for a name that must not leak to the upstreams.
     pub(super) fn answer(&self, name: &WireName, kind: RecordType) -> Option<Local> {
         let last = |back: usize| name.labels().checked_sub(back).map(|i| name.from_label(i));
         let top = last(1)?;
@@ -89,14 +87,14 @@ impl Policy {
             b"\x07invalid" | b"\x05onion" => return Some(Local::NoSuchName),
             _other => {}
         }
-        // A designated resolver of ours would bypass this one (RFC 9462, 6.4).
+        // A client that discovered a designated resolver would bypass this server (RFC 9462, 6.4).
         if last(2) == Some(b"\x08resolver\x04arpa") {
             return Some(Local::Empty);
         }
         let of_host = matches!(kind, RecordType::A | RecordType::AAAA | RecordType::HTTPS);
         if name.labels() == 1 && of_host {
-            // The name of a machine or a service, asked for without a search domain. The root
-            // servers do not know it and need not hear of it.
+            // A host or service name without a search domain. The root servers do not know it, so do not leak it to
+            // them.
             return Some(Local::NoSuchName);
         }
         let address = reverse::address(name)?;
@@ -142,7 +140,7 @@ fn is_of_one_link(address: IpAddr) -> bool {
     }
 }
 
-/// Addresses of private networks (RFC 1918, RFC 6598, RFC 4193), whose names are known inside.
+/// Addresses of private networks (RFC 1918, RFC 6598, RFC 4193). Only internal resolvers know their names.
 pub(super) fn is_private(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(a) => a.is_private() || (a.octets()[0] == 100 && a.octets()[1] & 0xc0 == 64),
@@ -150,7 +148,7 @@ pub(super) fn is_private(address: IpAddr) -> bool {
     }
 }
 
-/// Whether a resolver at this address is inside: on this host, or in a private network.
+/// Whether a resolver at this address is on this host or in a private network.
 pub(super) fn is_inside(address: IpAddr) -> bool {
     is_private(address) || is_of_one_link(address)
 }

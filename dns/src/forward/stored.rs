@@ -1,4 +1,4 @@
-//! An answer of an upstream resolver, checked and kept as the bytes it came in.
+//! An upstream's answer, validated and stored in wire form.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -11,11 +11,10 @@ use super::{FAILURE, Key, LONGEST, LONGEST_DENIAL};
 use crate::answer::{Counts, Out};
 use crate::wire::{HEADER, WireName, flag, skip_name, u16_at, u32_at};
 
-/// Most bytes of an answer that is kept for later. Larger ones are rare, and a few of them would
-/// push everything else out.
+/// Largest answer to cache, in bytes. Larger answers are rare, and a few of them would evict everything else.
 const MAX_KEPT: usize = 4_096;
 
-/// What an upstream sent is not the answer to the question.
+/// Why an upstream's reply is not an answer to the query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(super) enum BadReply {
     #[error("it does not answer the question")]
@@ -45,7 +44,7 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    /// Reads the reply to a question. `id` is what the question had.
+    /// Parses the reply to the query that was sent with `id`.
     pub(super) fn read(packet: &[u8], id: u16, key: &Key) -> Result<Self, BadReply> {
         let header = packet.first_chunk::<HEADER>().ok_or(BadReply::Malformed)?;
         let count = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
@@ -157,7 +156,7 @@ enum Edns {
 
 /// The result of scanning an answer's records.
 struct Walked {
-    /// Where the records end, without a last EDNS record.
+    /// Offset of the end of the records, excluding a trailing EDNS record.
     end: usize,
     /// Offsets of the TTL fields from the start of the packet.
     lifetimes: Vec<usize>,
@@ -231,7 +230,7 @@ impl Walked {
         let seconds = |s: u32| Duration::from_secs(s.into());
         let denies = code == ResponseCode::NXDomain || self.counts.answers == 0;
         let keep = match (denies, self.denial) {
-            // Without an SOA record a denial is not kept (RFC 2308, 5).
+            // A negative answer without an SOA record is not cached (RFC 2308, 5).
             (true, None) => Duration::ZERO,
             (true, Some(denial)) => {
                 let least = self.least.map_or(denial, |least| least.min(denial));
@@ -254,7 +253,7 @@ impl Walked {
     }
 }
 
-/// A lifetime as it is meant: with the highest bit set it is none (RFC 2181, 8).
+/// The effective TTL: a value with the highest bit set means zero (RFC 2181, 8).
 fn lifetime(ttl: u32) -> u32 {
     if ttl > i32::MAX.unsigned_abs() {
         0
@@ -263,8 +262,8 @@ fn lifetime(ttl: u32) -> u32 {
     }
 }
 
-/// The message without its EDNS record, which stands before others: names in those may point
-/// behind it, so that it takes a decoder to cut it out.
+/// Removes an EDNS record that is not the last record. Later records may contain compression pointers past it, so the
+/// message must be decoded and encoded again.
 fn without_edns(packet: &[u8]) -> Option<Vec<u8>> {
     let mut message = Message::from_vec(packet).ok()?;
     message.edns = None;
@@ -273,7 +272,7 @@ fn without_edns(packet: &[u8]) -> Option<Vec<u8>> {
 
 pub(super) fn question(key: &Key, id: u16, edns: bool) -> Vec<u8> {
     let fourth = if key.checking_disabled { flag::CD } else { 0 };
-    // The wish to hear about authenticity costs nothing; clients that did not ask do not get it.
+    // Setting AD costs nothing. Clients that did not request the bit do not get it.
     let mut packet = id.to_be_bytes().to_vec();
     packet.extend_from_slice(&[
         flag::RD,

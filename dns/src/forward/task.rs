@@ -1,4 +1,4 @@
-//! The task that asks upstreams.
+//! The task that queries upstreams.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -14,21 +14,20 @@ use super::stored::Stored;
 use super::{Forwarder, Job, Key, Upstreams, Waiter, exchange};
 use hickory_proto::rr::{DNSClass, RecordType};
 
-/// Most questions in flight. Each takes a socket for some milliseconds, or for seconds when the
-/// network is down; this many leave most of a process's descriptors to the rest of it.
+/// Most queries in flight. Each holds a socket for milliseconds, or for seconds when the network is down. This limit
+/// leaves most file descriptors to the rest of the process.
 const MAX_IN_FLIGHT: usize = 128;
 
 /// Most clients that wait for one answer.
 const MAX_WAITERS: usize = 64;
 
-/// Most answers that one address waits for, so that a client whose names nobody answers leaves room
-/// for others.
+/// Most pending queries per client address, so that a client with unresolvable names leaves capacity for others.
 const MAX_PER_CLIENT: usize = 64;
 
 /// How often the list of upstreams is read again.
 const REREAD: Duration = Duration::from_secs(5);
 
-/// How many readings of the list pass between looks for loops: five minutes.
+/// Number of rereads of the list between loop probes: five minutes.
 const PROBE_EVERY: u32 = 60;
 
 /// The task that queries upstreams and answers waiting clients.
@@ -86,7 +85,7 @@ impl Asking {
                 job = self.jobs.recv() => match job {
                     Some(Job::Ask(key, waiter)) => self.take(key, waiter),
                     Some(Job::Looped(index)) => self.break_loop(index),
-                    // It holds a sender itself.
+                    // Cannot happen: the task holds a sender itself.
                     None => return,
                 },
                 Some(ended) = self.exchanges.join_next_with_id() => self.finish(ended),
@@ -123,7 +122,7 @@ impl Asking {
         let (id, answer) = match ended {
             Ok((id, answer)) => (id, answer),
             Err(panic) => {
-                // What reads remote bytes may fail, and then fails alone.
+                // A panic while parsing remote input fails only that query.
                 tracing::warn!(%panic, "a task that asks a resolver failed");
                 (panic.id(), None)
             }
@@ -149,8 +148,8 @@ impl Asking {
         }
     }
 
-    /// Takes over a changed list. Reading small local files takes microseconds, though it may
-    /// wait for a disk, so that it is done on a thread that may.
+    /// Rereads the upstream list and applies changes. Reading small local files takes microseconds but may wait for a
+    /// disk, so it runs on a blocking thread.
     async fn read_upstreams(&mut self) {
         let (source, own) = (self.source.clone(), self.own.clone());
         let Ok(found) = tokio::task::spawn_blocking(move || source.read(&own)).await else {

@@ -16,7 +16,7 @@ use super::stored::{BadReply, Stored, question};
 use super::*;
 use crate::{DnsServer, Suffix};
 
-/// A resolver that answers with whatever a function says, and counts.
+/// A mock resolver that answers from a function and counts queries.
 struct Resolver {
     address: SocketAddr,
     asked: Arc<AtomicUsize>,
@@ -41,7 +41,7 @@ async fn resolver(script: Script) -> Resolver {
         loop {
             let (length, from) = udp.recv_from(&mut buffer).await.unwrap();
             let query = Message::from_vec(&buffer[..length]).unwrap();
-            // A look for loops is no question of a client.
+            // Loop probes do not count as client queries.
             if !query.queries[0].name().to_ascii().contains("dunlin-loop") {
                 counted.fetch_add(1, Ordering::Relaxed);
             }
@@ -88,7 +88,7 @@ fn soa(minimum: u32) -> Record {
     Record::from_rdata(name, 900, RData::SOA(data))
 }
 
-/// One address for an hour, and EDNS as it should be.
+/// Answers with one address, a TTL of an hour and correct EDNS.
 fn honest(query: &Message, _tcp: bool) -> Vec<Vec<u8>> {
     let address = RData::A(A::new(192, 0, 2, 80));
     let mut reply = reply_to(
@@ -138,7 +138,7 @@ async fn send(server: SocketAddr, query: &Message) -> Message {
     Message::from_vec(&buffer[..length]).unwrap()
 }
 
-/// Asks until the server knows its upstreams, which it reads when it starts.
+/// Retries until the server has read its upstream list, which it does at startup.
 async fn ask(server: SocketAddr, query: &Message) -> Message {
     for _ in 0..200 {
         let answer = send(server, query).await;
@@ -175,7 +175,7 @@ async fn other_names_are_asked_for_once_and_kept() {
         before,
         "it was kept"
     );
-    // Signatures are another question.
+    // A query with the DO bit has a different cache key.
     with_edns.edns.as_mut().unwrap().set_dnssec_ok(true);
     ask(server.address, &with_edns).await;
     assert_eq!(upstream.asked.load(Ordering::Relaxed), before + 1);
@@ -283,7 +283,7 @@ async fn internal_headers_are_not_passed_on() {
 
 #[tokio::test]
 async fn an_upstream_that_asks_us_is_found_out() {
-    // A resolver that sends everything to our server: its address is known after the server's.
+    // A resolver that forwards everything to the server under test. It binds first, since the server needs its address.
     let relay = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = relay.local_addr().unwrap();
     let server = server(&[address]).await;
@@ -300,7 +300,7 @@ async fn an_upstream_that_asks_us_is_found_out() {
             }
         }
     });
-    // Once it is found out nobody is left to ask, and that is said at once.
+    // Once the loop is detected no upstream is left, and queries fail immediately.
     let answer = loop {
         let answer = send(server.address, &query("a.example.com.", 1)).await;
         if relayed.load(Ordering::Relaxed) > 0 {

@@ -1,29 +1,28 @@
-//! Who is asked about other names.
+//! Selects the upstream resolvers for names outside the cluster.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 const PORT: u16 = 53;
 
-/// The stub of systemd-resolved, and where it says whom it asks itself.
+/// The stub of systemd-resolved, and the file that lists its upstreams.
 const STUB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), PORT);
 const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
 
-/// Most upstreams that are asked, as with the C library: more would make a failure take longer than
-/// clients wait.
+/// Most upstreams in use, as in the C library. With more, a failure would take longer than clients wait.
 const MAX_UPSTREAMS: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Upstreams {
-    /// Asked in this order.
+    /// Tried in this order.
     Fixed(Vec<SocketAddr>),
-    /// Those that the host itself uses, read from the first of these files that names one which is
-    /// not this server, and again when it changes.
+    /// The host's own resolvers, from the first of these files that lists a resolver other than this server. Changes to
+    /// the files are picked up.
     Files(Vec<PathBuf>),
 }
 
 impl Upstreams {
-    /// What every system has, and where `dunlin dns install` puts what was there before.
+    /// The system's resolv.conf, then the backup of it that `dunlin dns install` makes.
     pub fn of_host() -> Self {
         let files = ["/etc/resolv.conf", "/etc/resolv.conf.before-dunlin"];
         Self::Files(files.map(PathBuf::from).to_vec())
@@ -53,8 +52,8 @@ impl Upstreams {
     }
 }
 
-/// Those whom systemd-resolved asks, where its stub is all that the host names: the stub may have
-/// been configured to ask us.
+/// If the host lists only the stub of systemd-resolved, returns the stub's upstreams, because the stub may be
+/// configured to forward to this server.
 fn behind_stub(servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
     if servers != [STUB] {
         return servers;
@@ -75,8 +74,7 @@ fn is_own(address: SocketAddr, own: &[SocketAddr]) -> bool {
     })
 }
 
-/// The `nameserver` lines of a resolv.conf. Scoped addresses are left out: their scope is a name
-/// of an interface.
+/// The `nameserver` lines of a resolv.conf. Skips scoped addresses, because their scope is an interface name.
 fn name_servers(text: &str) -> Vec<SocketAddr> {
     text.lines()
         .filter_map(|line| {

@@ -10,7 +10,7 @@ use crate::wire::MAX_UDP;
 
 const ALONE: Manner = Manner { recursion: false };
 
-/// One service `web` with so many replicas.
+/// One service `web` with the given number of replicas.
 fn zone(replicas: u8) -> Zone {
     let backends = (0..replicas).map(|n| Backend {
         slot: Slot::Replica(n.into()),
@@ -51,7 +51,7 @@ fn ask(zone: &Zone, query: &Message, transport: Transport) -> (Message, usize) {
     match respond(zone, &query, transport, ALONE, 0, &mut reply) {
         Outcome::Answered => {}
         Outcome::Silent => panic!("it is a query"),
-        // As a server does that asks nobody.
+        // Behaves like a server without upstreams.
         Outcome::Elsewhere(query) => decline(&query, ResponseCode::Refused, ALONE, &mut reply),
     }
     (Message::from_vec(&reply).unwrap(), reply.len())
@@ -192,7 +192,7 @@ fn rejects_what_it_must_not_decode() {
     future.edns = Some(Edns::new());
     future.edns.as_mut().unwrap().set_version(1);
     let (answer, _) = ask(&zone(1), &future, Transport::Udp);
-    // The lower four bits of BADVERS (16) are zero; the rest stands in the EDNS record.
+    // The lower four bits of BADVERS (16) are zero; the upper bits are in the EDNS record.
     assert_eq!(answer.edns.unwrap().rcode_high(), 1);
 }
 

@@ -1,35 +1,34 @@
-//! Who is let in, and how often.
+//! Client admission and rate limits.
 //!
-//! An answer is larger than its question, and the source of a datagram can be forged, so a server
-//! that answers anyone is a weapon. This one answers its own host and those whom the caller names,
-//! and others than the host at a bounded rate.
+//! An answer is larger than its query and a datagram's source can be forged, so an open server enables amplification
+//! attacks. This server answers its own host and, at a limited rate, the clients that the caller allows.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Decides whether a client other than this host may ask. Called once per client and some seconds,
-/// so it may look something up but must not block.
+/// Decides whether a client other than this host may query. The result is cached briefly per client, so the function
+/// may do a lookup, but it must not block.
 pub type Allow = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
-/// How long a verdict about a client holds: a member that joins, or a container's new network, is
-/// served after this at the latest.
+/// How long the decision about a client is cached. A new member or a container's new network is served after at most
+/// this long.
 const VERDICT: Duration = Duration::from_secs(1);
 
-/// Most clients whose verdicts and rates are remembered. All are forgotten when there are more,
-/// which costs each a look-up.
+/// Most clients with a cached decision and rate limit. Beyond this the table is cleared, which costs one lookup per
+/// client.
 const MAX_CLIENTS: usize = 4_096;
 
-/// Queries per second that one other address may ask for long, over UDP and over TCP each. A busy
-/// web server that resolves for each request asks some hundreds.
+/// Sustained queries per second from one remote address, for UDP and TCP separately. A busy web server that resolves on
+/// each request sends a few hundred.
 const RATE: u32 = 5_000;
 
 /// Most queries that one remote address can send at once.
 pub(super) const BURST: u32 = 2 * RATE;
 
-/// Refusals per second to all strangers together. They are no larger than the query, but somebody
-/// else may have sent it.
+/// REFUSED answers per second to all unknown clients together. They are no larger than the query, but its source may be
+/// forged.
 const REFUSALS: u32 = 100;
 
 /// How to treat a client's packet.
@@ -129,9 +128,8 @@ impl ClientFilter {
     }
 }
 
-/// Whether an address is one of this host's, also in a range that a route has made local. Connecting
-/// a UDP socket sends nothing; it asks the kernel which source it would use, and for an address of
-/// its own that is the address itself.
+/// Whether an address belongs to this host, including ranges that a route has made local. Connecting a UDP socket sends
+/// nothing but makes the kernel choose a source address, which for a local destination is the destination itself.
 pub(crate) fn is_of_this_host(address: IpAddr) -> bool {
     if address.is_loopback() {
         return true;

@@ -1,4 +1,4 @@
-//! The newest index of names, and answers from it.
+//! Keeps the name index current and answers from it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::zone::{Found, RecordSet, Zone};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{DNSClass, RecordType};
 
-/// Pause after a change of the index. While a deployment runs, the table changes many times a
-/// second; this makes one index of a burst and delays a change by no more than this.
+/// Pause after an index update. A deployment changes the table many times a second; the pause coalesces a burst into
+/// one update and delays a change by at most this long.
 const BUILD_PAUSE: Duration = Duration::from_millis(5);
 
-/// Renews the index when the table changes. When its writer is gone, the last one stays.
+/// Updates the index when the table changes. Keeps the last index if the table's sender is dropped.
 pub(super) async fn keep_current(
     mut last: Arc<RouteTable>,
     mut routes: watch::Receiver<Arc<RouteTable>>,
@@ -61,9 +61,8 @@ pub(super) struct Current {
     answers: u32,
 }
 
-/// The namespaces of a client, if it is a replica of this host: what its neighbours are called there goes
-/// before what the rest of the world is called. Called for each question about other names, so it must
-/// be quick.
+/// Returns a client's namespaces if the client is a replica on this host. Service names in those namespaces take
+/// precedence over external names. Called for each query for a name outside the suffix, so it must be fast.
 pub type Guests = Arc<dyn Fn(IpAddr) -> Vec<String> + Send + Sync>;
 
 impl Current {
@@ -146,9 +145,9 @@ impl Current {
         }
     }
 
-    /// The question of a container for the addresses of IPv6 of a name that has others. Few containers have a way
-    /// to them, and scripts take the first address that `getent hosts` shows, which is one of these. A container asks
-    /// before anybody has noted whose it is, so all count that are not this host.
+    /// Matches a container's AAAA query for a name that also has IPv4 addresses. Few containers can reach IPv6
+    /// addresses, and scripts take the first address from `getent hosts`, which would be IPv6. A container can query
+    /// before its address is registered, so every client other than this host counts as a container.
     fn needs_no_ipv6<'p>(&self, packet: &'p [u8], client: IpAddr) -> Option<Query<'p>> {
         let guests = self.guests.as_ref().filter(|_| client.is_ipv4())?;
         if client.is_loopback() {
@@ -184,8 +183,8 @@ impl Current {
     }
 }
 
-/// Spreads a counter over all numbers (the finalizer of MurmurHash3), so that clients that ask for
-/// A and AAAA in turn do not always meet the same remainder.
+/// Hashes a counter (the finalizer of MurmurHash3), so that clients that alternate A and AAAA queries do not always get
+/// the same rotation.
 fn mix(counter: u32) -> u32 {
     let mut x = counter;
     x = (x ^ (x >> 16)).wrapping_mul(0x85eb_ca6b);

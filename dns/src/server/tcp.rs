@@ -1,4 +1,4 @@
-//! Queries over TCP: for answers that fit no datagram, so few are needed.
+//! Queries over TCP. Only answers too large for a datagram need it, so the limits are low.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,23 +17,20 @@ use super::current::{Answer, Current};
 use crate::forward::Back;
 use crate::wire::Transport;
 
-/// Most TCP connections at once. A connection beyond is closed at once rather than kept waiting.
+/// Most concurrent TCP connections. Further connections are closed immediately, not queued.
 pub(super) const MAX_TCP: usize = 64;
 
-/// Most of them for one address that is not loopback, so that one slow client leaves room for
-/// others.
+/// Most connections per non-loopback address, so that one slow client leaves capacity for others.
 const MAX_TCP_PER_CLIENT: usize = 16;
 
-/// How long a TCP client may take for a query, from the first wait to its last byte, and for
-/// reading the answer. RFC 7766, 6.2.3 leaves it to the server; slow clients hold one of
-/// [`MAX_TCP`] places.
+/// Timeout for receiving a whole query, including idle time before it, and for sending the answer. RFC 7766, 6.2.3
+/// leaves it to the server. A slow client occupies one of the [`MAX_TCP`] connections.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Pause after a failed accept: it usually means that the process has no free descriptor, and at
-/// once would fail again.
+/// Pause after a failed accept. The process is usually out of file descriptors, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The door of all connections together: what a client asks on one counts on the others.
+/// The client filter shared by all connections, so that a client's rate limit covers all of its connections.
 #[derive(Clone)]
 pub(super) struct Shared(Arc<Mutex<ClientFilter>>);
 
@@ -43,7 +40,7 @@ impl Shared {
     }
 
     fn serves(&self, client: SocketAddr) -> bool {
-        // Should the caller's `allow` panic, nothing is half done.
+        // A panic in the caller's `allow` leaves the state consistent.
         let mut admission = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         admission.meet(client, Instant::now()) == Welcome::Served
     }
@@ -93,7 +90,7 @@ pub(super) async fn serve(listener: TcpListener, admission: ClientFilter, curren
     }
 }
 
-/// Answers one query after the other until the client goes, takes too long or asks too often.
+/// Answers queries in sequence until the client disconnects, times out or exceeds its rate limit.
 pub(super) async fn serve_client(
     mut stream: TcpStream,
     client: SocketAddr,
@@ -116,14 +113,14 @@ pub(super) async fn serve_client(
                 let taken = current
                     .forwarder()
                     .is_some_and(|f| f.ask(&asked, client.ip(), Back::Stream(back)));
-                // The task ends no question without an answer, except when there are too many.
+                // The forwarding task answers every query unless it is overloaded.
                 match if taken { answer.await.ok() } else { None } {
                     Some(bytes) => reply = bytes,
                     None => current.fail(&asked, &mut reply),
                 }
             }
         }
-        // Length and message in one write: two packets would cost the client a round trip.
+        // Length and message go in one write: two packets would cost the client a round trip.
         let length = u16::try_from(reply.len()).map_err(io::Error::other)?;
         reply.splice(..0, length.to_be_bytes());
         timeout(PATIENCE, stream.write_all(&reply)).await??;

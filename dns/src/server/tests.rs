@@ -91,7 +91,7 @@ async fn sockets_left_by_one_server_are_served_by_the_next() {
         .unwrap();
     let [(address, bound)] = first.bound().unwrap().try_into().unwrap();
     drop(first);
-    // Asked while nobody answers.
+    // Sends queries while no server is running.
     let over_udp = tokio::spawn(async move { over_udp(address, &query(NAME)).await });
     let mut stream = TcpStream::connect(address).await.unwrap();
     let elsewhere = SocketAddr::new(address.ip(), address.port() ^ 1);
@@ -131,7 +131,7 @@ async fn follows_the_table() {
     let server = start(1).await;
     for replicas in [5, 0, 3] {
         server.routes.send_replace(table(replicas));
-        // Each answer is from one table or the next; the new one must come.
+        // Each answer comes from the old or the new table, and the new table must appear eventually.
         loop {
             let answer = over_udp(server.address, &query(NAME)).await;
             assert_eq!(answer.metadata.response_code, ResponseCode::NoError);
@@ -181,7 +181,7 @@ async fn a_rate_holds_for_each_query_on_a_connection() {
     let client: SocketAddr = "198.51.100.7:9".parse().unwrap();
     let mut admission =
         ClientFilter::new(Ipv4Addr::LOCALHOST.into(), Some(Arc::new(|_anyone| true)));
-    // Its burst is spent except for two, at a time from which nothing has run in again.
+    // Spends all but two tokens of the burst, at a future time so that the bucket does not refill.
     let later = Instant::now() + Duration::from_secs(3_600);
     for _ in 0..admission::BURST - 2 {
         assert!(admission.meet(client, later) == admission::Welcome::Served);
@@ -218,7 +218,7 @@ async fn its_ports_are_free_after_it_stops() {
     DnsServer::bind(server.address).await.unwrap();
 }
 
-/// Many answers of one length to one client go in one piece; each must still be its own.
+/// Answers of equal length to one client are sent as one GSO batch. Each must still match its query.
 #[tokio::test]
 async fn a_burst_is_answered_one_by_one() {
     let server = start(2).await;
@@ -232,7 +232,7 @@ async fn a_burst_is_answered_one_by_one() {
         packet[..2].copy_from_slice(&id.to_be_bytes());
         socket.send(&packet).await.unwrap();
         waiting.insert(id);
-        // What is lost on the way is no fault of the server, so that few are in flight.
+        // Keeps few queries in flight, since packet loss would not be the server's fault.
         while waiting.len() > 40 || (id == 99 && !waiting.is_empty()) {
             let mut buffer = [0; 2000];
             let length = socket.recv(&mut buffer).await.unwrap();
@@ -255,7 +255,7 @@ async fn a_server_on_all_addresses_answers_from_the_one_asked() {
     let stop = CancellationToken::new();
     let task = tokio::spawn(server.serve(receiver, Suffix::default(), stop.clone()));
     for last in [1, 77] {
-        // A connected socket hears only the address it asked.
+        // A connected socket receives only from the address that it queried.
         let answer = over_udp(([127, 0, 0, last], port).into(), &query(NAME)).await;
         assert_eq!(answer.answers.len(), 1);
     }

@@ -1,4 +1,4 @@
-//! Queries over UDP, many with one system call when many come.
+//! Queries over UDP. Under load, one system call handles many.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -19,30 +19,29 @@ use crate::forward::Back;
 use crate::respond::refuse;
 use crate::wire::{MAX_UDP, Transport};
 
-/// Room for what one receive gives: the kernel may hand over many datagrams of one client in one
-/// piece, as long as they fit into the largest datagram.
+/// Buffer size for one receive. The kernel may coalesce datagrams from one client (GRO) up to the maximum datagram
+/// size.
 const RECEIVE: usize = 65_535;
 
-/// Bytes of queries that may wait in the kernel, which counts almost a kilobyte for each: what comes
-/// in the tens of milliseconds for which a busy host may not run this task.
+/// Size of the kernel's receive buffer, where each query counts for almost a kilobyte. It covers the tens of
+/// milliseconds for which a busy host may not schedule this task.
 const WAITING: usize = 2 << 20;
 
-/// Most bytes of answers that go through the stack in one piece: the largest datagram without its
-/// headers.
+/// Most bytes in one GSO batch: the maximum datagram size without headers.
 const MAX_PIECE: usize = 65_507;
 
 /// Largest query in bytes. A question is 271 bytes at most, EDNS options add little.
 const MAX_QUERY: usize = MAX_UDP as usize;
 
-/// A UDP socket that fails so often in a row is broken, and the server ends.
+/// After this many consecutive errors the UDP socket counts as broken, and the server stops.
 const MAX_FAILURES: u32 = 100;
 
-/// A socket for datagrams that knows which of the host's addresses a query came to, and answers
-/// from that one: a client takes an answer from another address for a forgery.
+/// A UDP socket that answers from the local address on which the query arrived. Clients reject an answer from any other
+/// address as forged.
 pub(crate) struct Datagrams {
     socket: UdpSocket,
     state: UdpSocketState,
-    /// Whether it listens on every address, so that the one to answer from must be given.
+    /// Whether the socket is bound to the wildcard address, so that each answer needs an explicit source.
     everywhere: bool,
 }
 
@@ -50,8 +49,8 @@ impl Datagrams {
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new(UdpSockRef::from(&socket))?;
         let everywhere = socket.local_addr()?.ip().is_unspecified();
-        // Beyond the system's limit only with the right to; without it there is what the limit
-        // allows, and a flood loses queries earlier.
+        // Exceeding the system's limit needs privileges. Without them the buffer is capped, and a flood loses queries
+        // earlier.
         if sockopt::set_socket_recv_buffer_size_force(&socket, WAITING).is_err() {
             let _less = sockopt::set_socket_recv_buffer_size(&socket, WAITING);
         }
@@ -78,8 +77,7 @@ impl Datagrams {
         self.socket.async_io(Interest::READABLE, receive).await
     }
 
-    /// Sends one answer. What cannot be sent at once is lost, as datagrams may be: the client asks
-    /// again.
+    /// Sends one answer, or drops it if the socket is not ready. The client retries.
     pub(crate) fn send_one(&self, reply: &[u8], client: SocketAddr, local: Option<IpAddr>) {
         let transmit = Transmit {
             destination: client,
@@ -97,9 +95,8 @@ impl Datagrams {
         }
     }
 
-    /// Sends answers. Those of one length to one client go through the network stack in one piece
-    /// and are cut apart behind it; most of an answer's cost is that way. The others go with one
-    /// system call.
+    /// Sends answers. Answers of equal length to one client pass through the network stack as one GSO batch, since the
+    /// stack is most of an answer's cost. The rest are sent with one system call.
     fn send(&self, replies: &mut Replies) {
         let Replies { all, used, piece } = replies;
         let all = all.get_mut(..std::mem::take(used)).unwrap_or_default();
@@ -179,7 +176,7 @@ impl Datagrams {
                     SendFlags::empty(),
                 )?)
             };
-            // An error is about the first message that is left.
+            // An error applies to the first remaining message.
             let sent = self.socket.try_io(Interest::WRITABLE, send).unwrap_or(1);
             let sent = sent.clamp(1, rest.len());
             rest = &mut rest[sent..];
@@ -196,7 +193,7 @@ struct Reply {
 }
 
 impl Reply {
-    /// Whether both are of one length and go the same way.
+    /// Whether both replies have the same length, destination and source.
     fn goes_with(&self, other: &Self) -> bool {
         self.bytes.len() == other.bytes.len()
             && self.client.port() == other.client.port()
@@ -205,7 +202,7 @@ impl Reply {
     }
 }
 
-/// Answers that wait to be sent together. Their memory is used again.
+/// Answers waiting to be sent together. Their buffers are reused.
 #[derive(Debug)]
 struct Replies {
     all: Vec<Reply>,
@@ -248,7 +245,7 @@ pub(super) async fn serve(
     mut admission: ClientFilter,
     mut current: Current,
 ) -> io::Result<()> {
-    // Zeroed memory costs nothing until it is used, and few bytes of each piece are.
+    // Zeroed memory costs nothing until it is touched, and only a few bytes of each buffer are.
     let mut memory = vec![0; BATCH_SIZE * RECEIVE];
     let mut from = vec![RecvMeta::default(); BATCH_SIZE];
     let mut replies = Replies::new();

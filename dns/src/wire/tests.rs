@@ -119,8 +119,7 @@ proptest! {
         match Packet::read(&packet) {
             Packet::Query(query) => {
                 let read = Message::from_vec(&packet);
-                // Hickory knows the contents of some options and signatures, which are passed over
-                // here.
+                // Hickory validates the contents of some options and signatures, which this parser skips.
                 let Ok(read) = read else {
                     prop_assert!(damaged);
                     return Ok(());
@@ -131,7 +130,7 @@ proptest! {
                 prop_assert_eq!(query.name.as_bytes(), &lower[..]);
                 prop_assert_eq!(query.name.labels(), theirs.name().iter().count());
                 prop_assert_eq!(query.record_type, theirs.query_type());
-                // Hickory takes the highest bit for what it means in multicast DNS (RFC 6762, 5.4).
+                // Hickory interprets the highest bit as in multicast DNS (RFC 6762, 5.4).
                 let class = u16::from(query.class) & 0x7fff;
                 prop_assert_eq!(class, u16::from(theirs.query_class()) & 0x7fff);
                 prop_assert_eq!(query.edns.map(|e| e.version), read.edns.as_ref().map(|e| e.version()));

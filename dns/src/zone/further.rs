@@ -1,16 +1,16 @@
-//! Further names of services, as people wrote them: container names, aliases of networks, links, and
-//! what a Compose file calls a service whose name is none for a host (`web_app`).
+//! Additional names of services, as users wrote them: container names, network aliases, links, and Compose service
+//! names that are not valid host names (`web_app`).
 //!
-//! They may have dots: `cache.db` in the namespace `shop` is `cache.db.shop.dunlin.internal`. A service
-//! or replica of the same name goes first. Of two services with one further name the first one has it.
+//! They may contain dots: `cache.db` in the namespace `shop` is `cache.db.shop.dunlin.internal`. A service or replica
+//! of the same name takes precedence. If two services claim the same additional name, the first in sort order gets it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::shards::Shards;
 use super::wire;
 
-/// A name and its namespace in wire form, and whether it is a whole one: `db` is none where only
-/// `cache.db` was written, but exists (RFC 8020).
+/// A name with its namespace in wire form, and whether the name is complete. If only `cache.db` was given, `db` is not
+/// complete but exists as an empty non-terminal (RFC 8020).
 pub(super) type Path = (Box<[u8]>, bool);
 
 /// The service that each additional name belongs to.
@@ -23,10 +23,10 @@ pub(super) struct FurtherNames {
 struct Holder {
     /// Whole names sort before partial ones.
     part: bool,
-    /// The path without the length of its first label, which is no part of the order of names.
+    /// The path without its first length byte, which must not affect the sort order.
     name: Box<[u8]>,
     service: Box<[u8]>,
-    /// The service whose specification gives the name: another one where that links to it.
+    /// The service that declares the name. For a link, this is the linking service.
     by: Box<[u8]>,
 }
 
@@ -47,7 +47,7 @@ impl FurtherNames {
         }
     }
 
-    /// Replaces the names `gone` that `by` gives a service with `come`.
+    /// Replaces the names `gone`, which `by` declared for a service, with `come`.
     pub(super) fn change(&mut self, by: &[u8], service: &[u8], gone: &[Path], come: &[Path]) {
         if gone == come {
             return;
@@ -82,7 +82,7 @@ impl FurtherNames {
     }
 }
 
-/// The paths of all names, and of those between them and their namespace.
+/// The paths of all names, and of the intermediate names between them and their namespace.
 pub(super) fn paths<'n>(names: impl IntoIterator<Item = &'n String>, namespace: &str) -> Vec<Path> {
     let mut paths: BTreeMap<Box<[u8]>, bool> = BTreeMap::new();
     let namespace = wire(namespace);

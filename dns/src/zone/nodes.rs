@@ -11,8 +11,7 @@ use super::records::{Addresses, RecordSet, octets};
 use super::service::{below, pointer};
 use super::{NODE, NODE_TTL};
 
-/// Names of all nodes, and what their addresses stand for. Nodes come and go rarely, so these are
-/// made anew as a whole.
+/// Forward and reverse records of all nodes. Nodes seldom change, so this is rebuilt as a whole.
 #[derive(Debug, Default)]
 pub(super) struct NodeNames {
     /// By label, in wire form.
@@ -41,7 +40,7 @@ impl NodeNames {
                 continue;
             };
             for address in &addresses {
-                // Several daemons of one host share its address: no name stands for it alone.
+                // An address shared by several daemons on one host gets no PTR record.
                 let alone = daemons.get(address) == Some(&1);
                 if alone && let Some(set) = pointer(&Name::from(*address), &name) {
                     all.reverse.insert(octets(*address), set);

@@ -1,8 +1,8 @@
 //! Records in wire form, encoded by hickory once per change and copied once per answer.
 //!
-//! A question's length is known when its answer is encoded, though not its case. So names in the
-//! records are compressed against the question's name, which stands at the same place in every
-//! answer, and an answer is put together by copying bytes.
+//! The length of a question is known when its answer is encoded, though its letter case is not. Names in records are
+//! therefore compressed against the question's name, which has the same offset in every answer, and an answer is
+//! assembled by copying bytes.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
 
 use crate::wire::HEADER;
 
-/// Encoded records of one name and type, with what belongs beside them in an answer.
+/// The encoded records of one name and type, with their additional records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordSet {
     bytes: Box<[u8]>,
@@ -27,8 +27,7 @@ pub struct RecordSet {
 }
 
 impl RecordSet {
-    /// Encodes the answer to a question for `question`. Absent when there is none: no records, or
-    /// some that DNS cannot carry.
+    /// Encodes the answer to a query for `question`. `None` if there are no records or DNS cannot encode them.
     pub(super) fn new(question: &Name, records: &[Record]) -> Option<Self> {
         Self::with_extra(question, records, &[])
     }
@@ -78,9 +77,8 @@ impl RecordSet {
         self.most
     }
 
-    /// Appends the answer's records, beginning at a point that moves with `turn`, so that clients
-    /// that always take the first spread over all. False when there is no room for all of them;
-    /// then `reply` is as it was.
+    /// Appends the records, rotated by `turn` so that clients that always take the first record spread their load.
+    /// Returns false and leaves `reply` unchanged if they do not all fit.
     pub fn write(&self, turn: u32, reply: &mut Vec<u8>, room: usize) -> bool {
         let all = self.starts.len();
         let start = turn as usize % all.max(1);
@@ -108,7 +106,7 @@ impl RecordSet {
     }
 }
 
-/// The bytes of a record in an answer to a question for `question`.
+/// Encodes a record for an answer to a query for `question`.
 fn encode<'s>(
     question: &Name,
     record: &Record,
@@ -154,7 +152,7 @@ impl Addresses {
         match kind {
             RecordType::A => self.a.as_ref(),
             RecordType::AAAA => self.aaaa.as_ref(),
-            // One set of those there are (RFC 8482, 4.1).
+            // Any one of the existing record sets is enough (RFC 8482, 4.1).
             RecordType::ANY => self.a.as_ref().or(self.aaaa.as_ref()),
             _other => None,
         }
@@ -169,7 +167,7 @@ pub(super) fn address_record(owner: &Name, ttl: u32, address: IpAddr) -> Record 
     Record::from_rdata(owner.clone(), ttl, data)
 }
 
-/// An address as a key, the same for both ways to write an IPv4 address.
+/// An address as a key. An IPv4 address and its IPv4-mapped form give the same key.
 pub(super) fn octets(address: IpAddr) -> [u8; 16] {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),

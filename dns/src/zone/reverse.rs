@@ -7,7 +7,7 @@ use crate::wire::WireName;
 const V4: &[u8] = b"\x07in-addr\x04arpa";
 const V6: &[u8] = b"\x03ip6\x04arpa";
 
-/// The address that a reverse name stands for; none for other names, and for those of networks.
+/// The address in a reverse name. `None` for other names, including reverse names of networks.
 pub(crate) fn address(name: &WireName) -> Option<IpAddr> {
     match name.labels() {
         6 if name.from_label(4) == V4 => {
@@ -37,7 +37,7 @@ fn label(name: &WireName, index: usize) -> Option<&[u8]> {
     rest.get(..usize::from(*length))
 }
 
-/// A decimal number without leading zeros, as every address is written in one way only.
+/// Parses a decimal number. Rejects leading zeros, so that each address has only one name.
 fn decimal(text: &[u8]) -> Option<u8> {
     if text.is_empty() || text.len() > 3 || (text.len() > 1 && text.first() == Some(&b'0')) {
         return None;

@@ -25,10 +25,10 @@ pub(super) struct ServiceNames {
     own: Entry,
     /// By the labels before the service's name, in wire form.
     below: BTreeMap<Box<[u8]>, Entry>,
-    /// The addresses of the service and of its replicas, each with the name that it stands for.
+    /// The addresses of the service and of its replicas, each with its name for reverse lookups.
     pub(super) held: Vec<(IpAddr, Name)>,
     pub(super) further: Vec<further::Path>,
-    /// Services elsewhere, by their paths, and what this one's namespace calls them.
+    /// The paths of linked services, each with its aliases in this service's namespace.
     pub(super) links: Vec<(Box<[u8]>, Vec<further::Path>)>,
 }
 
@@ -50,8 +50,8 @@ impl Entry {
 }
 
 impl ServiceNames {
-    /// Encodes the names of a service below `suffix`. Labels of a service never break DNS, and the
-    /// suffix leaves room; a name that did would simply not be there.
+    /// Encodes the names of a service below `suffix`. Service labels are always valid in DNS and the suffix leaves
+    /// enough room; an invalid name would be omitted.
     pub(super) fn new(suffix: &Name, key: &ServiceKey, route: &ServiceRoute) -> Option<Self> {
         let namespace = below(suffix, key.namespace())?;
         let service = below(&namespace, key.name())?;
@@ -80,7 +80,7 @@ impl ServiceNames {
                     let ends = backend.endpoints.iter();
                     ends.filter_map(|end| end.at(port.protocol, port.target))
                         .map(|address| {
-                            // At its virtual address it has the port of its specification.
+                            // At its virtual address, a replica uses the port from the specification.
                             let own = route.replicas.contains_key(&backend.slot);
                             let port = if own { port.target } else { address.port() };
                             RData::SRV(SRV::new(0, 1, port, name.clone()))
@@ -107,7 +107,7 @@ impl ServiceNames {
         Some(names)
     }
 
-    /// The service's virtual addresses. A node without a range for them gives those of replicas.
+    /// The service's virtual addresses, or the replicas' addresses if this node has no virtual range.
     fn take_addresses(
         &mut self,
         service: &Name,
@@ -123,13 +123,13 @@ impl ServiceNames {
         Addresses::new(service, VIP_TTL, virtual_ones)
     }
 
-    /// The addresses of the service's own name. They name nothing but what is asked for, so they answer
-    /// for its further names too.
+    /// The address records of the service's own name. Their owner is a pointer to the question, so they also answer its
+    /// additional names.
     pub(super) fn own_addresses(&self, kind: RecordType) -> Option<&RecordSet> {
         self.own.addresses.get(kind)
     }
 
-    /// The records of a name; `before` is what stands before the service's own.
+    /// The records of a name. `before` holds the labels in front of the service's own name.
     pub(super) fn get(&self, before: &[u8]) -> Option<&Entry> {
         match before {
             [] => Some(&self.own),
@@ -137,8 +137,8 @@ impl ServiceNames {
         }
     }
 
-    /// Names each slot's replica. Where a partition has left a slot with two holders, the name is
-    /// the first one's: a name with two addresses and two ports would mix them up.
+    /// Names each slot's replica. If a partition left a slot with two holders, only the first gets the name: with two
+    /// addresses and two ports, clients would mix them up.
     fn add_slots<'r>(
         &mut self,
         service: &Name,
@@ -177,7 +177,7 @@ impl ServiceNames {
     }
 }
 
-/// The pointer from an address to the name it stands for.
+/// The PTR record from an address to its name.
 pub(super) fn pointer(question: &Name, target: &Name) -> Option<RecordSet> {
     let data = RData::PTR(PTR(target.clone()));
     RecordSet::new(question, &[Record::from_rdata(question.clone(), TTL, data)])
@@ -210,8 +210,8 @@ fn srv(
     RecordSet::with_extra(owner, &records, &extra)
 }
 
-/// Where a replica answers: at its virtual addresses, or else as its node reports, each address
-/// once. What no client can connect to is left out.
+/// A replica's virtual addresses, or else the addresses that its node reports, without duplicates. Skips addresses that
+/// no client can connect to.
 fn addresses(route: &ServiceRoute, backend: &Backend) -> BTreeSet<IpAddr> {
     if let Some(vip) = route.replicas.get(&backend.slot) {
         return vip.addresses().collect();

@@ -1,18 +1,17 @@
-//! An ordered map that is copied in part when it changes.
+//! An ordered map with copy-on-write shards.
 //!
-//! Each change of the route table makes a new index, while readers still hold the old one. Copying
-//! a thousand services for a change of one would make every change cost as much as a start, so the
-//! map is split, and only the shards that change are copied.
+//! Each change of the route table creates a new index while readers still hold the old one. Copying a thousand services
+//! when one changes would cost as much as a full build, so the map is split and only changed shards are copied.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Shards of a map: with thousands of keys, few tens in each, and copying all the pointers takes
-/// about a microsecond. A power of two.
+/// Number of shards, a power of two. With thousands of keys each shard holds a few dozen, and copying all the pointers
+/// takes about a microsecond.
 const SHARDS: usize = 256;
 
-/// A map from bytes, cheap to clone and to change after that.
+/// A map with byte keys that is cheap to clone and to modify afterwards.
 #[derive(Debug, Clone)]
 pub(super) struct Shards<V> {
     shards: Vec<Arc<BTreeMap<Box<[u8]>, V>>>,
@@ -29,7 +28,7 @@ impl<V: Clone> Shards<V> {
         self.shards.get(shard(key))?.get(key)
     }
 
-    /// The entry of a key, for a change. Copies its shard if somebody else holds it.
+    /// Modifies the entry of a key. Copies its shard first if the shard is shared.
     pub(super) fn change(&mut self, key: &[u8], change: impl FnOnce(&mut Option<V>)) {
         let Some(shard) = self.shards.get_mut(shard(key)) else {
             return;
@@ -43,7 +42,7 @@ impl<V: Clone> Shards<V> {
     }
 }
 
-/// FNV-1a: short keys, chosen by people who may deploy services, not by those who ask for names.
+/// FNV-1a is enough: the keys are short and chosen by users who may deploy services, not by DNS clients.
 fn shard<K: Borrow<[u8]> + ?Sized>(key: &K) -> usize {
     let hash = key
         .borrow()

@@ -1,4 +1,4 @@
-//! The start of authority: who answers for the zone, and how long a denial may be reused.
+//! The SOA record: the zone's authority and its negative TTL.
 
 use hickory_proto::rr::rdata::SOA;
 use hickory_proto::rr::{Name, RData, Record};
@@ -31,10 +31,9 @@ impl Soa {
         self.serial
     }
 
-    /// Appends the record to an answer whose question has the suffix `before` octets after the
-    /// start of its name.
+    /// Appends the record to an answer. In the answer's question, the suffix starts `before` octets into the name.
     pub(crate) fn write(self, before: usize, reply: &mut Vec<u8>) {
-        // A name has 255 octets at most, so that the pointer's 14 bits always do.
+        // A name has at most 255 octets, so the offset always fits the pointer's 14 bits.
         let offset = u16::try_from(HEADER + before).unwrap_or_default();
         let pointer = (0xc000 | offset).to_be_bytes();
         let data = u16::try_from(Self::LENGTH - 12).unwrap_or_default();

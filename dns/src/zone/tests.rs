@@ -258,18 +258,18 @@ fn further_names_lead_to_their_service() {
         ("WEB_app.default.dunlin.internal.", AAAA, "fd12:93::10"),
         ("web_app.default.dunlin.internal.", SRV, "empty"),
         ("web_app.prod.dunlin.internal.", A, "no such name"),
-        // Below a service that exists, and below nothing.
+        // Below an existing service, and below a name that is no service.
         ("cache.agent.default.dunlin.internal.", A, "10.93.0.16"),
         ("store.old-db.default.dunlin.internal.", A, "10.93.0.16"),
         ("old-db.default.dunlin.internal.", A, "empty"),
         ("x.web_app.default.dunlin.internal.", A, "no such name"),
-        // A service of that name goes first.
+        // A service of that name takes precedence.
         ("web.default.dunlin.internal.", A, "10.0.0.1, 10.0.0.2"),
     ];
     for (name, kind, expected) in cases {
         assert_eq!(ask(&zone, name, kind), expected, "{name} {kind}");
     }
-    // Who asks for a whole name gets what it stands for in the own namespace.
+    // A full name resolves as an alias in the client's own namespace.
     let whole = |text: &str, namespace: &str| {
         let mut wire: Vec<u8> = text.split('.').flat_map(wire).collect();
         wire.push(0);
@@ -280,7 +280,7 @@ fn further_names_lead_to_their_service() {
     assert_eq!(whole("store.old-db", "default"), Some(1));
     assert_eq!(whole("store.old-db", "prod"), None);
     assert_eq!(whole("old-db", "default"), None);
-    // The next one has it when the first gives it up.
+    // The next service gets the name when the first releases it.
     let mut new = old.clone();
     set(&mut new, "shop", &[]);
     let zone = zone.updated(&old, &new);
@@ -302,7 +302,7 @@ fn links_name_services_of_other_namespaces() {
     let zone = Zone::new(&Suffix::default(), &old);
     let name = "store.default.dunlin.internal.";
     assert_eq!(ask(&zone, name, RecordType::A), "10.93.0.16");
-    // One of two that link to it has gone.
+    // One of the two linking services is removed.
     let mut new = old.clone();
     new.services.remove(&key("web"));
     let zone = zone.updated(&old, &new);
@@ -370,7 +370,7 @@ fn a_slot_with_two_holders_is_named_after_the_first() {
     assert!(!ask(&zone, name, RecordType::SRV).contains("8009"));
 }
 
-/// A service whose `count` replicas each have an address of their own.
+/// A service with `count` replicas, each with its own address.
 fn crowd(count: u8) -> Zone {
     let mut table = RouteTable::default();
     let ends = |n: u8| format!("10.0.1.{n}:80");
@@ -417,7 +417,7 @@ proptest! {
         prop_assert_eq!(matches!(outcome, Outcome::Elsewhere(_)), !ours);
     }
 
-    /// An index that has followed many changes answers like one that is made at once.
+    /// An incrementally updated index answers like one built from scratch.
     #[test]
     fn changes_add_up(steps in prop::collection::vec(any::<[u8; 4]>(), 1..40)) {
         let mut old = RouteTable::default();
@@ -467,7 +467,7 @@ fn replicas_with_virtual_addresses_are_named_by_them() {
     let shop = table.services.get_mut(&key("shop")).unwrap();
     let own = range.of(VipIndex::nth(7));
     shop.replicas.insert(Slot::Replica(0), own);
-    // One that got none is at its node's address.
+    // A replica without a virtual address resolves to its node's address.
     let other = backend(1, 2, &[(80, Protocol::Tcp, "10.0.0.8:8080")]);
     shop.backends.push(other);
     let zone = Zone::new(&Suffix::default(), &table);

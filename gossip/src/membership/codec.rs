@@ -26,18 +26,18 @@ use thiserror::Error;
 use super::MemberId;
 use super::identity::WireId;
 
-/// Largest datagram before sealing, bytes: fits the smallest IPv6 path (1,280) with room for the
-/// seal, UDP and a tunnel.
+/// Largest datagram before sealing, in bytes. Fits the minimum IPv6 MTU (1,280) with room for the seal, UDP and a
+/// tunnel.
 pub(super) const MAX_DATAGRAM: usize = 1030;
 /// Length of the envelope, bytes.
 pub(super) const ENVELOPE: usize = 10;
 pub(super) const MAX_BODY: usize = MAX_DATAGRAM - ENVELOPE;
-/// Most members in one message over the reliable path: with the longest identities 18 kB, little
-/// enough for any queue.
+/// Most members in one message over the reliable path. With the longest identities that is 18 kB, small enough for any
+/// queue.
 pub(super) const MAX_LISTED: usize = 256;
 /// Largest message over the reliable path, bytes.
 const MAX_RELIABLE: usize = ENVELOPE + 4 * MAX_ID + MAX_LISTED * (MAX_ID + 3);
-/// Unit of the stall report, ms: one byte reaches four seconds.
+/// Unit of the stall report, in ms. One byte covers four seconds.
 pub(super) const STALL_UNIT_MS: u64 = 16;
 /// First byte of every message.
 const VERSION: u8 = 1;
@@ -63,7 +63,7 @@ pub(super) enum WireError {
     Full,
 }
 
-/// What this crate adds around foca's messages.
+/// The header that this crate puts around foca's messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Envelope {
     /// Which copy of the message: 0, 1 or 2.
@@ -122,9 +122,9 @@ impl Envelope {
     }
 }
 
-/// In whose name a message comes, read without judging the rest of it.
+/// The claimed sender of a message, read without validating the rest.
 pub fn sender(message: &[u8]) -> Option<NodeId> {
-    // The tag and the flags of the identity stand before it.
+    // The message tag and the identity's flags precede the key.
     let start = ENVELOPE + 2;
     let key = message.get(start..start + 32)?;
     Some(NodeId::from_bytes(key.try_into().ok()?))
@@ -137,7 +137,7 @@ pub(super) struct Packet {
 }
 
 impl Packet {
-    /// Reads a whole body and refuses anything foca would stumble over.
+    /// Decodes a whole body and rejects anything that foca cannot handle.
     pub(super) fn decode(body: &[u8]) -> Result<Self, WireError> {
         let mut rest = body;
         let header = WireCodec.decode_header(&mut rest)?;

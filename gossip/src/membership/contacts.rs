@@ -1,4 +1,4 @@
-//! Whom to call when members are missing: at the start, and after a partition.
+//! Contacts missing members, at startup and after a partition.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use super::profile::MAX_MEMBERS;
 use super::queue::Task;
 use super::{MemberId, MemberState};
 
-/// Most addresses to join through that are kept; the first ones stay.
+/// Most seed addresses to keep. The earliest are kept.
 const MAX_SEEDS: usize = 64;
 /// Most addresses of members that were down for so long that they were dropped from the list.
 const MAX_FORGOTTEN: usize = 64;
@@ -22,25 +22,25 @@ const MAX_FORGOTTEN: usize = 64;
 const LONELY_CALLS: usize = 4;
 /// Calls per contact period of a node that has members.
 const CALLS: usize = 2;
-/// About this many nodes of a cluster call in one contact period, whatever its size: enough to
-/// find the other half soon, without a thousand nodes calling one that is gone for good.
+/// About this many nodes make calls in one contact period, at any cluster size. That is enough to find the other side
+/// of a partition soon, without a thousand nodes calling a node that is gone for good.
 const CALLERS: usize = 8;
 /// Calls made at once when a partition seems to heal.
 const HEAL_CALLS: usize = 8;
 /// A node without members calls this many times more often.
 const LONELY_HASTE: u64 = 4;
-/// How long members that are down stay listed when there are very many and this node has never heard
-/// them, ms: somebody invents them.
+/// How long a down member that this node never heard from stays listed when the list is very long, in ms. Such members
+/// are probably fabricated.
 const UNHEARD_LISTED: u64 = 60_000;
-/// Above this many members, unheard ones are forgotten earlier.
+/// Above this many members, those never heard from are forgotten earlier.
 const CROWD: usize = MAX_MEMBERS / 2;
-/// How soon to ask for more members, ms. Faster learns a large cluster sooner, and costs it a
-/// datagram each.
+/// Delay before requesting more members, in ms. A shorter delay learns a large cluster sooner; each request costs a
+/// datagram.
 const EXCHANGE_AGAIN: std::ops::Range<u64> = 50..150;
 /// Members that are notified of a new identity at once.
 const INTRODUCTIONS: usize = 4;
-/// Members that get another address at once: each of them sends to the old one until it hears of it
-/// from this node itself.
+/// Most members that are notified of a new address at once. Each member keeps using the old address until this node
+/// itself reports the new one.
 const MOVED_CALLS: usize = 32;
 
 /// Addresses of nodes that are not members: seeds and forgotten nodes.
@@ -77,7 +77,7 @@ impl Membership {
         self.call(WireId::anyone_at(address), turn);
     }
 
-    /// The periodic task: forget who was down for long enough, call who is missing.
+    /// The periodic task: forgets members that have been down long enough, and calls missing members.
     pub(super) fn contact(&mut self, turn: &mut Turn) {
         self.forget_old(turn);
         let active = self.peers.active();
@@ -106,7 +106,7 @@ impl Membership {
         }
     }
 
-    /// Shows a new identity to some members; their answer makes foca work again.
+    /// Announces a new identity to some members. Their answer reactivates foca.
     pub(super) fn introduce(&mut self, turn: &mut Turn) {
         self.queue.retain(|task| !matches!(task, Task::Introduce));
         let active = self.peers.by_node.values().filter(|peer| peer.is_active());
@@ -114,8 +114,8 @@ impl Membership {
         self.call_some(all, INTRODUCTIONS, turn);
     }
 
-    /// Takes another identity of the same life, with the new address, and shows it to the others. Those
-    /// that seem to be down are called too: perhaps only this node had no network.
+    /// Takes a new identity with the new address in the same boot epoch, and announces it. Down members are called too,
+    /// since this node may have been the one without a network.
     pub(super) fn move_to(&mut self, address: SocketAddr, turn: &mut Turn) {
         let mine = *self.foca.identity();
         let Some(bump) = mine.bump.checked_add(1) else {
@@ -135,7 +135,7 @@ impl Membership {
             ..mine
         };
         note(self.foca.change_identity(next, &mut turn.rt));
-        // foca holds itself for disconnected after that, until it looks at its members.
+        // foca then considers itself disconnected until it next looks at its members.
         note(
             self.foca
                 .apply_many(std::iter::empty(), false, &mut turn.rt),
@@ -148,8 +148,8 @@ impl Membership {
         self.call_some(missing, MOVED_CALLS, turn);
     }
 
-    /// A list of members that had new ones on it is likely not the whole list: a datagram holds
-    /// some twenty. So ask again, until nothing new comes.
+    /// A member list with new entries is probably incomplete, since a datagram holds about twenty. Requests more until
+    /// a list has no new entries.
     pub(super) fn note_feed(&mut self, packet: &Packet, now: u64) {
         let mut listed = packet.updates.iter();
         if listed.any(|update| self.peers.get(&update.id().member.node).is_none()) {
@@ -158,7 +158,7 @@ impl Membership {
         }
     }
 
-    /// Asks some member for its list, and plans the next time.
+    /// Requests a random member's list and schedules the next exchange.
     pub(super) fn exchange(&mut self, turn: &mut Turn) {
         self.queue.retain(|task| !matches!(task, Task::Exchange));
         let due = turn.now + self.timing.exchange_period;
@@ -170,7 +170,7 @@ impl Membership {
         }
     }
 
-    /// Members that are down, and known addresses at which no member is.
+    /// Down members, and known addresses that no active member uses.
     fn missing(&self, with_unknown: bool) -> Vec<WireId> {
         let peers = self.peers.by_node.values();
         let down = peers.filter(|peer| peer.state == MemberState::Down);

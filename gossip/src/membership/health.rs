@@ -1,8 +1,7 @@
-//! How well this node itself is doing (after Dadgar et al., "Lifeguard", 2018).
+//! This node's local health (after Dadgar et al., "Lifeguard", 2018).
 //!
-//! A node that stands still, is accused by others, or finds everybody unreachable in a row is more
-//! likely ill than they are. Its score rises, and with it all of its deadlines; each answered
-//! probe brings it down again.
+//! If a node stalls, is suspected by others, or fails to reach several members in a row, the fault is more likely its
+//! own than theirs. Its score rises and stretches all of its timeouts; each answered probe lowers the score again.
 
 use dunlin_state::model::NodeId;
 
@@ -11,8 +10,8 @@ use super::pace::Pace;
 
 /// A stall of at least this many milliseconds counts double; a busy host is late by less.
 const LONG_STALL: u64 = 400;
-/// The highest score. Higher protects others more from a node in trouble, and makes that node
-/// slower to notice real failures: at 4 everything takes three times as long.
+/// The highest score. A higher limit better protects other members from an unhealthy node, but makes that node slower
+/// to detect real failures: at 4, all timeouts triple.
 const MAX_SCORE: u8 = 4;
 
 #[derive(Debug, Clone)]
@@ -20,7 +19,7 @@ pub(super) struct LocalHealth {
     score: u8,
     pub(super) pace: Pace,
     last_failed: Option<NodeId>,
-    /// The longest stall of this stretch of time and of the one before, ms.
+    /// The longest stall in the current and in the previous measuring period, in ms.
     stalls: (u64, u64),
     /// Start of the current measuring period, monotonic ms.
     since: u64,
@@ -42,13 +41,12 @@ impl LocalHealth {
         self.score
     }
 
-    /// A time to wait for others, as long as this node's health demands, half as much again for each point, or as
-    /// its members' answers do.
+    /// Stretches a timeout by half per health point, or in proportion to slow answers, whichever is more.
     pub(super) fn stretch(&self, ms: u64) -> u64 {
         self.ill(ms).max(self.pace.stretch(ms))
     }
 
-    /// The same for the time between two pieces of periodic work.
+    /// Stretches the interval of periodic work in the same way.
     pub(super) fn spread(&self, ms: u64) -> u64 {
         self.ill(ms).max(self.pace.spread(ms))
     }
@@ -62,8 +60,8 @@ impl LocalHealth {
         self.last_failed = None;
     }
 
-    /// A probe failed. One member that does not answer is that member's trouble; two different
-    /// ones in a row may be ours.
+    /// Records a failed probe. One silent member is probably at fault itself; two different members in a row suggest a
+    /// local problem.
     pub(super) fn probe_failed(&mut self, node: NodeId) {
         if self.last_failed.is_some_and(|last| last != node) {
             self.raise(1);
@@ -83,7 +81,7 @@ impl LocalHealth {
         self.stalls.0 = self.stalls.0.max(ms);
     }
 
-    /// What to report to others about stalls of this node in the last one to two `memory`, in
+    /// This node's longest stall in the last one to two `memory` periods, for reporting to others, in
     /// [`STALL_UNIT_MS`], rounded up.
     pub(super) fn stall_report(&mut self, now: u64, memory: u64) -> u8 {
         self.forget_stalls(now, memory);

@@ -1,4 +1,4 @@
-//! Who a member is on the wire.
+//! A member's identity on the wire.
 
 use std::net::{SocketAddr, SocketAddrV6};
 
@@ -7,14 +7,14 @@ use foca::Identity;
 
 use super::MemberId;
 
-/// A [`MemberId`] with what SWIM needs beside it and nobody else should see.
+/// A [`MemberId`] with extra fields that are private to SWIM.
 ///
-/// "Down" is final for an identity in SWIM. A process that was declared down while it lived can
-/// not raise its boot count, so it raises `bump` and comes back as the same life of the same node.
+/// In SWIM, "down" is final for an identity. A running process that was declared down cannot raise its boot count, so
+/// it raises `bump` and rejoins as the same node in the same boot epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct WireId {
     pub(super) member: MemberId,
-    /// How often this life of the node came back from "down".
+    /// How often the node has returned from "down" in this boot epoch.
     pub(super) bump: u32,
     /// Marks the last identity, with which the node leaves.
     pub(super) left: bool,
@@ -33,7 +33,7 @@ impl WireId {
         }
     }
 
-    /// Whoever listens at an address: for joining, when all that is known is the address.
+    /// A wildcard identity for the node at an address. Used for joining, when only the address is known.
     pub(super) fn anyone_at(address: SocketAddr) -> Self {
         Self::new(MemberId {
             node: NodeId::from_bytes([0; 32]),
@@ -42,7 +42,7 @@ impl WireId {
         })
     }
 
-    /// Whether this is [`Self::anyone_at`] some address.
+    /// Whether this is a wildcard identity from [`Self::anyone_at`].
     pub(super) fn is_anyone(&self) -> bool {
         self.member.node.as_bytes() == &[0; 32]
     }
@@ -55,8 +55,8 @@ impl WireId {
         }
     }
 
-    /// Total order over the identities of one node; the highest is current. The address comes last
-    /// and only makes the order total: within a life it changes together with `bump`.
+    /// Total order over the identities of one node; the highest is current. The address only makes the order total:
+    /// within a boot epoch it changes together with `bump`.
     fn rank(&self) -> (u64, u32, bool, SocketAddr) {
         (self.member.boot, self.bump, self.left, self.member.address)
     }
@@ -88,7 +88,7 @@ impl Identity for WireId {
     }
 }
 
-/// The address without the parts of IPv6 that mean something on one host only and are not sent.
+/// The address without IPv6 flow info and scope, which are host-local and not sent.
 pub(super) fn plain(address: SocketAddr) -> SocketAddr {
     match address {
         SocketAddr::V4(_) => address,

@@ -1,4 +1,4 @@
-//! What goes into the membership machine and what comes out.
+//! Inputs and effects of the membership state machine.
 
 use std::net::SocketAddr;
 
@@ -6,15 +6,14 @@ use bytes::Bytes;
 use dunlin_state::model::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// A member as SWIM knows it. `node` is who it is; a higher `boot` supersedes earlier lives of the
-/// same node; `address` is where its membership datagrams go, and the control plane listens on the
-/// next port.
+/// A member as SWIM knows it. `node` identifies it, and a higher `boot` supersedes earlier boot epochs of the same
+/// node. `address` receives its membership datagrams; the control plane listens on the next port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemberId {
     pub node: NodeId,
-    /// How often it has started.
+    /// The boot epoch: how often the node has started.
     pub boot: u64,
-    /// Where it listens for membership datagrams.
+    /// The address that receives its membership datagrams.
     pub address: SocketAddr,
 }
 
@@ -32,13 +31,13 @@ pub enum Profile {
 
 #[derive(Debug, Clone)]
 pub enum Input {
-    /// A membership datagram that has passed authentication. `from` is where it came from.
+    /// An authenticated membership datagram. `from` is its source address.
     Datagram {
         from: SocketAddr,
         /// Plain text.
         bytes: Bytes,
     },
-    /// The same kind of message, received over an authenticated connection with `from`.
+    /// A membership message received over an authenticated connection with `from`.
     Reliable {
         /// The authenticated sender.
         from: NodeId,
@@ -49,19 +48,19 @@ pub enum Input {
         /// A membership address.
         address: SocketAddr,
     },
-    /// The same once, without remembering the address: it may belong to another cluster.
+    /// Like `Join`, but only once and without remembering the address, which may belong to another cluster.
     Call {
         /// A membership address.
         address: SocketAddr,
     },
-    /// This node has another address from now on. The others are notified at once.
+    /// This node's address has changed. Other members are notified at once.
     Moved {
         /// Its membership address.
         address: SocketAddr,
     },
     Leave,
-    /// This node was removed from the cluster: believe that it has left, and take nothing from it
-    /// and nothing about it any more.
+    /// The given node was removed from the cluster: mark it as left, and ignore all further messages from it and about
+    /// it.
     Expel {
         node: NodeId,
     },
@@ -85,15 +84,15 @@ pub enum Effect {
         bytes: Bytes,
     },
     Event(MemberEvent),
-    /// This node has spoken for itself, as whom it is known now; until then it is known by hearsay.
+    /// The node has sent a message under its current identity. Until then it is known only second-hand.
     Heard(NodeId),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// It is a member and answers; also after a refuted suspicion, a new boot or a new address.
+    /// The member is alive. Also emitted after a refuted suspicion, a restart or an address change.
     Alive(MemberId),
-    /// It misses its probes: stop sending traffic to it, and move nothing yet.
+    /// The member misses its probes: stop sending traffic to it, but move nothing yet.
     Suspect(MemberId),
     /// The cluster considers the member failed.
     Down(MemberId),
@@ -126,8 +125,8 @@ pub enum MemberState {
 pub struct MemberView {
     pub id: MemberId,
     pub state: MemberState,
-    /// Last first-hand sign of life, monotonic milliseconds. Time during which this process stood
-    /// still does not count as the member's silence, so after a stall this is later than the
-    /// actual arrival. For a member only reported by others it is when they first did.
+    /// Last first-hand sign of life, in monotonic milliseconds. A stall of this process does not count as the member's
+    /// silence, so after a stall this is later than the actual arrival. For a member known only second-hand, it is the
+    /// time of the first report.
     pub last_heard: u64,
 }

@@ -1,4 +1,4 @@
-//! The machine: what goes in, what comes out, and how foca is driven in between.
+//! The membership state machine, which drives foca.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,17 +25,18 @@ use super::profile::{Timing, size_class};
 use super::queue::{Queue, Task};
 use super::{Effect, Input, MemberEvent, MemberId, MemberState, MemberView, Profile};
 
-/// Rounds of gossip that may go out at once; after them there is one in each period. Urgent news is
-/// passed on without delay, and with much of it the rounds carry more.
+/// Burst size of the gossip rate limit, which otherwise allows one round per period. Urgent updates go out without
+/// delay; when there are many, each round carries more of them.
 const GOSSIP_BURST: u64 = 8;
-/// Above this many pieces of news, new ones are repeated as seldom as in the smallest cluster: gossip about hundreds
-/// of members would keep a large one busy for long after its cause. Answers to pings and lists repair the gaps.
+/// Above this backlog, new updates are retransmitted as seldom as in the smallest cluster. Otherwise gossip about
+/// hundreds of members would keep a large cluster busy long after its cause. Answers to pings and member lists repair
+/// the gaps.
 const MANY_UPDATES: usize = 64;
-/// When a member comes back from "down", the others that are down are called after at most this
-/// time, ms; random, so that not all nodes call at once.
+/// Longest delay in ms, after a member returns from "down", before the other down members are called. The delay is
+/// random so that not all nodes call at once.
 const HEAL_WITHIN: u64 = 100;
 
-/// Who is in the cluster: SWIM as a deterministic machine. See the [module](super).
+/// Cluster membership: SWIM as a deterministic state machine. See the [module](super).
 pub struct Membership {
     pub(super) me: MemberId,
     pub(super) timing: Timing,
@@ -46,10 +47,10 @@ pub struct Membership {
     pub(super) health: LocalHealth,
     pub(super) queue: Queue,
     pub(super) contacts: Contacts,
-    /// When to drop members that are down. Not in the queue: a member that comes and goes would
-    /// fill it with one entry for each time.
+    /// Deadlines for dropping down members. They are not in the queue, where a flapping member would add an entry each
+    /// time.
     pub(super) forget: BTreeMap<NodeId, (u64, WireId)>,
-    /// Probes without an answer yet, and the number of the last one. Each ends when it has accused.
+    /// Unanswered probes, and the number of the last probe. A probe ends once it has marked its target as suspect.
     pub(super) probes: Vec<Probe>,
     pub(super) probed: u8,
     /// foca's current timer token; foca's timers carry it.
@@ -57,9 +58,9 @@ pub struct Membership {
     /// foca's incarnation of this node, as last sent.
     incarnation: Incarnation,
     class: u32,
-    /// The timer of periodic gossip, while there is no news.
+    /// The periodic gossip timer, parked here while there are no updates.
     pub(super) resting: Option<Timer<WireId>>,
-    /// When all gossip so far would have been sent at one round a period, mono ms.
+    /// Rate limiter state: the time by which all gossip so far would have been sent at one round per period, mono ms.
     gossiped: u64,
     /// When the list of members was last sent.
     pub(super) listed_at: u64,
@@ -68,7 +69,7 @@ pub struct Membership {
     pub(super) left: bool,
     pub(super) expelled: BTreeSet<NodeId>,
     pub(super) superseded: Option<u64>,
-    /// When a later life of this node was last asked whether there is one, mono ms.
+    /// When this node last pinged an alleged later boot epoch of itself, mono ms.
     pub(super) asked_myself: Option<u64>,
 }
 
@@ -77,9 +78,9 @@ pub(super) struct Turn {
     pub(super) now: u64,
     pub(super) out: Vec<Effect>,
     pub(super) rt: AccumulatingRuntime<WireId>,
-    /// Nodes whose state foca may have changed.
+    /// Nodes that foca may have changed the state of.
     pub(super) touched: BTreeSet<NodeId>,
-    /// The input came over the reliable path from there: so do answers go.
+    /// The sender, if the input came over the reliable path. Answers use the same path.
     pub(super) reliable: Option<NodeId>,
     /// Source address, if the input came in a datagram.
     pub(super) source: Option<SocketAddr>,
@@ -102,7 +103,7 @@ impl Turn {
 }
 
 impl Membership {
-    /// A node that knows nobody yet. `seed` fixes every random choice.
+    /// Creates a node with no known members. `seed` fixes every random choice.
     pub fn new(me: MemberId, profile: Profile, seed: u64, now: Now) -> Self {
         let timing = Timing::of(profile);
         let id = WireId::new(me);
@@ -111,7 +112,7 @@ impl Membership {
         let mut queue = Queue::default();
         queue.push(now.mono + timing.contact_period, Task::Contact);
         queue.push(now.mono + timing.exchange_period, Task::Exchange);
-        // At a random phase, so that not all of a cluster ask at the same moment.
+        // A random phase keeps the nodes of a cluster from probing at the same moment.
         let first = now.mono + timing.probe_period + rng.random_range(0..timing.probe_period);
         queue.push(first, Task::Probe(Target::Neighbour));
         let second = first + timing.probe_period / 2;
@@ -143,8 +144,7 @@ impl Membership {
         }
     }
 
-    /// A node that already knows these members, and holds them for alive: thousands that meet one
-    /// after the other take hours to simulate.
+    /// Creates a node that already knows these members as alive. Simulating thousands of joins would take hours.
     pub fn knowing(
         me: MemberId,
         members: impl Iterator<Item = MemberId>,
@@ -164,8 +164,8 @@ impl Membership {
         node
     }
 
-    /// Takes one input. After [`Input::Leave`], or once a later life of this node was seen,
-    /// everything else is ignored.
+    /// Handles one input. All input is ignored after [`Input::Leave`], or once a later boot epoch of this node was
+    /// seen.
     pub fn handle(&mut self, input: Input, now: Now) -> Vec<Effect> {
         let mut turn = Turn::new(now);
         if self.left {
@@ -208,12 +208,12 @@ impl Membership {
         turn.out
     }
 
-    /// Everybody else this node knows of, in every state, ordered by node.
+    /// All other known members, in any state, ordered by node.
     pub fn members(&self) -> impl Iterator<Item = MemberView> + '_ {
         self.peers.views()
     }
 
-    /// What is believed of `node`; `None` for one never heard of, or forgotten, and for itself.
+    /// The state of `node`. `None` if it is unknown, forgotten, or this node itself.
     pub fn state_of(&self, node: NodeId) -> Option<MemberState> {
         self.peers.get(&node).map(|peer| peer.state)
     }
@@ -223,8 +223,8 @@ impl Membership {
         self.peers.get(&node).map(|peer| peer.last_heard)
     }
 
-    /// How ill this node believes itself to be: 0 is healthy, and each point adds half of the
-    /// planned length to all of its deadlines. At most 4.
+    /// This node's local health score, from 0 (healthy) to 4. Each point lengthens all timeouts by half of their base
+    /// value.
     pub fn local_health(&self) -> u8 {
         self.health.score()
     }
@@ -233,15 +233,15 @@ impl Membership {
         &self.me
     }
 
-    /// The boot count of a later life of this node, once one was seen: this process is the
-    /// remains of an earlier life (or its boot counter was set back) and stays silent.
+    /// The boot count of a later boot epoch of this node, once one was seen. This process is then left over from an
+    /// earlier epoch (or its boot counter was reset) and stays silent.
     pub fn superseded(&self) -> Option<u64> {
         self.superseded
     }
 
-    /// A timer that is much too late says that this process, and not the others, stood still.
-    /// So everything moves: open probes get their answer's time again (it may wait in the socket),
-    /// suspects a whole new suspicion, and our deafness does not count as anybody's silence.
+    /// A very late timer means that this process stalled, not the others. All deadlines are postponed: open probes get
+    /// a new round-trip time (the answer may be waiting in the socket), suspects get a full new suspicion timeout, and
+    /// the stall does not count as any member's silence.
     fn notice_stall(&mut self, turn: &Turn) {
         let now = turn.now;
         let late = self
@@ -284,7 +284,7 @@ impl Membership {
         turn.touched.insert(node);
     }
 
-    /// Brings out what foca wants, and takes over what it now believes.
+    /// Turns foca's pending output into effects, and copies its member states.
     pub(super) fn settle(&mut self, turn: &mut Turn) {
         self.drain(turn);
         if self.take_over(turn) && self.may_gossip(turn.now) {
@@ -307,7 +307,7 @@ impl Membership {
         }
     }
 
-    /// Whether a round of gossip is within the bounds; if so, it is counted.
+    /// Whether the rate limit allows a round of gossip. If so, the round is counted.
     pub(super) fn may_gossip(&mut self, now: u64) -> bool {
         let period = self.health.spread(self.timing.gossip_period);
         if self.gossiped > now + GOSSIP_BURST * period {
@@ -322,7 +322,7 @@ impl Membership {
             self.send_out(&to, &body, turn);
         }
         while let Some((after, timer)) = turn.rt.to_schedule() {
-            // With it comes the suspicion, which foca does not report otherwise.
+            // This timer is foca's only notification of a new suspicion.
             if let Timer::ChangeSuspectToDown { member_id, .. } = &timer {
                 turn.touched.insert(member_id.member.node);
             }
@@ -345,8 +345,7 @@ impl Membership {
         }
     }
 
-    /// Takes over foca's belief about all touched nodes. True when there is news that others
-    /// should have at once.
+    /// Copies foca's state of all touched nodes. Returns true if there is an update to gossip immediately.
     fn take_over(&mut self, turn: &mut Turn) -> bool {
         let mut urgent = false;
         for node in std::mem::take(&mut turn.touched) {
@@ -378,7 +377,7 @@ impl Membership {
 
     pub(super) fn schedule(&mut self, timer: Timer<WireId>, after: u64, now: u64) {
         match &timer {
-            // Probing is not left to foca, which so never asks for the second of these.
+            // This crate does the probing, so foca never schedules the second of these timers.
             Timer::ProbeRandomMember(token) | Timer::SendIndirectProbe { token, .. } => {
                 self.token = *token;
             }
@@ -405,7 +404,7 @@ impl Membership {
         }
     }
 
-    /// Opens the suspicion of `member`, and lets it know: at once, and twice more before the end.
+    /// Starts a suspicion of `member` and notifies the member at once and twice more before the timeout.
     pub(super) fn suspect(&mut self, member: WireId, timer: Timer<WireId>, now: u64) {
         let wait = self.suspicion_of(&member);
         for part in 0..3 {
@@ -427,13 +426,13 @@ impl Membership {
         self.health.stretch(self.timing.suspicion_of(stall))
     }
 
-    /// Whether this node is one of about `wanted` nodes that do something. Each node decides for itself, so a member
-    /// hears from so many of them, however large the cluster is.
+    /// Randomly decides whether this node is one of about `wanted` nodes that act. Each node decides independently, so
+    /// a member gets about that many messages at any cluster size.
     pub(super) fn is_chosen(&mut self, wanted: usize) -> bool {
         self.rng.random_range(0..=self.peers.active()) < wanted
     }
 
-    /// Follows foca's incarnation, which foca does not report. A higher one answers an accusation.
+    /// Tracks foca's incarnation, which foca does not expose. An increase means that it refuted a suspicion.
     pub(super) fn note_incarnation(&mut self, sent: Incarnation) {
         if sent > self.incarnation {
             self.health.accused();
@@ -447,7 +446,7 @@ impl Membership {
     }
 }
 
-/// foca refuses what it cannot use and stays as it was; there is nothing to do about it here.
+/// Logs an error from foca. foca rejects unusable input without changing state, so no handling is needed.
 pub(super) fn note(result: Result<(), foca::Error>) {
     if let Err(error) = result {
         tracing::debug!(%error, "membership message or timer refused");

@@ -1,36 +1,35 @@
-//! How quickly answers come, and how much longer everything may take because of that.
+//! Measures how fast answers arrive, and stretches timeouts to match.
 //!
-//! One member that answers late is in trouble. When hardly any answers in time, this node is, or the
-//! whole cluster. Who does not wait longer then accuses the living, and makes more work where there
-//! is too much already.
+//! One late member has its own problem. When hardly any member answers in time, this node or the whole cluster is
+//! overloaded. A node that does not wait longer then suspects live members and adds to the overload.
 
 use std::collections::VecDeque;
 
-/// Of so many answers the second quickest counts: one may come from the only member that has time.
+/// Number of recent answers to consider. The second fastest counts, since one may come from the only idle member.
 const ANSWERS: usize = 4;
-/// Probes whose answers are waited for: those of the last seconds, as late answers count too.
+/// Number of unanswered probes to track. It covers the last few seconds, since late answers count too.
 const ASKED: usize = 24;
-/// An answer counts as at most so many times too late. Higher protects a cluster whose processors are
-/// slower still, which notices real failures later.
+/// Upper limit of the slowdown factor. A higher limit protects a cluster with even slower processors, but detects real
+/// failures later.
 const MOST: u64 = 8;
 
-/// Each answer in time takes this part off the time that answers may take. After an overload many nodes are still
-/// busy with what has piled up, and those that are not would accuse them.
+/// Each timely answer reduces the allowed answer time by one part in this many. After an overload many nodes are still
+/// working off their backlog, and the others would suspect them.
 const CALM: u64 = 4;
 
 #[derive(Debug, Clone)]
 pub(super) struct Pace {
     /// The longest time to an answer while no node is overloaded, ms.
     prompt: u64,
-    /// Numbers of probes without an answer, and when they went out, mono ms.
+    /// Numbers and send times (mono ms) of unanswered probes.
     asked: VecDeque<(u8, u64)>,
-    /// When the latest question that was answered went out, mono ms.
+    /// Send time of the latest probe that was answered, mono ms.
     answered: u64,
     /// How long the last answers took, ms.
     took: VecDeque<u64>,
     /// How long an answer takes now, from `prompt` to [`MOST`] times as much, ms.
     takes: u64,
-    /// The same, but it falls slowly.
+    /// Like `takes`, but decays slowly.
     took_lately: u64,
 }
 
@@ -62,8 +61,7 @@ impl Pace {
         self.note(now.saturating_sub(since));
     }
 
-    /// Whether a question that was asked later than `then` has its answer. If not, it may be this node that does not
-    /// get to read answers.
+    /// Whether a probe sent after `then` was answered. If not, this node may be failing to read its answers.
     pub(super) fn has_heard_since(&self, then: u64) -> bool {
         self.answered > then
     }
@@ -82,18 +80,18 @@ impl Pace {
         }
     }
 
-    /// Whether answers take so long that what seems lost is only late.
+    /// Whether answers are so slow that apparent loss is only delay.
     pub(super) fn is_slow(&self) -> bool {
         self.took_lately > self.prompt
     }
 
-    /// A time to wait for others, as much longer as answers lately took.
+    /// Stretches a timeout in proportion to recent answer times.
     pub(super) fn stretch(&self, ms: u64) -> u64 {
         ms * self.took_lately / self.prompt
     }
 
-    /// A time between two pieces of work, as much longer as answers take now: what an overload has left undone is made
-    /// good as soon as it is over.
+    /// Stretches an interval in proportion to the current answer time, so that work delayed by an overload resumes as
+    /// soon as the overload ends.
     pub(super) fn spread(&self, ms: u64) -> u64 {
         ms * self.takes / self.prompt
     }

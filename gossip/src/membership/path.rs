@@ -1,24 +1,23 @@
-//! What gets lost on the way to and from each peer, and how many copies make up for it.
+//! Measures packet loss to and from each peer, and chooses how many copies of a datagram to send.
 //!
-//! Every transmission to a peer carries a number, so the receiver sees gaps (as RTP receivers do,
-//! RFC 3550 section 6.4) and reports the share it misses in whatever it sends next. One direction
-//! is thus measured by itself, which counting pings against acknowledgements could not do. In a
-//! large cluster two nodes talk too rarely to know each other's path: the estimate is drawn
-//! towards what this node sees on all of its paths.
+//! Every transmission to a peer carries a sequence number, so the receiver sees gaps (as RTP receivers do, RFC 3550
+//! section 6.4) and reports its loss rate in its next message. This measures each direction separately, which counting
+//! pings against acknowledgements cannot. In a large cluster two nodes talk too rarely to measure their path, so the
+//! estimate is weighted towards this node's average over all paths.
 
 /// Above this loss in 1/255 (3 %) a message is sent twice. foca tolerates 4 %.
 const TWO_COPIES: u8 = 8;
 /// Above this loss (14 %; squared it is 2 %) it is sent three times.
 const THREE_COPIES: u8 = 36;
-/// Fewer copies are used again only below this part of the threshold, so that an estimate at the
-/// threshold does not flap.
+/// The number of copies drops again only below this fraction of the threshold, so that an estimate at the threshold
+/// does not flap.
 const BACK_NUMERATOR: u16 = 2;
 const BACK_DENOMINATOR: u16 = 3;
 /// A gap counts as at most this many losses: a longer one was an outage, which copies do not help.
 const MAX_GAP: u16 = 6;
-/// Numbers further apart than this are a fresh start of the sender's count.
+/// A jump in sequence numbers larger than this means that the sender restarted its count.
 const WINDOW: u16 = 64;
-/// A path's counts are halved at this many transmissions, so that old experience fades.
+/// A path's counts are halved at this many transmissions, so that old samples fade.
 const PATH_MEMORY: u32 = 64;
 /// Like [`PATH_MEMORY`], for the counts over all paths.
 const NODE_MEMORY: u32 = 512;
@@ -51,7 +50,7 @@ impl Count {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Overall {
     inbound: Count,
-    /// Moving average of what peers report, in 1/255 of 1/16.
+    /// Moving average of the loss that peers report, in 1/255 of 1/16.
     outbound: u16,
 }
 
@@ -60,7 +59,7 @@ impl Overall {
         *self = Self::default();
     }
 
-    /// Number of copies for a peer whose path is not known.
+    /// Number of copies for a peer without measurements.
     pub(super) fn copies(&self) -> u8 {
         copies_for((self.outbound / 16) as u8, 1)
     }
@@ -89,8 +88,8 @@ pub(super) struct Path {
 }
 
 impl Path {
-    /// A path with nothing known. `first` should be random: a count that starts again must not
-    /// look like old transmissions.
+    /// A path without measurements. `first` should be random, so that a restarted count does not look like old
+    /// transmissions.
     pub(super) fn new(first: u16, overall: &Overall) -> Self {
         Self {
             next: first,
@@ -105,7 +104,7 @@ impl Path {
         self.copies
     }
 
-    /// Takes the numbers for a message with that many copies; returns the first.
+    /// Allocates sequence numbers for that many copies and returns the first.
     pub(super) fn take_numbers(&mut self, copies: u8) -> u16 {
         let first = self.next;
         self.next = self.next.wrapping_add(u16::from(copies));
@@ -134,7 +133,7 @@ impl Path {
         self.arrived = 0;
     }
 
-    /// Forgets what was missed.
+    /// Discards the loss measurements.
     pub(super) fn forgive(&mut self) {
         self.restart();
         self.inbound = Count::default();

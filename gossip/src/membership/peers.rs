@@ -1,4 +1,4 @@
-//! What this node believes of each other node.
+//! This node's view of every other node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use super::path::Path;
 use super::views::part;
 use super::{MemberEvent, MemberState, MemberView};
 
-/// Most questions in a ping, and corrections in its answer.
+/// Most queries about suspects in a ping, and most corrections in its answer.
 pub(super) const QUESTIONS: usize = 8;
 
 #[derive(Debug, Clone)]
@@ -21,28 +21,28 @@ pub(super) struct Peer {
     pub(super) id: WireId,
     pub(super) incarnation: Incarnation,
     pub(super) state: MemberState,
-    /// Last first-hand sign of life, mono ms; until there is one, when it was first reported.
+    /// Last first-hand sign of life, or else the time of the first report about the peer, mono ms.
     pub(super) last_heard: u64,
-    /// Last proof that the way there and back works, mono ms.
+    /// Time of the last confirmed round trip, mono ms.
     pub(super) round_trip: Option<u64>,
     /// Number of the last ping sent.
     pub(super) ping: u8,
-    /// The suspicion that waits in the queue, if this node holds one. In a box, as few ever have one, and
-    /// there may be thousands of peers.
+    /// This node's own queued suspicion of the peer, if any. Boxed, since it is rare and there may be thousands of
+    /// peers.
     pub(super) trial: Option<Box<(WireId, Incarnation, u8)>>,
     /// Its longest recent stall, as the node reports it, in ms.
     pub(super) stall: u64,
     /// Whether the node itself has sent a message under this identity.
     pub(super) first_hand: bool,
-    /// Whether anything was ever heard of it from itself. Members can invent others.
+    /// Whether the peer itself ever sent a message. Members can fabricate other members.
     pub(super) heard: bool,
-    /// When it was last asked whether hearsay about it is true, mono ms.
+    /// When the peer was last pinged to verify a second-hand update, mono ms.
     pub(super) asked: Option<u64>,
     /// A departure that only one member has reported, and that member.
     pub(super) farewell: Option<Box<(NodeId, WireId)>>,
-    /// Since when it is known under this identity, mono ms.
+    /// When its current identity became known, mono ms.
     pub(super) since: u64,
-    /// Where its last datagram came from, and when, if that is not its address: it is behind NAT.
+    /// Source address and time of its last datagram, if the source differs from its address because of NAT.
     pub(super) seen_at: Option<(SocketAddr, u64)>,
     pub(super) path: Path,
 }
@@ -67,8 +67,7 @@ impl Peer {
     }
 }
 
-/// What is believed of a member in foca's words. Whoever uses its goodbye identity has left,
-/// whatever else is said.
+/// Converts foca's member state. A member with its departure identity has left, whatever state foca reports.
 pub(super) fn state_of(member: &Member<WireId>) -> MemberState {
     if member.id().left {
         return MemberState::Left;
@@ -80,21 +79,20 @@ pub(super) fn state_of(member: &Member<WireId>) -> MemberState {
     }
 }
 
-/// A suspicion, of this node or of others.
+/// A suspicion raised by this node or by another.
 #[derive(Debug, Clone, Copy)]
 struct Doubt {
     incarnation: Incarnation,
-    /// Since when it is known here, mono ms.
+    /// When this node learned of it, mono ms.
     since: u64,
-    /// When the suspect was last chosen to be asked, mono ms.
+    /// When the suspect was last chosen for a probe, mono ms.
     asked: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     pub(super) by_node: BTreeMap<NodeId, Peer>,
-    /// All of them in random order, and how many had their turn. To choose among thousands must not
-    /// take a look at each.
+    /// All peers in random order, and how many have had their turn. Choosing among thousands must not scan them all.
     order: Vec<NodeId>,
     done: usize,
     suspects: BTreeMap<NodeId, Doubt>,
@@ -112,7 +110,7 @@ impl Peers {
         self.by_node.get_mut(node)
     }
 
-    /// Some member that has been a suspect since before `then`: its refutation has not come here.
+    /// A random member that has been a suspect since before `then`, so this node may have missed its refutation.
     pub(super) fn in_doubt_since(
         &mut self,
         then: u64,
@@ -126,7 +124,7 @@ impl Peers {
         self.by_node.get(node)
     }
 
-    /// Some members that have been suspects since before `then`, as questions: others learn nothing from them.
+    /// Some members that have been suspects since before `then`, encoded as queries that do not spread the suspicion.
     pub(super) fn questions(&self, then: u64, rng: &mut impl Rng) -> Vec<Member<WireId>> {
         let suspects = self.suspects.iter();
         let old = suspects.filter(|(_, doubt)| doubt.since < then);
@@ -135,13 +133,13 @@ impl Peers {
         old.map(question).sample(rng, QUESTIONS)
     }
 
-    /// Since when a member is suspected in its present incarnation, mono ms.
+    /// When the suspicion of a member's current incarnation began, mono ms.
     pub(super) fn suspect_since(&self, member: &WireId) -> Option<u64> {
         let doubt = self.suspects.get(&member.member.node)?;
         Some(doubt.since)
     }
 
-    /// The active one whose turn it is. When all had theirs, the order is shuffled.
+    /// The next active peer in turn. The order is shuffled after each full round.
     pub(super) fn next_in_turn(&mut self, rng: &mut impl Rng) -> Option<&Peer> {
         for _ in 0..self.order.len() {
             if self.done >= self.order.len() {
@@ -157,7 +155,7 @@ impl Peers {
         None
     }
 
-    /// The active ones in random order, from a place on that `random` chooses.
+    /// The active peers in random order, starting at a position chosen by `random`.
     pub(super) fn active_from(&self, random: u32) -> impl Iterator<Item = &Peer> {
         let from = random as usize % self.order.len().max(1);
         let (before, after) = self.order.split_at(from);
@@ -171,7 +169,7 @@ impl Peers {
         self.active
     }
 
-    /// Digest of the active ones; see [`super::views`].
+    /// Digest of the active peers; see [`super::views`].
     pub(super) fn digest(&self) -> u32 {
         self.digest
     }
@@ -215,8 +213,7 @@ impl Peers {
         })
     }
 
-    /// Takes over foca's belief; `path` is for a node not known before. Returns what changed for
-    /// those outside.
+    /// Copies foca's state of a member; `path` creates the path of a new node. Returns the event to report, if any.
     #[must_use]
     pub(super) fn update(
         &mut self,

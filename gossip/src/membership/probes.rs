@@ -1,13 +1,12 @@
-//! Probing: who does not answer becomes a suspect.
+//! Probing: a member that does not answer becomes a suspect.
 //!
-//! Each period a node probes two others. One is the next in an order that is shuffled whenever all
-//! had their turn (SWIM, section 4.3). That finds a crash soon on average, but by bad luck nobody
-//! may probe the victim for several periods: with period `P` the wait exceeds `4 P` once in a
-//! hundred times. So the other one is the neighbour, the next healthy member in the order of keys:
-//! everybody has one, and the wait never exceeds `P`. The first kind remains for when the neighbour
-//! is ill itself, and for suspects whose accuser is gone.
+//! Each period a node probes two others. The first is the next in an order that is shuffled after each full round
+//! (SWIM, section 4.3). That finds a crash soon on average, but by chance no node may probe the crashed member for
+//! several periods: with period `P` the wait exceeds `4 P` once in a hundred times. So the second target is the
+//! neighbour, the next healthy member in key order. Every member is some node's neighbour, so the wait never exceeds
+//! `P`. The first kind still covers a neighbour that is unhealthy itself, and suspects that have lost their accuser.
 //!
-//! foca could probe too, but it looks for every answer's sender among all members.
+//! foca could probe too, but it scans all members to find the sender of each answer.
 
 use dunlin_state::model::NodeId;
 use foca::{Incarnation, Member, Message, State, Timer};
@@ -19,15 +18,15 @@ use super::machine::{Membership, Turn, note};
 use super::peers::Peer;
 use super::queue::Task;
 
-/// About so many nodes probe a member out of turn in each period.
+/// About this many nodes probe a long-standing suspect out of turn in each period.
 const IN_DOUBT_PROBES: usize = 8;
-/// So many times a node that gets no answers at all waits before it accuses. More spares the living when this node is
-/// overloaded; fewer notices sooner that most members are gone.
+/// How often a node that gets no answers at all postpones a suspicion. A higher value spares live members when this
+/// node is overloaded; a lower value detects sooner that most members are gone.
 const PUT_OFF: u8 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
-    /// The next member that is alive, in the order of keys, around the end.
+    /// The next live member in key order, wrapping around.
     Neighbour,
     /// The next member in turn, suspects included.
     Anyone,
@@ -44,7 +43,7 @@ pub(super) struct Probe {
     put_off: u8,
 }
 
-/// What comes next while there is no answer, in this order.
+/// The steps of an unanswered probe, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     /// Probe over the reliable path.
@@ -130,7 +129,7 @@ impl Membership {
         }
     }
 
-    /// Ends the probes that are answered. False if none was open.
+    /// Ends the answered probes. Returns false if none was open.
     pub(super) fn end_probes(&mut self, is_answered: impl Fn(&Probe) -> bool) -> bool {
         let ended: Vec<u8> = self
             .probes
@@ -147,8 +146,8 @@ impl Membership {
         true
     }
 
-    /// The next member in turn. For some nodes, members that stay suspects for longer than a suspicion lasts come
-    /// first: probes of the whole cluster would keep them from answering.
+    /// The next member in turn. A few nodes first probe members that have been suspects for longer than the suspicion
+    /// timeout. If all nodes did, the probes would keep those members from answering.
     fn anyone(&mut self, now: u64) -> Option<&Peer> {
         let then = self.long_ago(now);
         let in_doubt = match self.is_chosen(IN_DOUBT_PROBES) {
@@ -162,7 +161,7 @@ impl Membership {
         }
     }
 
-    /// A suspicion since before that time should have ended: this node has missed something.
+    /// A suspicion that began before this time should have ended, so this node has missed an update.
     fn long_ago(&self, now: u64) -> u64 {
         now.saturating_sub(self.health.stretch(self.timing.suspicion_max))
     }
@@ -191,14 +190,14 @@ impl Membership {
         }
     }
 
-    /// Whether no member has answered a later question. Then it is likely this node that does not get to read answers,
-    /// and accusations would only make more work for it. In a cluster of two there is no other member to ask.
+    /// Whether no member has answered a later ping. Then this node is probably failing to read its answers, and
+    /// suspecting others would only add to its load. A cluster of two has no other member to check with.
     fn may_be_deaf(&self, probe: &Probe) -> bool {
         let others = self.peers.active() > 1;
         others && probe.put_off < PUT_OFF && !self.health.pace.has_heard_since(probe.since)
     }
 
-    /// Pings another member than the one that does not answer, to see whether answers get here at all.
+    /// Pings a member other than the silent one, to check whether any answers arrive here.
     fn ask_control(&mut self, target: &WireId, turn: &mut Turn) {
         let from = self.rng.next_u32();
         let is_other = |peer: &&Peer| peer.state == MemberState::Alive && peer.id != *target;
@@ -228,8 +227,7 @@ impl Membership {
         self.schedule(timer, 0, turn.now);
     }
 
-    /// A probe failed. That may be this node's own trouble, unless the member has never been heard:
-    /// then nobody knows that it exists.
+    /// Counts a failed probe against this node's health, unless the member was never heard from and so may not exist.
     fn note_silence(&mut self, node: NodeId) {
         if self.peers.get(&node).is_some_and(|peer| peer.heard) {
             self.health.probe_failed(node);

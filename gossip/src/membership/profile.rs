@@ -1,4 +1,4 @@
-//! Timing presets: every constant with its unit and what it trades.
+//! Timing presets, with the unit and trade-off of each constant.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
@@ -15,47 +15,45 @@ pub(super) const MAX_MEMBERS: usize = 8192;
 /// The constants of a preset. All times in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Timing {
-    /// In each such period a node probes one random member and its neighbour. Shorter
-    /// detects faster and costs datagrams in proportion.
+    /// In each period a node probes one random member and its neighbour. A shorter period detects failures faster and
+    /// costs proportionally more datagrams.
     pub(super) probe_period: u64,
     /// Wait this long for a direct answer before asking others to probe, and as long for theirs
     /// before the neighbour is a suspect. Should be above nearly all round trips, and below half
     /// of `probe_period`.
     pub(super) probe_rtt: u64,
-    /// No answer takes longer unless its sender or this node is short of time. Higher accuses more of the
-    /// living where all are; lower makes slow networks notice failures later.
+    /// The longest answer time while neither node is overloaded. A higher value suspects more live members in a
+    /// cluster-wide overload; a lower value delays failure detection on slow networks.
     pub(super) prompt: u64,
-    /// Wait this long before the same question goes over the reliable path too. Lower saves
-    /// suspicion on lossy paths, higher saves needless messages on slow ones.
+    /// Delay before a probe is repeated over the reliable path. A lower value avoids suspicions on lossy paths; a
+    /// higher value avoids needless messages on slow paths.
     pub(super) fallback_after: u64,
-    /// How long a suspect may take to answer before it is believed down. Longer forgives longer
-    /// stalls, and is added to every detection. The core's hold (2 s of silence) comes after it.
+    /// How long a suspect may take to answer before it is marked down. A longer timeout tolerates longer stalls, but
+    /// delays every detection. The core's hold (2 s of silence) comes after it.
     pub(super) suspicion: u64,
     /// The longest suspicion, for members which are known to stall.
     pub(super) suspicion_max: u64,
     /// Interval between gossip messages while there are updates to send.
     pub(super) gossip_period: u64,
-    /// To how many members each time. More is faster, and survives more loss.
+    /// Members that receive each gossip round. More spreads updates faster and survives more loss.
     pub(super) gossip_fanout: usize,
-    /// How many others are asked to probe for us, and get urgent news at once.
+    /// How many members are asked for an indirect probe, and receive urgent updates at once.
     pub(super) indirect_probes: usize,
-    /// How often members that are down, and seeds that are not members, are called. Sets how fast
-    /// two halves find each other after a partition; costs a datagram or two each time, and only
-    /// while there is anyone to call.
+    /// Interval between calls to down members and to seeds that are not members. It sets how fast a partition heals.
+    /// Each round costs a datagram or two, and only while there are addresses to call.
     pub(super) contact_period: u64,
-    /// How often some member is asked for the members it knows: repairs views after lost news.
+    /// Interval between requests for a random member's list, which repair views after lost updates.
     pub(super) exchange_period: u64,
-    /// How long a node's list of members must be quiet before a difference to another's counts,
-    /// and the least time between two lists it sends. Must be well above the time gossip takes;
-    /// longer leaves gaps open for longer.
+    /// How long the member list must be unchanged before a digest mismatch counts, and the minimum interval between two
+    /// lists that a node sends. Must be well above the time that gossip takes; a longer value repairs gaps later.
     pub(super) view_gap: u64,
     /// How long members that are down stay listed. They are called for as long. Longer survives
     /// longer partitions, shorter forgets replaced machines sooner.
     pub(super) forget_after: u64,
     /// Time between the copies of a datagram. Longer escapes longer bursts of loss.
     pub(super) copy_gap: u64,
-    /// A timer this late means that this process (or its host) stood still. Must be above the
-    /// scheduling delay of a busy host and below the shortest stall that could convict somebody.
+    /// A timer this late means that this process (or its host) stalled. Must be above the scheduling delay of a busy
+    /// host and below the shortest stall that could get a member declared down.
     pub(super) stall_after: u64,
     /// How long a stall counts as typical of a node. Longer forgives rare stalls too, at the
     /// price of slower detection of that one node.
@@ -128,9 +126,9 @@ impl Timing {
         }
     }
 
-    /// How long a suspect that says it stalled for `stall` ms lately may take: such a stall, if it
-    /// began just before the failed probe, must not convict it. Half as much again is added, since
-    /// the longest stall so far is seldom the longest there will be.
+    /// The suspicion timeout for a member that reports a recent stall of `stall` ms. Such a stall, starting just before
+    /// the failed probe, must not get it declared down. Half is added, since the longest stall so far is seldom the
+    /// longest to come.
     pub(super) fn suspicion_of(&self, stall: u64) -> u64 {
         if stall == 0 {
             return self.suspicion;
@@ -139,8 +137,8 @@ impl Timing {
         needed.clamp(self.suspicion, self.suspicion_max)
     }
 
-    /// What foca should do in a cluster of `members`. Probe times cannot change while foca runs;
-    /// they need not, because the stretching happens in our own timer queue.
+    /// foca's configuration for a cluster of `members`. Probe times cannot change while foca runs, and need not,
+    /// because this crate's timer queue stretches them.
     pub(super) fn foca_config(&self, members: usize) -> Config {
         Config {
             probe_period: Duration::from_millis(self.probe_period),
@@ -151,7 +149,7 @@ impl Timing {
             remove_down_after: Some(Duration::from_millis(self.forget_after)),
             max_packet_size: at_least_one(MAX_BODY),
             notify_down_members: true,
-            // Done by our own tasks: the one need not look at all members, the other knows the seeds.
+            // This crate's tasks do both: the first without scanning all members, the second including the seeds.
             periodic_announce: None,
             periodic_announce_to_down_members: None,
             periodic_gossip: Some(PeriodicParams {
@@ -167,8 +165,8 @@ pub(super) fn size_class(members: usize) -> u32 {
     members.max(1).ilog2()
 }
 
-/// How often each node repeats a piece of news: SWIM needs a multiple of log(n). Fewer leaves
-/// nodes that never hear of it; more costs bytes for as long as there is news.
+/// How often each node retransmits an update; SWIM needs a multiple of log(n). With fewer, some nodes miss the update;
+/// more costs bandwidth while there are updates.
 fn transmissions(members: usize) -> NonZeroU8 {
     let count = 6 + size_class(members);
     u8::try_from(count)

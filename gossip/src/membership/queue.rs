@@ -21,7 +21,7 @@ pub(super) enum Task {
     },
     /// Notify a suspect again that it is suspected.
     NotifySuspect(WireId),
-    /// Ask a node whether it is who it is said to be.
+    /// Ping a node to verify an identity that was reported second-hand.
     Ask(WireId),
     Probe(Target),
     /// The next step of the probe with this number, if it is still open.
@@ -71,8 +71,8 @@ impl Queue {
         self.tasks.retain(|_, task| keep(task));
     }
 
-    /// This process stood still: everything is due `by` later. Suspicions get at least until
-    /// `fresh(member)`. Returns the suspects.
+    /// Postpones all tasks by `by` after a stall of this process. Suspicions last at least until `fresh(member)`.
+    /// Returns the suspects.
     pub(super) fn delay(&mut self, by: u64, mut fresh: impl FnMut(NodeId) -> u64) -> Vec<WireId> {
         let mut suspects = Vec::new();
         for ((due, order), task) in std::mem::take(&mut self.tasks) {

@@ -1,4 +1,4 @@
-//! From what arrives to foca: what is checked, counted and completed on the way.
+//! Validates, counts and completes incoming messages before foca sees them.
 
 use std::cmp::Ordering;
 
@@ -14,8 +14,8 @@ use super::peers::{QUESTIONS, state_of};
 use super::profile::MAX_MEMBERS;
 
 impl Membership {
-    /// A message by datagram, or over the reliable path when the turn says so. Anything odd is
-    /// dropped: the sender is a member, but may be broken or hostile.
+    /// Handles a message from a datagram or, if the turn says so, from the reliable path. Drops anything irregular: the
+    /// sender is a member, but may be broken or hostile.
     pub(super) fn receive(&mut self, bytes: &[u8], turn: &mut Turn) {
         let Ok((envelope, body)) = Envelope::unwrap(bytes, turn.reliable.is_some()) else {
             return;
@@ -52,7 +52,8 @@ impl Membership {
         if let Some(peer) = self.peers.get(&claimed)
             && src.member.boot < peer.id.member.boot
         {
-            // The remains of an earlier life: no sign of the present one, but it should know.
+            // The sender has an outdated identity. That is no sign of life of the current one, but the sender should
+            // learn of it.
             let present = Member::new(peer.id, peer.incarnation, State::Alive);
             self.inform(&src, present, turn);
             return;
@@ -61,7 +62,7 @@ impl Membership {
             return;
         }
         if dst != mine && packet.header.message != Message::Announce {
-            // It does not know our present identity yet, and foca would stay silent.
+            // The sender does not know this node's current identity yet, and foca would not answer.
             self.see_myself(&dst, turn);
             if !self.left {
                 self.call(src, turn);
@@ -111,9 +112,8 @@ impl Membership {
         }
     }
 
-    /// Whether foca would learn nothing from this packet, and answer it at most with what is known here
-    /// too. It looks every sender up among all members, which in a cluster of thousands that is at rest
-    /// costs more than everything else.
+    /// Whether foca would learn nothing from this packet, and this crate can answer it alone. foca scans all members
+    /// for every sender, which is the largest cost in an idle cluster of thousands.
     fn is_routine(&self, packet: &Packet, turn: &Turn) -> bool {
         let Header {
             src,
@@ -121,7 +121,7 @@ impl Membership {
             ..
         } = packet.header;
         let is_plain = match packet.header.message {
-            // foca adds its news to the answer.
+            // foca piggybacks its pending updates on the answer.
             Message::Ping(_) => self.foca.updates_backlog() == 0,
             Message::Ack(_) | Message::Announce | Message::Feed | Message::Gossip => true,
             Message::PingReq { .. }
@@ -137,8 +137,8 @@ impl Membership {
             && !self.is_new(&src, src_incarnation, MemberState::Alive)
     }
 
-    /// Leaves only news in the packet, and notes whom foca may see differently after it. Most of what
-    /// is gossiped is known, and foca walks all members for each of it.
+    /// Removes known updates from the packet and marks the nodes that the rest may change. Most gossip is already
+    /// known, and foca scans all members for each update.
     fn sift(&self, packet: &mut Packet, turn: &mut Turn) {
         let Header {
             src,
@@ -155,8 +155,8 @@ impl Membership {
         turn.touched.extend(reported);
     }
 
-    /// Takes the questions out of a ping: members that its sender has suspected for long. The answer says what this
-    /// node knows better. A refutation that was missed is so made good without a word to the suspect.
+    /// Removes the queries from a ping, which name members that the sender has long suspected. Returns this node's
+    /// newer state of them for the answer. This repairs a missed refutation without contacting the suspect.
     fn correct(&self, packet: &mut Packet) -> Vec<Member<WireId>> {
         if !matches!(packet.header.message, Message::Ping(_)) {
             return Vec::new();
@@ -181,7 +181,7 @@ impl Membership {
         })
     }
 
-    /// Counts the arrival, and reads what the envelope says.
+    /// Counts the arrival and applies the envelope's fields.
     fn arrive(&mut self, src: &WireId, envelope: &Envelope, turn: &Turn) -> Arrival {
         let Some(peer) = self.peers.get_mut(&src.member.node) else {
             return Arrival::Fresh;
@@ -205,7 +205,7 @@ impl Membership {
         }
     }
 
-    /// An answer to the last ping proves that the way there and back works.
+    /// An answer to the last ping confirms a round trip.
     fn note_answer(&mut self, header: &Header<WireId>, now: u64) {
         let (who, number) = match header.message {
             Message::Ack(number) => (header.src, number),
@@ -230,8 +230,8 @@ impl Membership {
         }
     }
 
-    /// Answers are in time again. What was dropped unread before, here or there, was not lost on the way,
-    /// and needs no copies.
+    /// Resets the loss estimates once answers are timely again. Datagrams that an overloaded node dropped unread were
+    /// not lost in the network, and do not call for copies.
     fn forgive_gaps(&mut self) {
         self.overall.forgive();
         for peer in self.peers.by_node.values_mut() {
@@ -239,8 +239,8 @@ impl Membership {
         }
     }
 
-    /// Somebody else's proof that `node` lives: it answered over an authenticated connection. If
-    /// it is being probed, this is the answer.
+    /// Records external proof that `node` is alive: it answered over an authenticated connection. This also ends open
+    /// probes of it.
     pub(super) fn vouched_for(&mut self, node: NodeId, now: u64) {
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
@@ -252,8 +252,8 @@ impl Membership {
         self.end_probes(|probe| probe.member == id);
     }
 
-    /// Drops what others say about identities of this node, except the present one. foca would
-    /// declare them down, which is wrong for a later life, and needless for an earlier one.
+    /// Drops updates about identities of this node other than the current one. foca would declare them down, which is
+    /// wrong for a later boot epoch and needless for an earlier one.
     fn take_own_updates(&mut self, packet: &mut Packet, turn: &mut Turn) {
         let mine = *self.foca.identity();
         let node = self.me.node;
@@ -277,12 +277,12 @@ impl Membership {
         for other in others {
             self.see_myself(&other, turn);
         }
-        // foca may have taken another identity; the message was for the one before.
+        // foca may have changed its identity, and the message was addressed to the previous one.
         packet.header.dst = *self.foca.identity();
     }
 
-    /// An identity of this node that is not the present one is going around. Anybody can have made
-    /// it up, and of this life nobody knows better.
+    /// Handles gossip about an identity of this node other than the current one. Any member can fabricate it, and this
+    /// node is the authority on its own boot epoch.
     fn see_myself(&mut self, other: &WireId, turn: &mut Turn) {
         match other.member.boot.cmp(&self.me.boot) {
             Ordering::Less | Ordering::Equal => {}
@@ -310,9 +310,8 @@ impl Membership {
         }
     }
 
-    /// Keeps the number of members bounded. False if the sender is one too many. Who speaks for
-    /// itself takes the place of somebody whom this node knows from others only: those can be
-    /// invented without an end.
+    /// Keeps the number of members bounded. Returns false if there is no room for the sender. A sender evicts a member
+    /// that is known only second-hand, since such members can be fabricated without limit.
     fn room_for(&mut self, packet: &mut Packet, turn: &mut Turn) -> bool {
         let known = |id: &WireId| self.peers.get(&id.member.node).is_some();
         let new = packet
@@ -327,8 +326,8 @@ impl Membership {
         known(&packet.header.src) || self.peers.by_node.len() < MAX_MEMBERS || self.evict(turn)
     }
 
-    /// Drops the member that has been known for longest without a word of its own; first of those
-    /// that are gone. The others are not notified: they have to find out for themselves.
+    /// Evicts the oldest member that was never heard from, preferring inactive members. Other nodes are not notified
+    /// and must find out for themselves.
     fn evict(&mut self, turn: &mut Turn) -> bool {
         let unheard = self.peers.by_node.values().filter(|peer| !peer.heard);
         let oldest = unheard.min_by_key(|peer| (peer.is_active(), peer.since));

@@ -1,12 +1,11 @@
-//! Members that come back from "down" although they never stopped.
+//! Members that return from "down" without having stopped.
 //!
-//! In SWIM "down" is final: a member that was only slow has to take another identity, which every
-//! node then verifies with it. In a cluster of a thousand that is a thousand questions to a member
-//! short of time, which is soon taken for down again. So here a higher incarnation refutes "down" as
-//! it refutes a suspicion. A node that hears from a member which is down notifies it by a ping with the
-//! suspicion, the answer brings the member back, and gossip does the rest.
+//! In SWIM "down" is final: a member that was only slow must take a new identity, which every node then verifies with
+//! it. In a cluster of a thousand, that is a thousand pings to an overloaded member, which is soon declared down again.
+//! So here a higher incarnation refutes "down" just as it refutes a suspicion. A node that hears from a down member
+//! sends it a ping with the suspicion, the answer brings the member back, and gossip spreads that.
 //!
-//! Nodes of earlier versions send "turn undead" instead, and expect another identity. foca sees to that.
+//! Nodes of earlier versions send "turn undead" instead and expect a new identity. foca handles that.
 
 use dunlin_state::model::NodeId;
 use foca::{Header, Incarnation, Member, Message, State, Timer};
@@ -18,7 +17,7 @@ use super::machine::{Membership, Turn, note};
 use super::second_hand::ASK_GAP;
 
 impl Membership {
-    /// Whether the sender counts as a member. One that is down has to answer this node first.
+    /// Whether the sender counts as a member. A down member must answer this node first.
     pub(super) fn admit(&mut self, packet: &Packet, turn: &mut Turn) -> bool {
         let Header {
             src,
@@ -29,7 +28,7 @@ impl Membership {
         if is_old || !self.is_down(&src) || self.bring_back(&src, src_incarnation, turn) {
             return true;
         }
-        // This node may be down for the sender too, and one of the two has to begin.
+        // The sender may consider this node down too, and one of the two must go first.
         let mine = *self.foca.identity();
         let about_me = packet.updates.iter().filter(|update| *update.id() == mine);
         note(self.foca.apply_many(about_me.cloned(), true, &mut turn.rt));
@@ -38,7 +37,7 @@ impl Membership {
         false
     }
 
-    /// Brings back the members that have refuted their "down", as the packet says.
+    /// Restores the members that have refuted their "down" according to the packet.
     pub(super) fn take_returns(&mut self, packet: &Packet, turn: &mut Turn) {
         for update in &packet.updates {
             if update.state() == State::Alive && self.is_down(update.id()) {

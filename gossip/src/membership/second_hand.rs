@@ -1,19 +1,18 @@
-//! What somebody says of somebody else.
+//! Second-hand updates: reports by one member about another.
 //!
-//! Every message is signed by the node in whose name it comes; what it reports of others is not. A
-//! member that lies could give an honest one a life that never was, an address of its own, or a
-//! goodbye, and SWIM would believe it, since the greater identity wins. Therefore an identity of a
-//! node that is known counts only from that node itself. From anybody else it is a hint: whoever is
-//! said to live at an address is asked there, and its answer, in its own name, is what counts. Who
-//! has left answers no more, so a goodbye that was missed counts when two members report it; each
-//! honest one has heard it itself or from two others, so a single liar convinces no node. That
-//! somebody is gone makes a suspect of it, who is asked at once and has the time of an answer.
+//! Every message is signed by its sender, but its reports about other nodes are not signed by them. A lying member
+//! could give an honest node a false boot epoch, the liar's own address, or a departure, and SWIM would accept it,
+//! since the greater identity wins. Therefore a new identity of a known node counts only when that node itself sends
+//! it. From any other member it is a hint: this node pings the reported address, and only the signed answer counts. A
+//! node that has left no longer answers, so a missed departure counts once two members report it. Each honest member
+//! heard it first-hand or from two others, so a single liar convinces no node. A report that a member is down only
+//! makes it a suspect, which is pinged at once and given time to answer.
 //!
-//! A node that is not known at all is taken as it is reported, so that a cluster of a thousand need
-//! not introduce every pair; the first message of its own corrects what was wrong.
+//! An unknown node is accepted as reported, so that a cluster of a thousand need not introduce every pair. The node's
+//! first own message corrects any errors.
 //!
-//! The same holds for what is said of this node: a later life of it is believed only when that one
-//! speaks for itself, and it does when it is asked.
+//! The same holds for reports about this node: a later boot epoch is accepted only from that process itself, which
+//! answers when pinged.
 
 use dunlin_state::model::NodeId;
 use foca::{Incarnation, Member, Message, State};
@@ -25,24 +24,24 @@ use super::identity::WireId;
 use super::machine::{Membership, Turn, note};
 use super::queue::Task;
 
-/// How often one node is asked whether hearsay about it is true, ms: more often than a lost question
-/// takes to be noticed, and seldom enough that nobody can make us flood an address.
+/// Minimum interval between verification pings to one node, in ms. It is shorter than the time to notice a lost ping,
+/// and long enough that an attacker cannot make this node flood an address.
 pub(super) const ASK_GAP: u64 = 100;
 
-/// About so many nodes ask a member at once who it is.
+/// About this many nodes verify a member's new identity immediately.
 const AT_ONCE: usize = 64;
-/// Average time between the questions of the others, ms. Shorter learns sooner of a restart in a large cluster, longer
-/// leaves the restarted node more time.
+/// Average interval between the verification pings of the remaining nodes, in ms. A shorter interval spreads a restart
+/// sooner in a large cluster; a longer one puts less load on the restarted node.
 const TURN_MS: u64 = 1;
 
-/// About so many nodes ask a member whether what others say of it is true.
+/// About this many nodes ping a member that is reported down.
 const WITNESSES: usize = 16;
 
-/// How late a datagram may be, ms: what a node sent before its goodbye does not bring it back.
+/// Longest delay of a datagram, in ms. Messages that a node sent before its departure must not bring it back.
 const LATE: u64 = 2_000;
 
 impl Membership {
-    /// Takes out of a message what its sender cannot know for sure, and goes after it.
+    /// Removes unverified second-hand updates from a message and starts verifying them.
     pub(super) fn doubt(&mut self, packet: &mut Packet, turn: &mut Turn) {
         let (speaker, me) = (packet.header.src.member.node, self.me.node);
         let mut doubted = Vec::new();
@@ -66,8 +65,8 @@ impl Membership {
         }
     }
 
-    /// That somebody is gone, each node finds out for itself, and the one concerned may object: what
-    /// others say makes a suspect of it, who gets the time of an answer.
+    /// Downgrades a second-hand "down" to a suspicion. Each node confirms a failure for itself, and the member gets
+    /// time to refute it.
     fn soften(&mut self, packet: &mut Packet, now: u64) {
         let speaker = packet.header.src.member.node;
         for update in &mut packet.updates {
@@ -90,9 +89,9 @@ impl Membership {
         }
     }
 
-    /// Gives a member that is said to be gone one more chance. Some nodes ask it, and give it the time of an answer.
-    /// The others rely on gossip, and keep up the suspicion for as long as it lasted where it ended: questions of a
-    /// whole cluster would keep the member from answering any.
+    /// Gives a member that is reported down one more chance. A few nodes ping it and wait for a round trip. The others
+    /// rely on gossip and wait out the full suspicion timeout, as the reporter did, because pings from the whole
+    /// cluster would keep the member from answering any.
     fn try_again(&mut self, member: WireId, incarnation: Incarnation, now: u64) {
         let timer = foca::Timer::ChangeSuspectToDown {
             member_id: member,
@@ -129,8 +128,8 @@ impl Membership {
         again
     }
 
-    /// Asks a node whether it is who it is said to be. All nodes hear of it at once, so in a large cluster most of them
-    /// wait a little.
+    /// Schedules a ping to verify a reported identity. All nodes get the report at once, so in a large cluster most of
+    /// them add a random delay.
     fn go_after(&mut self, reported: WireId, turn: &mut Turn) {
         let Some(peer) = self.peers.get_mut(&reported.member.node) else {
             return;
@@ -151,7 +150,7 @@ impl Membership {
         self.queue.push(due, Task::Ask(reported));
     }
 
-    /// Asks, unless the node has spoken for itself meanwhile.
+    /// Sends the verification ping, unless the node has confirmed the identity meanwhile.
     pub(super) fn ask_reported(&mut self, reported: &WireId, turn: &mut Turn) {
         let peer = self.peers.get(&reported.member.node);
         let unknown = peer.filter(|peer| !peer.first_hand || reported.supersedes(&peer.id));
@@ -160,8 +159,7 @@ impl Membership {
         }
     }
 
-    /// A message of `src` in its own name has come. What others said of it before, and is not so, is
-    /// forgotten.
+    /// Handles a first-hand message from `src` by discarding second-hand state that contradicts it.
     pub(super) fn meet(&mut self, src: &WireId, turn: &mut Turn) {
         let Some(peer) = self.peers.get(&src.member.node) else {
             return;
@@ -181,7 +179,7 @@ impl Membership {
         self.forget.remove(&rumour.member.node);
     }
 
-    /// Notes that a node has spoken for itself, as whom it is known here.
+    /// Records that a node has sent a message under its known identity.
     pub(super) fn note_first_hand(&mut self, src: &WireId, turn: &mut Turn) {
         let node = src.member.node;
         let known = self.peers.get_mut(&node).filter(|peer| peer.id == *src);
@@ -192,17 +190,17 @@ impl Membership {
         }
     }
 
-    /// Somebody says that there is a later life of this node: if there is, it shall say so itself.
+    /// Pings an alleged later boot epoch of this node, which must confirm the report itself.
     pub(super) fn ask_myself(&mut self, other: &WireId, turn: &mut Turn) {
         let due = self.asked_myself.is_none_or(|at| turn.now >= at + ASK_GAP);
-        // Nobody else can answer where this process listens.
+        // No other process can answer at this process's address.
         if due && !other.left && other.member.address != self.me.address {
             self.asked_myself = Some(turn.now);
             self.ask(other, 0, turn);
         }
     }
 
-    /// An earlier life of this node has spoken: it gets the identity of this one.
+    /// Answers an earlier boot epoch of this node with the current identity.
     pub(super) fn answer_myself(&mut self, earlier: &WireId, turn: &mut Turn) {
         self.send_message(earlier, Message::Gossip, turn);
     }

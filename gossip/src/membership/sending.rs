@@ -1,4 +1,4 @@
-//! From foca's messages to effects: copies, the reliable path, and messages of our own.
+//! Turns foca's and this crate's messages into effects, with copies or over the reliable path.
 
 use std::net::SocketAddr;
 
@@ -13,18 +13,18 @@ use super::peers::Peer;
 use super::queue::Task;
 use super::{Effect, MemberState};
 
-/// Suspects are notified in at least this many copies: much depends on it.
+/// Minimum copies of a notification to a suspect, since a lost one can get it declared down.
 const NOTIFY_COPIES: u8 = 2;
-/// About so many of the members that hear of a suspicion use every way to ask the suspect: all at once would
-/// keep it from answering.
+/// About this many of the members that learn of a suspicion contact the suspect over every path. If all did, the
+/// suspect could not answer.
 const INSISTENT: usize = 4;
 /// As many members as fit in a datagram.
 const MAX_FED: usize = 21;
-/// Goodbyes are sent to at most this many members; gossip does the rest, more slowly, because it
-/// takes two reports.
+/// A departure is announced to at most this many members. Gossip reaches the rest, more slowly, because they need two
+/// reports.
 const GOODBYES: usize = 256;
-/// For how long answers find the way that a member's last datagram has opened through its router, ms: routers
-/// forget it after 30 s at the earliest (RFC 4787 asks for two minutes).
+/// How long the NAT mapping opened by a member's last datagram is used, in ms. Routers drop it after 30 s at the
+/// earliest (RFC 4787 asks for two minutes).
 const SEEN_FOR: u64 = 25_000;
 /// More than one, since no other node repeats a goodbye.
 const GOODBYE_COPIES: u8 = 3;
@@ -50,7 +50,7 @@ impl Membership {
         }
     }
 
-    /// Notifies a suspect of the suspicion by every way there is.
+    /// Notifies a suspect of the suspicion over every path.
     pub(super) fn notify_suspect(&mut self, member: &WireId, turn: &mut Turn) {
         let suspect = self.peers.get(&member.member.node);
         if !suspect.is_some_and(|peer| peer.id == *member && peer.state == MemberState::Suspect) {
@@ -96,7 +96,7 @@ impl Membership {
         }
     }
 
-    /// A ping of the last number, which notifies its receiver if it is suspected, or down.
+    /// Builds a ping with the last probe number. It notifies the receiver if that member is suspect or down.
     pub(super) fn ping(&self, to: &WireId, mut updates: Vec<Member<WireId>>) -> Option<Vec<u8>> {
         let peer = self.peers.get(&to.member.node)?;
         if peer.id == *to && matches!(peer.state, MemberState::Suspect | MemberState::Down) {
@@ -145,8 +145,8 @@ impl Membership {
         }
     }
 
-    /// Goodbye, with an identity that supersedes the present one. Not by foca, whose own way of
-    /// leaving looks like a crash to others, and reaches three of them.
+    /// Announces departure with an identity that supersedes the current one. foca's own way of leaving looks like a
+    /// crash to other members and reaches only three of them.
     pub(super) fn leave(&mut self, turn: &mut Turn) {
         let leaving = self.foca.identity().leaving();
         let active = self.peers.by_node.values().filter(|peer| peer.is_active());
@@ -181,7 +181,7 @@ impl Membership {
     /// Sends a datagram, in as many copies as the path needs.
     pub(super) fn send(&mut self, to: &WireId, body: &[u8], at_least: u8, turn: &mut Turn) {
         let mut envelope = self.envelope(to, turn.now);
-        // Where answers are late, copies make them later.
+        // When answers are already late, copies delay them further.
         let copies = |needed: u8| match self.health.pace.is_slow() {
             true => 1,
             false => needed.max(at_least),
@@ -210,8 +210,8 @@ impl Membership {
         }
     }
 
-    /// Where datagrams reach a member: at its address, but for who speaks from elsewhere. Its router lets
-    /// answers in only there.
+    /// The destination for a member's datagrams: its address, or its observed source address if that differs, since its
+    /// NAT router accepts answers only there.
     fn way_to(&self, to: &WireId, turn: &Turn) -> SocketAddr {
         let speaks = turn.speaker.filter(|speaker| speaker == to);
         if let Some(source) = turn.source.filter(|_| speaks.is_some()) {

@@ -1,4 +1,4 @@
-//! What happens when time has passed.
+//! Runs the tasks of the timer queue.
 
 use foca::{Member, State, Timer};
 
@@ -28,8 +28,8 @@ impl Membership {
         }
     }
 
-    /// The periodic round of gossip; foca sends one if there is news. Without news it rests: it would wake the
-    /// process ten times a second.
+    /// The periodic gossip round, which foca sends if it has updates. Without updates the timer is parked, since it
+    /// would wake the process ten times a second.
     fn gossip(&mut self, timer: Timer<WireId>, turn: &mut Turn) {
         let is_current = matches!(timer, Timer::PeriodicGossip(token) if token == self.token);
         if is_current && self.foca.updates_backlog() == 0 {
@@ -42,8 +42,8 @@ impl Membership {
         }
     }
 
-    /// The suspicion ends. Whoever has answered this node meanwhile is alive, and only does not
-    /// know yet that it should refute: it gets another chance to learn.
+    /// Handles the suspicion timeout. A member that answered this node meanwhile is alive and has not yet learned that
+    /// it must refute, so the suspicion restarts.
     fn convict(&mut self, member: WireId, since: u64, timer: Timer<WireId>, turn: &mut Turn) {
         let node = member.member.node;
         let Some(peer) = self.peers.get_mut(&node) else {

@@ -1,4 +1,4 @@
-//! The parts of the machine, each by itself. `tests/swim` has the whole.
+//! Unit tests of the state machine's parts. `tests/swim` tests the whole.
 
 mod second_hand;
 
@@ -109,7 +109,7 @@ proptest! {
         let mut body = packet.encode().expect("ten updates fit");
         let len = body.len();
         let shorter = &body[..cut.index(len)];
-        // A body without its updates is a whole one.
+        // A body without its updates is still valid.
         if let Ok(read) = Packet::decode(shorter) {
             prop_assert!(read.updates.is_empty() && read.header == packet.header);
         }

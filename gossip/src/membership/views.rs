@@ -1,10 +1,9 @@
 //! Anti-entropy of the member list.
 //!
-//! Gossip repeats each piece of news a few times and then forgets it, so now and then a node
-//! misses one, and foca's lists of twenty random members repair that slowly in a large cluster.
-//! Each datagram therefore carries a digest of the sender's list of active members. When digests
-//! differ although this node's list has been quiet for a while, it sends its whole list over the
-//! reliable path; the receiver compares again and does the same, if it knows better.
+//! Gossip repeats each update a few times and then drops it, so a node sometimes misses one, and foca's lists of twenty
+//! random members repair that slowly in a large cluster. Each datagram therefore carries a digest of the sender's list
+//! of active members. If the digests differ although this node's list has been stable for a while, the node sends its
+//! whole list over the reliable path. The receiver compares again and sends its own list if they still differ.
 
 use dunlin_state::model::NodeId;
 use foca::{Member, Message};
@@ -13,13 +12,12 @@ use super::codec::{MAX_LISTED, Packet};
 use super::identity::WireId;
 use super::machine::{Membership, Turn, note};
 
-/// After so many different digests in a row it is this node that misses something. Were one enough, all
-/// members would send their lists to the one that does.
+/// After this many mismatched digests in a row, this node assumes that its own list is incomplete. If one mismatch were
+/// enough, all members would send their lists to the one outdated node.
 const ODD: u8 = 3;
 
-/// The part of one identity in a digest; the digest of a list is the exclusive-or of all parts.
-/// Not cryptographic (FNV-1a): members have no reason to hide from each other, and one could lie
-/// in simpler ways.
+/// The hash of one identity; a list's digest is the XOR of these. It is not cryptographic (FNV-1a): members have no
+/// reason to hide from each other, and have simpler ways to lie.
 pub(super) fn part(id: &WireId) -> u32 {
     let boot = id.member.boot.to_be_bytes();
     let bump = id.bump.to_be_bytes();
@@ -36,8 +34,7 @@ impl Membership {
         self.peers.digest() ^ part(self.foca.identity())
     }
 
-    /// A member's list has this digest. If it is not ours, and that is no passing difference,
-    /// one of us misses something.
+    /// Compares a member's digest with this node's. A lasting mismatch means that one of the two lists is incomplete.
     pub(super) fn compare(&mut self, src: &WireId, theirs: u32, is_list: bool, turn: &mut Turn) {
         if theirs == self.view() {
             self.odd = 0;
@@ -79,13 +76,13 @@ impl Membership {
         }
     }
 
-    /// Members that are down are passed on for half of the time for which they are remembered:
-    /// passed on later, they would come back to those who have just forgotten them.
+    /// Down members are included in lists for only half of the time that they are remembered. Later, a list would
+    /// reintroduce them to nodes that have just forgotten them.
     fn is_fresh_loss(&self, node: &NodeId, fresh: u64) -> bool {
         self.forget.get(node).is_some_and(|(due, _)| *due > fresh)
     }
 
-    /// A list over the reliable path; foca takes no message as long as that.
+    /// Applies a list from the reliable path, which is too long for foca to accept as a message.
     pub(super) fn take_list(&mut self, packet: &Packet, turn: &mut Turn) {
         let src = packet.header.src;
         let known = self.peers.get(&src.member.node);

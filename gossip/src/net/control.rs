@@ -1,12 +1,11 @@
-//! The control plane: connections between members over libp2p, and what travels on them.
+//! The control plane: libp2p connections between members, and the protocols on them.
 //!
-//! QUIC is dialed first and TCP (noise, yamux) a moment later, both on the port after the
-//! membership port. Each connection passes the [`gate`] before anything sees it. On it travel
-//! one-way [`messages`], [`rpc`] requests and probes, and [`streams`] both ways.
+//! QUIC is dialed first and TCP (noise, yamux) a moment later, both on the port after the membership port. Each
+//! connection passes the [`gate`] before any protocol sees it. It then carries one-way [`messages`], [`rpc`] requests
+//! and probes, and bidirectional [`streams`].
 //!
-//! One [`task`] owns the swarm. Everybody else holds a [`Control`] and reads [`ControlEvent`]s.
-//! Connections are opened on demand; those that [`Control::connect`] has asked for are kept, the
-//! others close after a minute without traffic.
+//! One [`task`] owns the swarm. Other components hold a [`Control`] and read [`ControlEvent`]s. Connections are opened
+//! on demand. Those requested with [`Control::connect`] are kept; the others close after a minute without traffic.
 
 mod admission;
 mod frames;
@@ -46,11 +45,11 @@ pub(super) use self::transport::Listen;
 /// host.
 const COMMANDS: usize = 2_048;
 
-/// Of these, the part that messages leave to commands which nobody repeats.
+/// The part of the command queue that messages may not use, reserved for commands that are not retried.
 const RESERVED: usize = 256;
 
-/// Events waiting for the node. When they are full the swarm stops reading from its connections,
-/// and peers are held up by flow control.
+/// Capacity of the event queue to the node. When it is full, the swarm stops reading from its connections and flow
+/// control slows the peers.
 const EVENTS: usize = 1_024;
 
 pub(super) fn node_of(seed: [u8; 32]) -> NodeId {
@@ -62,9 +61,9 @@ pub(super) fn node_of(seed: [u8; 32]) -> NodeId {
 pub enum ControlEvent {
     /// The first connection with a member is up.
     Connected(NodeId),
-    /// The last connection with it is gone.
+    /// The last connection with a member has closed.
     Disconnected(NodeId),
-    /// [`Control::connect`] or a message found no way to it. Nothing is retried here.
+    /// Dialing the node for [`Control::connect`] or for a message failed. This layer does not retry.
     Unreachable { node: NodeId, reason: String },
     /// A message from a connected member; never empty.
     Message {
@@ -72,7 +71,7 @@ pub enum ControlEvent {
         from: NodeId,
         /// At most [`MAX_MESSAGE`] bytes.
         bytes: Bytes,
-        /// To be dropped once the message was used: its sender has some 60 of them.
+        /// Drop this once the message is processed. Each sender has about 60 such permits.
         place: Place,
     },
     /// A member sent a request; dropping `reply` refuses it.
@@ -90,11 +89,11 @@ pub enum ControlEvent {
         from: NodeId,
         stream: PeerStream,
     },
-    /// mDNS has seen a libp2p node on the local network. Anybody can claim to be one: only a
-    /// connection proves that it is a member.
+    /// mDNS found a libp2p node on the local network. The announcement is unauthenticated; only a connection proves
+    /// membership.
     Discovered {
         node: NodeId,
-        /// Where its control plane listens: the port after the membership port.
+        /// The address of its control plane: the port after the membership port.
         control: SocketAddr,
     },
 }
@@ -169,8 +168,8 @@ enum Command {
     },
 }
 
-/// Everybody's handle on the control plane. Every `address` is a node's *membership* address; the
-/// control plane listens on the next port.
+/// A shared handle to the control plane. Every `address` is a node's *membership* address; the control plane listens on
+/// the next port.
 #[derive(Debug, Clone)]
 pub struct Control {
     commands: mpsc::Sender<Command>,
@@ -178,9 +177,8 @@ pub struct Control {
 }
 
 impl Control {
-    /// Sends a message, connecting first if need be. Never waits and never fails: a message that
-    /// is empty, too large ([`MAX_MESSAGE`]), or finds no connection or no room is dropped and
-    /// counted.
+    /// Sends a message, connecting first if needed. Never blocks or fails: a message is dropped and counted if it is
+    /// empty or too large ([`MAX_MESSAGE`]), or if there is no connection or queue space.
     pub fn send(&self, node: NodeId, address: SocketAddr, bytes: Bytes) {
         if bytes.len() > MAX_MESSAGE {
             self.counters.messages_oversize.add_one();
@@ -195,38 +193,36 @@ impl Control {
         }
     }
 
-    /// Asks for a lasting connection, and dials unless there is one. When it cannot be had or is
-    /// lost, an event says so; dialing again is the caller's business.
+    /// Requests a persistent connection, and dials if there is none. An event reports a failure or loss; the caller
+    /// must redial.
     pub fn connect(&self, node: NodeId, address: SocketAddr) {
         self.command(Command::Connect { node, address });
     }
 
-    /// Wants no lasting connection any more. Connections that this node has dialed close now; what
-    /// the peer has dialed is for the peer to close.
+    /// Cancels the request for a persistent connection. Connections that this node dialed close now; the peer closes
+    /// those that it dialed.
     pub fn disconnect(&self, node: NodeId) {
         self.command(Command::Disconnect(node));
     }
 
-    /// Dials whoever lives at a membership address, of whom no more is known: for who holds a
-    /// ticket, and for who has lost sight of everybody. What comes of it are the events of any
-    /// connection, and those of the gate.
+    /// Dials a membership address without knowing the node there. Used by a node that holds a ticket or has lost
+    /// contact with all members. The results are the usual connection events and the gate's events.
     pub fn knock(&self, address: SocketAddr) {
         self.command(Command::Knock(address));
     }
 
-    /// Closes all connections: this host's address, at which they end, is gone, and each would take
-    /// seconds to notice. Whoever needs one hears of it and asks again.
+    /// Closes all connections after this host has lost their local address, since each would take seconds to time out.
+    /// Callers get the disconnect events and reconnect.
     pub fn renew(&self) {
         self.command(Command::Renew);
     }
 
-    /// Closes all connections with a node, also those that it has dialed. Whether it may come
-    /// again is decided at the gate.
+    /// Closes all connections with a node, including those that it dialed. The gate decides whether it may reconnect.
     pub fn expel(&self, node: NodeId) {
         self.command(Command::Expel(node));
     }
 
-    /// Whether `node` answers within [`PROBE_TIME`], over the connection there is or a new one.
+    /// Whether `node` answers within [`PROBE_TIME`], over an existing or a new connection.
     pub async fn probe(&self, node: NodeId, address: SocketAddr) -> bool {
         let (reply, answer) = oneshot::channel();
         self.command(Command::Probe {
@@ -237,7 +233,7 @@ impl Control {
         matches!(timeout(PROBE_TIME, answer).await, Ok(Ok(true)))
     }
 
-    /// Asks `node` something and waits for the answer, at most `deadline` (and [`MAX_RPC_TIME`]).
+    /// Sends a request to `node` and waits for the answer, at most `deadline` (and [`MAX_RPC_TIME`]).
     pub async fn rpc(
         &self,
         node: NodeId,

@@ -1,7 +1,7 @@
-//! What was dropped or refused, and how often.
+//! Counters of dropped and refused traffic.
 //!
-//! The shell drops rather than waits: for a full queue, a stranger, a forged datagram. Each place
-//! that drops counts here, so that a drop is visible and never a silence.
+//! The network layer drops rather than waits, for example on a full queue, an unknown peer or a forged datagram. Every
+//! drop is counted here, so that none is silent.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -59,7 +59,7 @@ counters! {
     requests_refused,
     /// Commands to the control plane that were dropped because its queue was full.
     commands_dropped,
-    /// Peers that mDNS reported while the node was too busy to hear.
+    /// Peers reported by mDNS that were dropped because the node was too busy.
     discoveries_dropped,
 }
 

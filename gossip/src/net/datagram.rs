@@ -1,7 +1,7 @@
-//! One task that owns the membership socket: seals what goes out, opens what comes in.
+//! The task that owns the membership socket. It seals outgoing datagrams and opens incoming ones.
 //!
-//! Nothing here waits for anybody. A full queue drops the datagram and counts it: SWIM sends the
-//! news again, and a late probe answer is worth nothing.
+//! The task never blocks. A full queue drops the datagram and counts it: SWIM retransmits updates, and a late probe
+//! answer is worthless.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -22,21 +22,19 @@ use super::seal::{OpenError, Opened, Opener, Pairs, Sealer};
 use super::shares::Shares;
 use super::trust::DatagramKeys;
 
-/// Datagrams waiting in each direction. A node of a 1,000-node cluster sees some ten a second; this
-/// is room for a burst of joins, and for all that two members may send at once (`shares.rs`). At
-/// 1,200 bytes each it is little over two megabytes.
+/// Queue capacity in each direction. A node in a 1,000-node cluster sees about ten datagrams a second; this holds a
+/// burst of joins, or the full bursts of two members (`shares.rs`). At 1,200 bytes each, it is just over two megabytes.
 const QUEUE: usize = 2_048;
 
-/// Bytes read of one datagram: one more than the largest that is ours, so that a longer one is seen
-/// to be longer.
+/// Receive buffer size: one byte more than the largest valid datagram, so that oversized ones are detected.
 const READ_BUFFER: usize = super::seal::MAX_SEALED + 1;
 
-/// Reads that fail in a row until the socket counts as broken and the task ends, so that the node
-/// stops with an error rather than spins.
+/// After this many consecutive read errors the socket counts as broken and the task ends, so that the node stops with
+/// an error instead of spinning.
 const MAX_FAILURES: u32 = 10_000;
 
-/// A busy node drops datagrams that have waited this long. Their senders have asked again, and newer
-/// datagrams can still be answered in time.
+/// A busy node drops datagrams that have waited this long. Their senders have retried, and newer datagrams can still be
+/// answered in time.
 const STALE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +57,7 @@ impl Datagram {
 enum Dropped {
     #[error("too many have come from its address or its sender")]
     Limited,
-    /// What a removed member says is worth nothing, however well it is sealed.
+    /// Datagrams from a removed member are rejected even if correctly sealed.
     #[error("its sender has been removed")]
     Removed,
     #[error(transparent)]
@@ -73,8 +71,8 @@ pub struct DatagramSender {
 }
 
 impl DatagramSender {
-    /// Queues `bytes` (plain text, at most [`super::seal::MAX_PLAIN`]) for `to`. Never waits; what
-    /// does not fit is dropped and counted.
+    /// Queues `bytes` (plain text, at most [`super::seal::MAX_PLAIN`]) for `to`. Never blocks; a datagram that does not
+    /// fit is dropped and counted.
     pub fn send(&self, to: SocketAddr, bytes: Bytes) {
         if self.queue.try_send((to, bytes)).is_err() {
             self.counters.datagrams_unsent.add_one();
@@ -84,7 +82,7 @@ impl DatagramSender {
 
 pub(super) struct DatagramTask {
     socket: UdpSocket,
-    /// Whether the socket speaks IPv6, and IPv4 by addresses of IPv6.
+    /// Whether this is an IPv6 socket, which reaches IPv4 through mapped addresses.
     is_v6: bool,
     sealer: Sealer,
     opener: Opener,
@@ -125,12 +123,12 @@ impl DatagramTask {
         (task, sender, received)
     }
 
-    /// Runs until `stop`, or until nobody listens any more. What is already queued when the stop
-    /// comes is still sent: the last datagram is the goodbye.
+    /// Runs until `stop` or until the receiver is dropped. Datagrams already queued are still sent, since the last one
+    /// is the goodbye.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let mut buffer = [0; READ_BUFFER];
         let mut failures = 0;
-        // Until the runtime has seen the socket writable once, it refuses to try.
+        // The runtime refuses to try a send until it has seen the socket writable once.
         let _ = self.socket.writable().await;
         while failures < MAX_FAILURES {
             tokio::select! {
@@ -144,8 +142,7 @@ impl DatagramTask {
                             break;
                         }
                     }
-                    // Mostly an ICMP answer to something that was sent; the peer's silence says
-                    // the same.
+                    // Usually an ICMP error for an earlier datagram. The peer's silence gives the same information.
                     Err(error) => {
                         failures += 1;
                         tracing::debug!(%error, "membership socket");
@@ -184,14 +181,14 @@ impl DatagramTask {
             IpAddr::V4(_) | IpAddr::V6(_) => to,
         };
         let sent = self.socket.try_send_to(&sealed, to);
-        // Linux reports an earlier datagram's ICMP error on the next call, whomever that is for.
+        // Linux reports an earlier datagram's ICMP error on the next call, even for another destination.
         match sent {
             Err(error) if is_icmp(&error) => self.socket.try_send_to(&sealed, to).map(drop),
             other => other.map(drop),
         }
     }
 
-    /// Opens and hands over a datagram. False when nobody listens any more.
+    /// Opens and delivers a datagram. Returns false if the receiver is gone.
     fn receive(&mut self, from: SocketAddr, sealed: &[u8], now: Instant) -> bool {
         let error = match self.open(from, sealed, now) {
             Ok(datagram) => return self.hand_over(datagram),
@@ -205,7 +202,7 @@ impl DatagramTask {
         true
     }
 
-    /// What costs least comes first: a flood shall not cost a signature for each datagram.
+    /// The cheapest checks come first, so that a flood does not cost a signature check per datagram.
     fn open(&mut self, from: SocketAddr, sealed: &[u8], now: Instant) -> Result<Datagram, Dropped> {
         if !self.shares.may_open(from.ip(), now) {
             return Err(Dropped::Limited);

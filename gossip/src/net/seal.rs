@@ -1,31 +1,29 @@
-//! Sealing of membership datagrams: only members can read and write them, and each is bound to
-//! the member that wrote it.
+//! Sealing of membership datagrams: only members can read and write them, and each is bound to the member that wrote
+//! it.
 //!
 //! ```text
 //! version (1) | key id (4) | nonce (24) | ciphertext of: sender (32), proof (64 or 32), text | tag (16)
 //! ```
 //!
-//! The cipher is XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha-03) under a key derived from the
-//! cluster's keyring, so strangers cost one failed tag and learn nothing, not even who is there.
-//! Inside stands the sender's public key with a proof over everything: a member that lies can lie in
-//! its own name only. The nonce is
+//! The cipher is XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha-03) with a key derived from the cluster's keyring, so an
+//! unknown peer costs one failed tag check and learns nothing, not even which node is there. The ciphertext holds the
+//! sender's public key and a proof over everything, so a member can lie only in its own name. The nonce is
 //!
 //! ```text
-//! start of the sender's key (8) | its boot count (8) | number of the datagram in that life (8)
+//! start of the sender's key (8) | its boot count (8) | number of the datagram in that boot epoch (8)
 //! ```
 //!
-//! which never repeats, because boot counts do not, and which shows a replay: each sender's
-//! numbers are taken once, within a window of [`WINDOW`]. The key id lets the current and the
-//! previous key be distinguished while a cluster changes keys.
+//! It never repeats, because boot counts do not, and it reveals replays: each number of a sender is accepted once,
+//! within a window of [`WINDOW`]. The key id distinguishes the current from the previous key during a key rotation.
 //!
-//! The proof is, by the version,
-//! - 2: an ed25519 signature, which anybody can check and costs 25 µs to make and 50 µs to check on
-//!   one old core. So speaks who does not know yet who lives at an address;
-//! - 3: a hash under the key that only sender and receiver share ([`Pairs`]), for 1 µs. A node that
-//!   has much to say, as when many fail together, must not become slow by that.
+//! The proof depends on the version:
+//! - 2: an ed25519 signature, which any member can verify. It costs 25 µs to make and 50 µs to verify on one old core.
+//!   A sender uses it while it does not know which node is at an address.
+//! - 3: a hash under the key that only sender and receiver share ([`Pairs`]), which costs 1 µs. This keeps a node fast
+//!   when it sends a lot, as when many nodes fail together.
 //!
-//! Daemons that only know version 2 go on understanding the others: who knows both says so by
-//! [`KNOWS_PAIRS`] in its numbers, and is answered so.
+//! Daemons that know only version 2 still interoperate: a sender that knows both sets [`KNOWS_PAIRS`] in its numbers,
+//! and only such a sender gets version 3.
 
 mod pairs;
 #[cfg(test)]
@@ -59,7 +57,7 @@ const TAG: usize = 16;
 /// Bytes that sealing adds at most.
 pub const OVERHEAD: usize = HEADER + NONCE + SENDER + SIGNATURE + TAG;
 
-/// In the numbers of all datagrams of a sender that understands version 3.
+/// Flag set in every datagram number of a sender that understands version 3.
 const KNOWS_PAIRS: u64 = 1 << 63;
 
 /// Largest payload of a datagram, in bytes.
@@ -68,8 +66,8 @@ pub const MAX_PLAIN: usize = MAX_SEALED - OVERHEAD;
 /// How far behind a sender's newest datagram an older one may arrive: seconds of its traffic.
 pub const WINDOW: u64 = 128;
 
-/// Senders whose numbers are remembered: several times the design size. Beyond, one is forgotten,
-/// whose last datagrams could then be replayed once.
+/// Most senders with a replay window: several times the design size. Beyond this one is forgotten, and its last
+/// datagrams could be replayed once.
 const MAX_SENDERS: usize = 8_192;
 
 const KEY_ID_CONTEXT: &str = "dunlin 2026 membership datagram key id v2";
@@ -81,8 +79,7 @@ pub enum SealError {
     TooLong(usize),
 }
 
-/// Why a datagram was not opened. It is dropped in silence: an answer would show strangers that
-/// a node listens.
+/// Why a datagram was not opened. It is dropped silently, since an answer would show unknown peers that a node listens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum OpenError {
     #[error("{0} bytes cannot be a sealed membership datagram")]
@@ -109,7 +106,7 @@ pub struct SealKey {
 }
 
 impl PartialEq for SealKey {
-    /// Two keys of one id would be two halves of a collision.
+    /// Compares only ids: two different keys with one id would be a hash collision.
     fn eq(&self, other: &Self) -> bool {
         self.id == other.id
     }
@@ -126,7 +123,7 @@ impl SealKey {
         }
     }
 
-    /// Compares only the key id, which anyone can copy.
+    /// Compares only the key id, which an attacker can copy.
     pub fn is_of(&self, sealed: &[u8]) -> bool {
         sealed.get(1..HEADER) == Some(self.id.as_slice())
     }
@@ -141,7 +138,7 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// For the `boot`-th life of the node with this key; a boot count must never come again.
+    /// A sealer for boot epoch `boot` of the node with this key. A boot count must never be reused.
     pub fn new(me: SecretKey, boot: u64) -> Self {
         Self {
             sender: me.public(),
@@ -151,14 +148,14 @@ impl Sealer {
         }
     }
 
-    /// For whoever gets it.
+    /// Seals with a signature, which any member can verify.
     pub fn seal(&mut self, key: &SealKey, plain: &[u8]) -> Result<Vec<u8>, SealError> {
         self.close(SIGNED, key, plain, |me, header, nonce| {
             me.me.sign(&signed(header, nonce, plain)).0.to_vec()
         })
     }
 
-    /// For the one member with which this node shares that key.
+    /// Seals for the one member that shares `pair` with this node.
     pub(super) fn seal_to(
         &mut self,
         key: &SealKey,
@@ -199,7 +196,7 @@ impl Sealer {
         let text = key
             .cipher
             .encrypt(&XNonce::from(nonce), payload)
-            // The cipher refuses nothing but lengths near 2^38 bytes.
+            // The cipher fails only for lengths near 2^38 bytes.
             .map_err(|_opaque| too_long)?;
         sealed.extend_from_slice(&nonce);
         sealed.extend_from_slice(&text);
@@ -226,7 +223,7 @@ struct Window {
     seen: u128,
 }
 
-/// What was sealed with the cluster's key, and so by some member. By whom, it only says.
+/// A datagram that was sealed with the cluster's key, and so by some member. Its sender is not verified yet.
 pub(super) struct Unsealed<'a> {
     header: &'a [u8],
     nonce: &'a [u8; NONCE],
@@ -243,17 +240,17 @@ enum Proof {
     Hash(blake3::Hash),
 }
 
-/// What a member has sealed.
+/// A datagram with a verified sender.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Opened {
     pub sender: PublicKey,
     pub text: Bytes,
-    /// Whether it understands what is sealed with the key that it shares with the receiver.
+    /// Whether the sender understands datagrams sealed with a pairwise key.
     pub(super) knows_pairs: bool,
 }
 
 impl Opener {
-    /// Opens what the [`Sealer`] of any member made with this key, once, and says who it was.
+    /// Opens a datagram that any member's [`Sealer`] made with this key, and identifies the sender. Rejects replays.
     pub fn open(
         &mut self,
         key: &SealKey,
@@ -264,7 +261,7 @@ impl Opener {
         self.verify(unsealed, pairs)
     }
 
-    /// Decrypts and rejects replays, but leaves out the check of the proof, which may be costly.
+    /// Decrypts and rejects replays, but skips verifying the proof, which may be costly.
     pub(super) fn unseal<'a>(
         &self,
         key: &SealKey,
@@ -317,7 +314,7 @@ impl Opener {
         })
     }
 
-    /// The second part: whether it was sealed by the member in whose name it comes.
+    /// The second step: verifies that the claimed sender sealed the datagram.
     pub(super) fn verify(
         &mut self,
         unsealed: Unsealed<'_>,
@@ -363,7 +360,7 @@ fn at(nonce: &[u8; NONCE], start: usize) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// The window after this number, or `None` when it has come before or is too old to check.
+/// The window after accepting this number, or `None` if the number was seen before or is too old to check.
 fn advance(window: Option<Window>, boot: u64, number: u64) -> Option<Window> {
     let first = Window {
         boot,

@@ -1,15 +1,15 @@
-//! How many membership datagrams are taken of each address and of each member.
+//! Rate limits for membership datagrams, per address and per member.
 //!
-//! Opening one costs 50 µs, nearly all of it for the signature, and all that were opened wait in one
-//! queue: without shares, one member that floods keeps the others from being heard. What is counted
-//! is chosen so that nobody can use up another's share:
+//! Opening a datagram costs 50 µs, nearly all for the signature, and opened datagrams share one queue, so without
+//! limits one flooding member would crowd out the others. The accounting keeps any sender from using up another's
+//! share:
 //!
-//! - an address pays for the signatures that are checked because of it, and so only for what was
-//!   sealed with the cluster's key: strangers can write any address on their datagrams;
-//! - a member pays for what it has signed, not for what comes in its name.
+//! - An address is charged for the signature checks that it causes, and so only for datagrams sealed with the cluster's
+//!   key. Unknown peers can forge any source address.
+//! - A member is charged for datagrams that it signed, not for those that merely claim its name.
 //!
-//! A member that also forges source addresses can make this node deaf to an address. Others are then
-//! asked about who lives there, and the control connection remains.
+//! A member that also forges source addresses can make this node ignore an address. Other members then probe the node
+//! there indirectly, and the control connection still works.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -19,16 +19,14 @@ use dunlin_state::model::RateLimit;
 use dunlin_trust::PublicKey;
 use tokio::time::Instant;
 
-/// Signatures that are checked because of one address: a quarter of a core. Behind it may be many
-/// nodes, by NAT, in one network or on one host; a node hears some ten datagrams a second from all
-/// others together.
+/// Signature checks per address: a quarter of a core. Many nodes may share the limit, behind NAT, in one network or on
+/// one host. A node receives about ten datagrams a second in total.
 pub(super) const ADDRESS: RateLimit = RateLimit {
     per_second: 5_000,
     burst: 5_000,
 };
 
-/// Datagrams of one member. An honest one sends some ten a second to all others together, and a few
-/// hundred when much happens at once.
+/// Datagrams per member. An honest member sends about ten a second in total, and a few hundred in a burst.
 pub(super) const SENDER: RateLimit = RateLimit {
     per_second: 500,
     burst: 1_000,
@@ -54,8 +52,7 @@ impl Shares {
         self.addresses.has_room(&network(from), self.since(now))
     }
 
-    /// Whether to find out if a datagram is of the member in whose name it comes. If so, its address
-    /// pays.
+    /// Whether to verify a datagram's claimed sender. If so, charges the source address.
     pub(super) fn may_verify(&mut self, from: IpAddr, sender: &PublicKey, now: Instant) -> bool {
         let now = self.since(now);
         self.senders.has_room(sender, now) && self.addresses.admit(network(from), now)

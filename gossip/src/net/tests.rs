@@ -1,4 +1,4 @@
-//! Whole shells on the loopback interface.
+//! Tests of the whole network layer on the loopback interface.
 
 mod datagrams;
 mod faults;
@@ -52,7 +52,7 @@ fn start(seed: u8, key: u8) -> Node {
     start_with(seed, key, Listen::Both)
 }
 
-/// Starts a node on a free port whose next is free too.
+/// Starts a node on two consecutive free ports.
 fn start_with(seed: u8, cluster: u8, listen: Listen) -> Node {
     start_as(seed, listen, || gatekeeper(seed, cluster))
 }
@@ -82,7 +82,7 @@ impl Node {
         event.expect("an event in time").expect("a running node")
     }
 
-    /// The next event for which `pick` has something; those before are dropped.
+    /// Waits for the first event that `pick` accepts, and drops earlier events.
     async fn wait<T>(&mut self, pick: impl Fn(ControlEvent) -> Option<T>) -> T {
         loop {
             if let Some(picked) = pick(self.event().await) {
@@ -281,7 +281,7 @@ async fn the_ports_are_free_after_shutdown_and_the_peer_knows() {
 async fn a_control_port_in_use_is_an_error_that_names_it() {
     let a = start(1, 1);
     let taken = SocketAddr::new(a.address.ip(), a.address.port() + 1);
-    // The port before the taken one is `a`'s own, so let go of it and keep a holder of the other.
+    // The port before the taken one is `a`'s own, so release it and occupy only the other.
     let Node { net, address } = a;
     assert!(net.tasks.shutdown().await);
     for hold_tcp in [false, true] {

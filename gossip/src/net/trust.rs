@@ -1,5 +1,5 @@
-//! What the shell's tasks share about trust: the rules of the gate with what they are applied to,
-//! and the keys of membership datagrams that follow from it.
+//! Trust state shared by the network tasks: the gate's rules and their data, and the membership datagram keys derived
+//! from them.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -16,19 +16,19 @@ use tokio::time::Instant;
 
 use super::seal::SealKey;
 
-/// What happened at the gate and waits for the node. More than a few a second come only when a
-/// whole cluster joins at once; what is lost is noticed at the next connection.
+/// Capacity of the queue of gate events for the node. More than a few a second occur only when a whole cluster joins at
+/// once, and the next connection makes up for a lost event.
 const EVENTS: usize = 256;
 
-/// How long datagrams under the keyring before the last are taken: long enough for the new one to
-/// reach every node that can be reached, and short, because a removed node still has the old one.
+/// How long datagrams under the previous keyring are accepted: long enough for the new keyring to reach every reachable
+/// node, but short because a removed node still has the old one.
 const PREVIOUS_LIFETIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub enum TrustEvent {
-    /// This node let a newcomer in: to be recorded in desired state.
+    /// This node admitted a new node. The caller must record it in desired state.
     Admitted { node: NodeId, redeemed: Redeemed },
-    /// This node gave a person a certificate: to be recorded in desired state.
+    /// This node issued a certificate to a person. The caller must record it in desired state.
     Redeemed {
         person: PublicKey,
         invite: PublicKey,
@@ -36,7 +36,7 @@ pub enum TrustEvent {
     },
     /// This node was admitted; the caller must store the welcome on disk.
     Welcomed(Box<Welcome>),
-    /// Another node had a newer keyring: to be kept on disk.
+    /// Another node had a newer keyring. The caller must store it on disk.
     NewKeyring(Box<Keyring>),
     /// Another node refused to admit this node.
     Refused {
@@ -87,7 +87,7 @@ impl Trust {
         (trust, receiver)
     }
 
-    /// Reads or changes the rules; the keys of datagrams follow. Must not wait for anything.
+    /// Reads or changes the rules, then updates the datagram keys. `change` must not block.
     pub fn update<T>(&self, change: impl FnOnce(&mut Gatekeeper) -> T) -> T {
         let mut gatekeeper = self.lock();
         let result = change(&mut gatekeeper);
@@ -112,10 +112,10 @@ impl Trust {
         result
     }
 
-    /// Gives a person who has proven a ticket the role that it stands for, and has that recorded.
+    /// Grants a ticket's role to a person who has proven the ticket, and emits an event to record that.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why the ticket was refused.
     pub fn redeem(
         &self,
         invite: &PublicKey,

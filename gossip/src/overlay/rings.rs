@@ -1,22 +1,20 @@
-//! Which members are neighbours: a union of seeded rings.
+//! Chooses neighbours from a union of seeded rings.
 //!
-//! Every member stands on [`RINGS`] circles, at a place that a hash of its key and of the circle's
-//! number decides. Its neighbours are the ones before and after it on each circle. Both ends of an
-//! edge compute the same, one circle alone already connects everybody, and a handful of random
-//! circles together have a small diameter (Law and Siu, "Distributed construction of random
-//! expander networks", INFOCOM 2003). A member that comes or goes changes two edges per circle and
-//! no others.
+//! Every member has a position on each of [`RINGS`] rings, given by a hash of its key and the ring's number. Its
+//! neighbours are its predecessor and successor on each ring. Both ends of an edge compute the same result, one ring
+//! alone connects all members, and a few random rings together have a small diameter (Law and Siu, "Distributed
+//! construction of random expander networks", INFOCOM 2003). A member that joins or leaves changes only two edges per
+//! ring.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use dunlin_state::model::NodeId;
 
-/// Circles. Two neighbours on each: 12 edges per member when there are many members, less the few
-/// that coincide.
+/// Number of rings. With two neighbours on each, a member of a large cluster has 12 edges, minus the few that coincide.
 pub(super) const RINGS: usize = 6;
 
-/// A place on a circle; the key breaks ties between equal hashes.
+/// A position on a ring; the key breaks ties between equal hashes.
 type Place = (u64, NodeId);
 
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ fn at(mono: u64) -> Now {
     Now { mono, wall: 0 }
 }
 
-/// Overlays on one perfect network with instant connections, but for blocked pairs.
+/// Overlays on a perfect network with instant connections, except between blocked pairs.
 struct TestCluster {
     now: u64,
     overlays: BTreeMap<NodeId, Overlay>,
@@ -215,7 +215,7 @@ fn rings_alone_connect_any_size_and_survive_the_loss_of_a_third() {
             edges.extend(neighbours.iter().map(|other| pair(*id, *other)));
         }
         assert_eq!(components(ids.iter().copied(), edges.iter().copied()), 1);
-        // The same edges, before anyone repairs anything.
+        // The same edges, before any repair.
         let left: BTreeSet<NodeId> = ids.iter().copied().skip(size / 3).collect();
         let edges = edges
             .into_iter()
@@ -262,7 +262,7 @@ fn the_greater_key_dials_when_the_smaller_does_not() {
     );
 }
 
-/// The smaller key may hold a connection that died with an earlier life of this member.
+/// The smaller key may still hold a dead connection from this member's previous boot epoch.
 #[test]
 fn a_node_without_connections_does_not_wait_long() {
     let (low, high) = pair(node(1), node(2));
@@ -341,8 +341,8 @@ fn an_outsider_keeps_its_connection_for_a_while() {
 }
 
 proptest! {
-    /// Whatever order news comes in, the machine stays within bounds, never dials itself or a
-    /// connected peer, and its next timeout is never stuck in the past.
+    /// For any order of events, the state machine stays within bounds, never dials itself or a connected peer, and its
+    /// next timeout is never stuck in the past.
     #[test]
     fn any_order_of_events_is_survived(steps in prop::collection::vec((0..4u8, 0..40usize, 0..3_000u64), 1..200)) {
         let me = node(0);

@@ -1,20 +1,18 @@
 //! Local writes and the disk.
 //!
-//! The document in [`Replication`] never holds a local change that is not on disk. A proposal's
-//! change is prepared without being written into it; the change goes to disk, and only then into the
-//! document, to the peers and to the one who asked. So nothing undurable can leak into a sync step, a
-//! saved document or a snapshot, remote changes need not wait while the disk works, and a refused
-//! write leaves nothing to undo. Only where several proposals wait, which build on each other, they
-//! are made on a copy.
+//! The document in [`Replication`] never holds a local change that is not on disk. A proposal's change is prepared
+//! without modifying the document and written to disk. Only then is it applied, pushed to peers and confirmed to the
+//! proposer. So no undurable change can leak into a sync step, a saved document or a snapshot, remote changes need not
+//! wait for the disk, and a failed write leaves nothing to undo. Only when several proposals wait are they applied to a
+//! copy, since they build on each other.
 //!
-//! The same holds for a peer's document when we have to write into it what it lacks of ours. One
-//! that lacks nothing is used at once and saved later, as the changes of others are.
+//! The same holds for a peer's document when local changes that it lacks must be written into it. A document that lacks
+//! nothing is used at once and saved later, like remote changes.
 //!
-//! One request is with the disk at a time; what comes meanwhile is gathered and goes together
-//! with the next. After a refusal nobody knows what the disk holds, so the next request
-//! replaces everything in one transaction. That makes it safe to use the sequence number of the
-//! refused change again: the refused one has never been sent and is gone from the disk before the
-//! other one is.
+//! One disk request is in flight at a time; work that arrives meanwhile is batched into the next. After a failed write
+//! the disk's contents are unknown, so the next request replaces everything in one transaction. That makes it safe to
+//! reuse the failed change's sequence number: the failed change was never sent, and is gone from the disk before the
+//! new one is sent.
 
 use std::collections::VecDeque;
 
@@ -32,10 +30,10 @@ const MAX_QUEUE: usize = 256;
 /// Limit of proposals in one disk write.
 const MAX_BATCH: usize = 128;
 
-/// Bytes of changes after which a batch is closed; below what is applied at once.
+/// Size in bytes at which a batch is closed. It is below the limit for applying changes at once.
 const MAX_BATCH_BYTES: usize = 2 * 1024 * 1024;
 
-/// Milliseconds between a refusal of the disk and the next try without a proposal.
+/// Milliseconds before a failed write is retried, unless a proposal comes first.
 const RETRY_MS: u64 = 5_000;
 
 /// Changes appended on disk after which the whole document is written instead: loading replays
@@ -62,7 +60,7 @@ enum Content {
         changes: Vec<Bytes>,
         answers: Answers,
     },
-    /// Another document, with our own changes in it; it takes the place of ours.
+    /// A new document, with the local changes carried over, that replaces the current one.
     Successor {
         document: Box<Document>,
         carried: Vec<Bytes>,
@@ -75,7 +73,7 @@ struct Offer {
     from: NodeId,
     id: DocumentId,
     saved: Bytes,
-    /// Whether it has to wait for the disk: it lacks something of ours.
+    /// Whether it must wait for the disk because it lacks local changes.
     waits: bool,
 }
 
@@ -83,15 +81,15 @@ pub(super) struct Disk {
     queue: VecDeque<Proposal>,
     request: Option<Request>,
     next_id: u64,
-    /// Changes of others that are in the document and not yet with the disk; not kept while
-    /// everything is to be written anyway.
+    /// Remote changes that are in the document but not yet submitted to the disk. Empty while a full rewrite is
+    /// pending.
     unsaved: Vec<Bytes>,
     /// Whether the document holds anything that the disk has not been given.
     dirty: bool,
     /// Changes appended since the last full write.
     appended: usize,
-    /// Whether everything has to be written anew. True at the start: a new node has nothing on
-    /// disk, and an old one may have dropped a damaged end.
+    /// Whether a full rewrite is needed. True at startup: a new node has nothing on disk, and an old one may have
+    /// dropped a damaged tail.
     rewrite: bool,
     retry_at: Option<u64>,
     offer: Option<Offer>,
@@ -126,8 +124,8 @@ impl Disk {
         self.retry_at
     }
 
-    /// Whether our document is about to be replaced. What comes for it now is not taken: its
-    /// sender carries it over when it meets the successor.
+    /// Whether the document is about to be replaced. Changes for it are ignored meanwhile; their sender carries them
+    /// over when it gets the successor.
     pub(super) fn is_succeeding(&self) -> bool {
         let what = self.request.as_ref().map(|r| &r.what);
         matches!(what, Some(Content::Successor { .. }))
@@ -191,7 +189,7 @@ impl Replication {
         });
     }
 
-    /// Gives the disk its next request, if it is free and there is one.
+    /// Submits the next request, if there is one and the disk is idle.
     pub(super) fn pump(&mut self, now: Now) {
         let mut successor = self.next_successor(now.mono);
         while self.disk.request.is_none() {
@@ -209,8 +207,8 @@ impl Replication {
         }
     }
 
-    /// Replaces the document if that is due and needs no disk; otherwise returns what has to be
-    /// on disk first. Waits for local changes that are with the disk: they were made on ours.
+    /// Replaces the document if that is due and needs no write; otherwise returns the content to persist first. Waits
+    /// for local changes in flight, since they were made on the current document.
     fn next_successor(&mut self, mono: u64) -> Option<Content> {
         match self.disk.request.as_ref().map(|request| &request.what) {
             Some(Content::Batch { .. } | Content::Successor { .. }) => return None,
@@ -245,8 +243,8 @@ impl Replication {
         self.succeed(document, &[]);
     }
 
-    /// Makes the changes of the waiting proposals. Answers at once those that write nothing when
-    /// nothing before them is waiting for the disk.
+    /// Builds the changes of the waiting proposals. A proposal that changes nothing is answered at once, unless an
+    /// earlier one waits for the disk.
     fn next_batch(&mut self, now: Now) -> Content {
         if self.disk.queue.len() < 2 {
             return self.next_single(now);
@@ -275,8 +273,8 @@ impl Replication {
         Content::Batch { changes, answers }
     }
 
-    /// The same for one that waits alone, as most do: it needs no copy, which costs as much as there
-    /// are services.
+    /// The common case of a single proposal. It avoids copying the document, which costs time in proportion to the
+    /// number of services.
     fn next_single(&mut self, now: Now) -> Content {
         let Some(Proposal {
             id,
@@ -383,8 +381,8 @@ impl Replication {
         }
     }
 
-    /// Our own change does not fit our own document: it is on disk and nowhere else, and the next
-    /// request removes it.
+    /// Handles a local change that the document rejects. The change exists only on disk, and the next request removes
+    /// it.
     fn undo(&mut self, answers: Answers, reason: &str) {
         self.disk.rewrite = true;
         self.disk.dirty = true;

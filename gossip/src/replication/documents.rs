@@ -14,28 +14,28 @@ use super::{Effect, Message, Replication};
 /// Milliseconds between two summaries to one peer outside the regular rounds.
 const SUMMARY_GAP_MS: u64 = 200;
 
-/// Times the gathering of changes takes, after which nothing more is expected to be on its way:
-/// about the hops through a large cluster.
+/// Number of gathering periods after which no more changes are expected to be in flight: about the number of hops
+/// across a large cluster.
 const BUSY_GATHERINGS: u64 = 4;
 
 /// Milliseconds between two whole documents to one peer: it needs time to load and to save one.
 const DOCUMENT_GAP_MS: u64 = 1_000;
 
-/// Milliseconds between two whole documents that are looked at from one peer; loading one takes
-/// up to 0.1 s. Below the gap of an honest sender, whose messages may bunch.
+/// Minimum milliseconds between two whole documents accepted from one peer; loading one takes up to 0.1 s. It is below
+/// an honest sender's gap, since its messages may bunch up.
 const DOCUMENT_TAKE_GAP_MS: u64 = 500;
 
-/// Milliseconds without a step after which an exchange is taken for lost and opened anew.
+/// Milliseconds without a step after which a sync exchange counts as lost and is reopened.
 const SYNC_STALL_MS: u64 = 1_500;
 
-/// Changes that came in a large cluster and wait to be applied together.
+/// Received changes that wait to be applied together, in a large cluster.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     document: Option<DocumentId>,
     pushes: Vec<(NodeId, Vec<Bytes>)>,
     /// When they are applied, in mono milliseconds.
     pub(super) due_at: Option<u64>,
-    /// Until when more is to be expected: a difference from a peer says nothing yet.
+    /// Until this time more changes are expected, so a difference from a peer means nothing yet.
     busy_until: u64,
     /// Whether the previous batch already lacked earlier changes.
     waited: bool,
@@ -91,7 +91,7 @@ impl Replication {
         let inbox = std::mem::take(&mut self.inbox);
         self.inbox.busy_until = inbox.busy_until;
         if inbox.pushes.is_empty() {
-            // Nothing more has come that would have brought it.
+            // No further push arrived that could have filled the gap.
             if let Some(peer) = inbox.first.filter(|_| self.document.waiting() > 0) {
                 self.ask(peer, mono);
                 self.look_again(peer, mono);
@@ -99,7 +99,7 @@ impl Replication {
             return;
         }
         if inbox.document != Some(self.document.id()) || self.disk.is_succeeding() {
-            // Anti-entropy brings what of it is still missing.
+            // Anti-entropy delivers any of these changes that are still missing.
             return;
         }
         let mut all = BTreeSet::new();
@@ -119,13 +119,13 @@ impl Replication {
                 } else if inbox.waited {
                     self.ask(from, mono);
                 }
-                // What is missing most likely comes with the next.
+                // The missing changes most likely arrive with the next batch.
                 self.inbox.waited = !known;
                 if !known {
                     self.look_again(from, mono);
                 }
             }
-            // One of them sent rubbish: each is judged by itself.
+            // One peer sent invalid data, so each push is applied separately.
             Err(_) => {
                 for (from, changes) in inbox.pushes {
                     self.apply(from, &changes, mono);
@@ -134,8 +134,8 @@ impl Replication {
         }
     }
 
-    /// Something is missing that `from` has: if nobody brings it, it is asked for once that one
-    /// expects no more itself.
+    /// Schedules a request for missing changes that `from` has. It is sent if no push delivers them by the time that
+    /// `from` expects no more changes itself.
     fn look_again(&mut self, from: NodeId, mono: u64) {
         let calm = (BUSY_GATHERINGS + 2) * self.gathering().max(1);
         self.inbox.first = Some(from);
@@ -149,7 +149,7 @@ impl Replication {
                 if self.document.waiting() == 0 {
                     new.iter().for_each(|change| self.seen.insert(change));
                 } else {
-                    // Something before them is missing; its sender has it.
+                    // Earlier changes are missing, and the sender has them.
                     self.ask(from, mono);
                 }
             }
@@ -179,7 +179,7 @@ impl Replication {
         }
     }
 
-    /// The smaller of two nodes opens, so that there is one exchange at a time.
+    /// The node with the smaller id opens the exchange, so that there is only one at a time.
     fn open_sync(&mut self, with: NodeId, mono: u64) {
         let Some(peer) = self.peers.get_mut(&with) else {
             return;
@@ -327,7 +327,7 @@ impl Replication {
             self.push_changes(targets, new);
             return;
         }
-        // So much comes from a healed partition, and it comes to several nodes at once.
+        // This many changes come from a healed partition, and reach several nodes at once.
         let others: Vec<NodeId> = self.peers.keys().copied().filter(|p| *p != from).collect();
         for peer in others {
             self.ask(peer, mono);
@@ -345,8 +345,8 @@ impl Replication {
         }
     }
 
-    /// Whether something sent for this document concerns ours. If not, makes sure that whoever is
-    /// behind hears of the greater one.
+    /// Whether a message for `document` applies to the local document. If not, makes sure that the outdated side gets
+    /// the greater document.
     fn is_mine(&mut self, from: NodeId, document: DocumentId, mono: u64) -> bool {
         match self.document.id().cmp(&document) {
             Ordering::Equal => return !self.disk.is_succeeding(),
@@ -357,8 +357,8 @@ impl Replication {
         false
     }
 
-    /// Whether to ask for a greater document: not when it is on its way already. Several peers
-    /// announce it at the same time, and each would send all of it.
+    /// Whether to request a greater document, which is needless if it is already on its way. Several peers announce it
+    /// at the same time, and each would send all of it.
     fn wants(&mut self, document: DocumentId, mono: u64) -> bool {
         let recent = |(asked, at): (DocumentId, u64)| {
             asked >= document && mono < at.saturating_add(DOCUMENT_GAP_MS)
@@ -370,14 +370,13 @@ impl Replication {
         true
     }
 
-    /// Sends a summary out of turn, because the peer is known to have something for us or we for
-    /// it.
+    /// Sends a summary outside the regular rounds, because the two sides are known to differ.
     fn ask(&mut self, peer: NodeId, mono: u64) {
         let Some(known) = self.peers.get_mut(&peer) else {
             return;
         };
         if may_again(&mut known.summary_at, SUMMARY_GAP_MS, mono) {
-            // It is about the document; registers have their own ways.
+            // Compares only the document; registers are repaired separately.
             self.send(peer, self.summary(None, true));
         }
     }

@@ -1,4 +1,4 @@
-//! What goes into the replication machine and what comes out.
+//! Inputs and effects of the replication state machine.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub enum Input {
         author: String,
     },
     Report(Box<NodeReport>),
-    /// Peers may hear what this node reports: see [`super::Replication::withholding_own`].
+    /// Stop withholding this node's register from peers: see [`super::Replication::withholding_own`].
     Release,
     Connected(NodeId),
     Disconnected(NodeId),
@@ -44,11 +44,11 @@ pub enum Input {
     },
     /// Drops the register of a departed node.
     Forget(NodeId),
-    /// This node was heard, in its own name: it is nobody's invention.
+    /// The node sent a first-hand message, so it is not fabricated.
     Heard(NodeId),
-    /// A node was removed from the cluster: forget it and take nothing from it any more.
+    /// A node was removed from the cluster: forget it and ignore its data from now on.
     Expel(NodeId),
-    /// Whom to believe from now on, and in whose name to write.
+    /// Trust rules that replace the current ones.
     Rules(Box<Rules>),
 }
 
@@ -65,7 +65,7 @@ pub enum Effect {
         /// Applied atomically.
         writes: Vec<Write>,
     },
-    /// A proposal is durable here and on its way, or was refused and changed nothing.
+    /// A proposal is durable here and being replicated, or was refused and changed nothing.
     Proposed {
         id: ProposalId,
         /// Whether it changed anything, or why it was refused.
@@ -74,12 +74,12 @@ pub enum Effect {
     /// Desired state has changed; read the new snapshot.
     DesiredChanged,
     ObservedChanged(Vec<NodeId>),
-    /// What this node reported in an earlier life, as a peer remembers it. Only while its own register
-    /// is withheld.
+    /// This node's register from an earlier boot epoch, as a peer remembers it. Emitted only while its own register is
+    /// withheld.
     PreviousRegister(Arc<Register>),
-    /// There is no room any more for what these nodes reported; they have never been heard.
+    /// The registers of these nodes were evicted for lack of space. This node never heard from them first-hand.
     Evicted(Vec<NodeId>),
-    /// Something that an operator should know, such as a peer that sends rubbish.
+    /// A warning for the operator, for example about a peer that sends invalid data.
     Warning(String),
 }
 
@@ -98,7 +98,7 @@ pub enum Message {
         document: dunlin_state::desired::DocumentId,
         changes: Vec<Bytes>,
     },
-    /// Anti-entropy: what the sender has, in a few bytes. Whoever finds a difference acts on it.
+    /// Anti-entropy: a short summary of the sender's state. The side that finds a difference acts on it.
     Summary {
         document: dunlin_state::desired::DocumentId,
         /// Fingerprint of its history: equal ones mean equal documents.
@@ -106,37 +106,35 @@ pub enum Message {
         /// Hash of the versions of all registers; absent in an answer, so that registers are
         /// compared once per exchange.
         table: Option<[u8; 16]>,
-        /// Whether the receiver should answer with a summary of its own when the sender is the
-        /// one who must act.
+        /// Whether the receiver should answer with its own summary if the sender is the side that must act.
         reply: bool,
     },
     /// Anti-entropy of the document: one step of automerge's sync protocol.
     Sync {
         document: dunlin_state::desired::DocumentId,
-        /// The exchange that this step belongs to. The smaller of two nodes opens exchanges and
-        /// numbers them upwards; a step of another one is stale.
+        /// The exchange that this step belongs to. The node with the smaller id opens exchanges and numbers them
+        /// upwards; a step of any other exchange is stale.
         round: u64,
         step: Bytes,
     },
-    /// The whole document, for a peer whose document has another identity.
+    /// The whole document, for a peer that has a document with another identity.
     Document {
         document: dunlin_state::desired::DocumentId,
         saved: Bytes,
     },
-    /// Push: whole registers, or only what has changed in them.
+    /// Push: whole registers or deltas.
     Registers(Vec<Pushed>),
-    /// The sender cannot use a push, because it does not know what that builds on: it knows these
-    /// versions, or nothing, and wants what is newer.
+    /// The sender lacks the base of a pushed delta. It lists the versions that it has, if any, and requests newer ones.
     Want(Vec<(NodeId, Option<Version>)>),
     /// Anti-entropy of registers in a large cluster: a hash for each of 64 groups of nodes, so
     /// that only the groups that differ are compared register by register.
     Buckets(Vec<u64>),
-    /// Anti-entropy of registers: the versions the sender knows; it wants what is newer, and
-    /// `reply` asks for the receiver's digest when that one lacks something.
+    /// Anti-entropy of registers: the sender lists its versions and requests newer ones. `reply` asks for the
+    /// receiver's digest if the receiver lacks something.
     Digest {
         versions: Vec<(NodeId, Version)>,
-        /// The groups of nodes that this is about, one bit for each. Of a node in one of them that
-        /// is not listed, the sender knows nothing.
+        /// Bit mask of the node groups that the digest covers. The sender has no register for an unlisted node in these
+        /// groups.
         buckets: u64,
         /// Whether the receiver should answer with a digest of its own.
         reply: bool,
@@ -144,7 +142,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// Whether it is there to be answered, and harmless to lose.
+    /// Whether the message asks for an answer. Such messages are harmless to lose.
     pub(super) fn asks(&self) -> bool {
         match self {
             Self::Summary { .. }
@@ -156,7 +154,7 @@ impl Message {
         }
     }
 
-    /// Bytes that it takes on the wire, roughly; at least that many where it is large.
+    /// Approximate size on the wire in bytes; not an underestimate for large messages.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Changes { changes, .. } => changes.iter().map(limits::change_weight).sum(),

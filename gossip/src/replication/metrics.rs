@@ -1,6 +1,6 @@
-//! What the machine counts.
+//! Counters of the replication state machine.
 
-/// Totals since the start of this life, and two depths as they are now.
+/// Totals since this process started, and two current queue depths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Metrics {
     pub proposals_accepted: u64,

@@ -1,4 +1,4 @@
-//! What is remembered of each peer.
+//! Per-peer replication state.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +13,19 @@ const WARN_EVERY_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     pub(super) session: Option<Session>,
-    /// Registers that it should get with the next flush, and the version that it is believed to
-    /// know: it gets what has changed since.
+    /// Registers to send with the next flush, each with the version that the peer is believed to have, as the base of a
+    /// delta.
     pub(super) outbox: BTreeMap<NodeId, Option<Version>>,
     /// Mono milliseconds of the last summary sent to it.
     pub(super) summary_at: Option<u64>,
     /// Mono milliseconds of the last whole document sent to it.
     pub(super) document_sent_at: Option<u64>,
-    /// Mono milliseconds of the last whole document looked at from it.
+    /// Mono milliseconds of the last whole document accepted from it for loading.
     pub(super) document_taken_at: Option<u64>,
 }
 
 impl Peer {
-    /// The peer should get a register. Of two beliefs about what it knows the older one counts.
+    /// Queues a register for the peer. Of two assumed base versions, the older counts.
     pub(super) fn owes(&mut self, node: NodeId, known: Option<Version>) {
         let entry = self.outbox.entry(node).or_insert(known);
         *entry = (*entry).min(known);
@@ -41,7 +41,7 @@ pub(super) struct Session {
     pub(super) active_at: u64,
 }
 
-/// Whether something that may happen once in `gap` milliseconds may happen now; if so, notes it.
+/// Rate limit of one event per `gap` milliseconds. Records the event if it is allowed.
 pub(super) fn may_again(last: &mut Option<u64>, gap: u64, mono: u64) -> bool {
     let may = last.is_none_or(|last| mono >= last.saturating_add(gap));
     if may {
@@ -104,7 +104,7 @@ pub(super) struct Warnings {
 }
 
 impl Warnings {
-    /// Whether this topic may be mentioned (again) now; if so, notes it.
+    /// Whether a warning on this topic is allowed now. If so, records it.
     pub(super) fn may_warn(&mut self, topic: Topic, mono: u64) -> bool {
         may_again(self.last.entry(topic).or_default(), WARN_EVERY_MS, mono)
     }

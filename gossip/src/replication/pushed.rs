@@ -8,11 +8,11 @@ use dunlin_state::model::{NodeId, Version};
 use dunlin_state::observed::{BadEnvelope, Envelope, Refused, Register, Seal};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A register on its way to a peer.
+/// A register in transit to a peer.
 ///
-/// On the wire it is the bytes of an [`Envelope`]. Within one process, as in the simulator, the
-/// register itself may travel instead of its changed parts: applying these to what they build on
-/// gives the same register, so the receiver takes it under the same conditions.
+/// On the wire it is the bytes of an [`Envelope`]. Within one process, as in the simulator, the whole register may be
+/// passed instead of a delta. Applying the delta to its base gives the same register, so the receiver accepts it under
+/// the same conditions.
 #[derive(Clone)]
 pub struct Pushed(Form);
 
@@ -21,7 +21,7 @@ enum Form {
     Wire(Bytes),
     Whole {
         register: Arc<Register>,
-        /// The receiver is believed to know what was before this seq.
+        /// The receiver is believed to have everything before this seq.
         base: Option<u64>,
     },
 }

@@ -1,23 +1,23 @@
-//! How much each peer has been given for the asking.
+//! Limits the bytes that each peer can request.
 //!
-//! A question of sixty bytes may have an answer of megabytes: everything that this node knows. Who
-//! has asked for as much as anybody can need is not answered until that much time has passed; what
-//! it lacks by then comes from others, or with a later round of anti-entropy.
+//! A request of sixty bytes may have an answer of megabytes: this node's whole state. A peer that has requested as much
+//! as any node can need gets no answers until its budget refills. It gets missing data from other peers, or in a later
+//! round of anti-entropy.
 
 use std::collections::BTreeMap;
 
 use dunlin_state::model::NodeId;
 
-/// Bytes that a peer may be given at once: the largest document and the fullest table of registers.
+/// Burst size in bytes: the largest document plus the fullest register table.
 const MOST: u64 = 24 * 1024 * 1024;
 
-/// Bytes of them that are forgotten in a second: what is given for ever after.
+/// Refill rate in bytes per second, which is the sustained limit.
 const FORGIVEN_PER_S: u64 = 256 * 1024;
 
-/// Peers that are remembered; who was given least is forgotten first.
+/// Most tracked peers. The peer that has received least is forgotten first.
 const MAX_DEBTORS: usize = 1_024;
 
-/// Beyond the life of a connection: who asks would else only have to connect again.
+/// Outlives connections, since a peer could otherwise reset its limit by reconnecting.
 #[derive(Debug, Default)]
 pub(super) struct RateLimiter {
     known: BTreeMap<NodeId, Debt>,

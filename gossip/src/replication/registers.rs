@@ -14,32 +14,32 @@ use super::{Effect, Message, Replication};
 /// bidding ends in a burst of claims; together they make one register.
 const GATHER_OWN_MS: u64 = 1;
 
-/// Nodes in the cluster for each millisecond that passes between two pushes of this node's own
-/// register. Every register reaches every node, so at most 1,000 of them are on their way in a
-/// second, whatever the size: at 9 nodes a burst is cut every 9 ms, at 300 every 300 ms.
+/// Cluster nodes per millisecond of spacing between pushes of this node's own register. Every register reaches every
+/// node, so this keeps the cluster at no more than 1,000 pushes a second at any size: the spacing is 9 ms at 9 nodes
+/// and 300 ms at 300.
 const NODES_PER_MS_OWN: u64 = 1;
 
-/// Milliseconds between these pushes at most. Those who award slots wait 1.5 s for the claim
-/// (`PENDING_MS`), which includes the way through the cluster.
+/// Maximum spacing of these pushes, in milliseconds. A node that awards a slot waits 1.5 s for the claim
+/// (`PENDING_MS`), including its propagation through the cluster.
 const MAX_SPACING_MS: u64 = 750;
 
 /// Milliseconds for which registers of others are gathered before they are passed on. Each hop
 /// adds it: three hops reach 1,000 nodes.
 const GATHER_MS: u64 = 5;
 
-/// Nodes in the cluster for each further millisecond of that. Fewer, larger messages, and fewer
-/// that say what has come from elsewhere meanwhile.
+/// Cluster nodes per additional millisecond of gathering. This gives fewer, larger messages, and fewer registers that
+/// the peer has meanwhile received elsewhere.
 const NODES_PER_MS: u64 = 10;
 
 /// Upper limit of the gathering time, in milliseconds.
 const MAX_GATHER_MS: u64 = 60;
 
-/// Milliseconds before this node's register is written again after another writer of it was met.
-/// Not at once, because the other one may do the same.
+/// Delay in milliseconds before this node rewrites its register after detecting another writer. It does not rewrite at
+/// once, because the other writer may do the same.
 const REPUBLISH_MS: u64 = 1_000;
 
-/// Milliseconds before a register that could not be used is asked for again. The same push comes
-/// from several peers, and one answer is enough.
+/// Milliseconds before an unusable register is requested again. The same push comes from several peers, and one answer
+/// is enough.
 const WANT_AGAIN_MS: u64 = 250;
 
 /// Registers in the table up to which a digest lists them all; beyond it, groups are compared
@@ -55,12 +55,12 @@ pub(super) struct RegisterTimers {
     pub(super) flush_at: Option<u64>,
     /// When this node rewrites its register after another writer used its identity.
     pub(super) republish_at: Option<u64>,
-    /// Nodes whose registers were requested, with the time of the request.
+    /// Requested registers by node, with the time of the request.
     wanted: BTreeMap<NodeId, u64>,
     relayed: BTreeMap<NodeId, Relayed>,
 }
 
-/// News of another node that is about to be passed on.
+/// An update of another node's register that is about to be forwarded.
 #[derive(Debug)]
 struct Relayed {
     /// The version known here before; most peers have it too.
@@ -84,7 +84,7 @@ impl Replication {
         }
     }
 
-    /// Lets peers know this node's register from now on.
+    /// Stops withholding this node's register from peers.
     pub(super) fn release_own(&mut self, mono: u64) {
         self.registers.withhold_own(false);
         if self.registers.table().version(self.me).is_some() {
@@ -104,7 +104,7 @@ impl Replication {
         self.effects.push(Effect::ObservedChanged(vec![me]));
     }
 
-    /// Our own register goes out soon, and not too soon after the last time.
+    /// Schedules a push of this node's own register, respecting the minimum spacing.
     fn send_own_by(&mut self, mono: u64) {
         let nodes = self.registers.table().len() as u64;
         let spacing = (nodes / NODES_PER_MS_OWN).min(MAX_SPACING_MS);
@@ -163,7 +163,7 @@ impl Replication {
                 Insertion::Refused(reason) => self.note_misbehaviour(from, &reason, mono),
                 Insertion::Mismatch(reason) => {
                     self.note_misbehaviour(from, &reason, mono);
-                    // Perhaps it is what we know that does not fit.
+                    // The local copy may be the one that is wrong.
                     wanted.push((node, None));
                 }
             }
@@ -188,7 +188,7 @@ impl Replication {
         self.warn(Topic::NoRoom, &text, mono);
     }
 
-    /// Requests registers whose delta could not be applied; skips recent requests.
+    /// Requests registers for deltas that could not be applied; skips recent requests.
     fn want(&mut self, from: NodeId, wanted: Vec<(NodeId, Option<Version>)>, mono: u64) {
         if wanted.is_empty() {
             return;
@@ -235,13 +235,13 @@ impl Replication {
             before,
             known_by: Vec::new(),
         });
-        // Of two steps that are passed on together, the first says what others know.
+        // When two updates are forwarded together, peers have the base of the first.
         relayed.before = relayed.before.min(before);
         relayed.known_by.clear();
         relayed.known_by.push(from);
     }
 
-    /// A peer that passes on what is out of date gets what we know.
+    /// Sends the newer register to a peer that forwarded an outdated one.
     fn correct(&mut self, from: NodeId, node: NodeId, theirs: Version, mono: u64) {
         let known = self.registers.table().version(node);
         if known.is_some_and(|known| known > theirs)
@@ -290,8 +290,7 @@ impl Replication {
         }
     }
 
-    /// Passes on what was gathered, all of it to the same peers: whoever gets one gets the others
-    /// with it.
+    /// Forwards all gathered registers to the same peers, so that they travel together.
     fn relay(&mut self) {
         let relayed = std::mem::take(&mut self.timers.relayed);
         if relayed.is_empty() {
@@ -339,8 +338,7 @@ impl Replication {
         }
     }
 
-    /// How long news is gathered in a cluster of this size, in milliseconds; not at all in a small
-    /// one.
+    /// How long updates are gathered at this cluster size, in milliseconds. Zero in a small cluster.
     pub(super) fn gathering(&self) -> u64 {
         let nodes = self.registers.table().len() as u64;
         (nodes / NODES_PER_MS).min(MAX_GATHER_MS)
@@ -359,7 +357,7 @@ impl Replication {
         }
     }
 
-    /// Starts the comparison of registers with a peer whose table is known to differ.
+    /// Starts comparing registers with a peer that is known to have a different table.
     pub(super) fn compare_registers(&mut self, with: NodeId) {
         if self.registers.table().iter().nth(SMALL_TABLE).is_none() {
             self.send_digest(with, ALL_BUCKETS, true);

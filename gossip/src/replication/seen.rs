@@ -1,11 +1,11 @@
-//! Which changes have been seen lately.
+//! Recently seen changes.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-/// Changes remembered. A push reaches everyone within a second or two, so this covers thousands
-/// of changes per second; forgetting one costs decoding it again.
+/// Number of changes to remember. A push reaches all nodes within a second or two, so this covers thousands of changes
+/// per second. Forgetting a change only costs decoding it again.
 const CAPACITY: usize = 8_192;
 
 /// A bounded set of hashes that forgets the oldest.

@@ -14,9 +14,8 @@ pub(super) const BUCKETS: usize = 64;
 
 pub(super) const ALL_BUCKETS: u64 = u64::MAX;
 
-/// Milliseconds for which a forgotten node's old registers are not taken again. Everybody forgets
-/// a node within seconds of each other; a partition that lasts longer brings back a register that
-/// membership then declares gone anew.
+/// Milliseconds for which a forgotten node's old registers are refused. All nodes forget a node within seconds of each
+/// other. A longer partition brings back a register, which membership then declares gone again.
 const FORGOTTEN_MS: u64 = 600_000;
 
 const MAX_FORGOTTEN: usize = 1_024;
@@ -25,20 +24,20 @@ const MAX_FORGOTTEN: usize = 1_024;
 pub(super) enum Insertion {
     /// Holds the version that it replaced, if any.
     Newer(Option<Version>),
-    /// It may be newer, but what it builds on is not known.
+    /// It may be newer, but the base of its delta is missing.
     NeedsBase,
     Known,
     Older,
     Forgotten,
-    /// There are too many registers, or too large ones; whoever passed it on is not to blame.
+    /// There are too many registers, or they are too large. The forwarding peer is not at fault.
     NoRoom(String),
     /// It names this node as its writer and was not stored.
     Mine(Impostor),
-    /// What this node reported before it forgot that, as a peer remembers it.
+    /// This node's register from before it lost its state, as a peer remembers it.
     PreviousRegister(Arc<Register>),
     /// It is malformed, breaks a bound, or was not signed by its node.
     Refused(String),
-    /// It does not fit what it builds on: it was tampered with, or that was.
+    /// The delta does not match its base: one of the two was tampered with.
     Mismatch(String),
 }
 
@@ -55,21 +54,21 @@ pub(super) enum Impostor {
 pub(super) struct Registers {
     me: NodeId,
     own: Version,
-    /// Whether peers hear nothing of this node's register yet: a newer one would take the place of
-    /// the former one that they remember, and that is asked for.
+    /// Whether this node's register is still withheld from peers. A newer register would overwrite the previous one,
+    /// which this node is requesting from them.
     withheld: bool,
     seal: Arc<dyn Seal>,
     table: ObservedTable,
     forgotten: BTreeMap<NodeId, (Version, u64)>,
-    /// Nodes that this one has heard itself. Every member can sign registers of nodes that it makes
-    /// up; those make way for these.
+    /// Nodes heard first-hand. Any member can sign registers for fabricated nodes, and those are evicted in favour of
+    /// these.
     heard: BTreeSet<NodeId>,
-    /// The other nodes with a register, by when the first of it came.
+    /// The other nodes with a register, each with its position in the order of arrival.
     unheard: BTreeMap<NodeId, u64>,
     arrivals: u64,
     /// Nodes that were evicted and have not been reported yet.
     evicted: Vec<NodeId>,
-    /// One hash for each group, as far as they are up to date.
+    /// The cached hash of each group; `None` if it is outdated.
     hashes: [Option<u64>; BUCKETS],
 }
 
@@ -110,7 +109,7 @@ impl Registers {
         }
         let mut version = self.own;
         version.seq = version.seq.saturating_add(1);
-        // After a number that somebody else used, nobody can be expected to know what came before.
+        // After another writer has used a number, peers cannot be expected to have the base of a delta.
         let register = match current.filter(|r| r.version() == self.own) {
             Some(current) => current.next(version.seq, report, &*self.seal)?,
             None => Register::first(self.me, version, report, &*self.seal)?,
@@ -120,7 +119,7 @@ impl Registers {
         Ok(true)
     }
 
-    /// Writes the current report again, under a higher number than anyone has seen.
+    /// Writes the current report again, with a higher number than any peer has seen.
     pub(super) fn republish(&mut self) -> Result<bool, BadRegister> {
         match self.table.get(self.me).map(|r| r.report.clone()) {
             Some(report) => self.report(report),
@@ -138,8 +137,8 @@ impl Registers {
         self.table.merge(register);
     }
 
-    /// Takes what a peer has sent, if it is newer and genuine. The version is looked at first: most
-    /// registers come from several peers.
+    /// Stores a pushed register if it is newer and genuine. The version is checked first, since most registers arrive
+    /// from several peers.
     pub(super) fn take(&mut self, pushed: &Pushed, mono: u64) -> Insertion {
         let (node, version) = match pushed.head() {
             Ok(head) => head,
@@ -177,9 +176,8 @@ impl Registers {
         }
     }
 
-    /// Makes room for a register of another node, or says why there is none. One that shrinks always
-    /// has room, and for nodes that were heard others have to go, the oldest first: an honest node
-    /// does not stay unheard for long.
+    /// Makes room for another node's register, or returns why there is none. A register that shrinks always fits. A
+    /// node heard first-hand evicts unheard nodes, oldest first, since an honest node does not stay unheard for long.
     fn make_room(&mut self, register: &Register) -> Result<(), String> {
         let Some(full) = self.lacks_room(register) else {
             return Ok(());
@@ -222,10 +220,10 @@ impl Registers {
         self.heard.contains(&node) && !self.unheard.is_empty()
     }
 
-    /// A node has spoken for itself: from now on it has room here.
+    /// Records that a node was heard first-hand, which entitles it to room in the table.
     pub(super) fn hear(&mut self, node: NodeId) {
         if self.heard.len() >= MAX_NODES {
-            // Who is not in the table has nothing to lose.
+            // A node without a register loses nothing by being dropped from the set.
             let idle = self
                 .heard
                 .iter()
@@ -249,9 +247,9 @@ impl Registers {
         self.hashes[bucket(node)] = None;
     }
 
-    /// Nobody but us writes our register, so a newer one means that somebody else has our key, or
-    /// that our disk forgot a life. Within one life we can step over it. Who has not our key cannot
-    /// make us do that.
+    /// Only this node writes its register, so a newer one means that another daemon has this node's key, or that the
+    /// disk lost a boot epoch. Within one epoch this node can skip past that version. A peer without the key cannot
+    /// trigger this.
     fn meet_self(&mut self, pushed: &Pushed, theirs: Version) -> Insertion {
         if self.withheld && theirs.boot < self.own.boot {
             return match pushed.open(None, &*self.seal) {
@@ -277,7 +275,7 @@ impl Registers {
         Insertion::Mine(Impostor::SameBoot)
     }
 
-    /// Forgets a node and refuses what is known of it now for a while.
+    /// Forgets a node, and for a while refuses its registers up to the current version.
     pub(super) fn forget(&mut self, node: NodeId, mono: u64) -> bool {
         self.heard.remove(&node);
         self.unheard.remove(&node);
@@ -298,7 +296,7 @@ impl Registers {
     /// One hash for each group of nodes. Only groups in which something has changed are hashed
     /// again.
     pub(super) fn buckets(&mut self) -> [u64; BUCKETS] {
-        // A hasher takes 2 kB: one for each group would be moved about at every question.
+        // A hasher takes 2 kB, so an array of one per group would be costly to move on every call.
         let mut hashers: BTreeMap<usize, blake3::Hasher> = BTreeMap::new();
         if self.hashes.iter().any(Option::is_none) {
             for register in self.table.all_sealed() {
@@ -352,8 +350,7 @@ impl Registers {
         known.map(|r| (r.node(), r.version())).collect()
     }
 
-    /// The registers in these groups that somebody with these versions lacks, as far as it lacks
-    /// them.
+    /// The registers in these groups that a peer with these versions lacks, as deltas where possible.
     pub(super) fn beyond(&self, versions: &BTreeMap<NodeId, Version>, buckets: u64) -> Vec<Pushed> {
         let newer = self.within(buckets).filter_map(|register| {
             let known = versions.get(&register.node()).copied();

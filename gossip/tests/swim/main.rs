@@ -358,7 +358,7 @@ fn halves_that_forgot_each_other_meet_through_their_addresses() {
     assert!(sim.until(10_000, Sim::agreed).is_some());
 }
 
-/// What a node in trouble does must not make more work than there was.
+/// An overloaded node's reaction must not add to the load.
 #[test]
 fn a_cluster_short_of_processors_rests_when_it_has_them_again() {
     for (seed, seconds, times) in [(1, 5, 20), (2, 5, 20), (3, 10, 50)] {
@@ -386,7 +386,7 @@ fn a_cluster_short_of_processors_rests_when_it_has_them_again() {
     }
 }
 
-/// A question from each would keep it from answering, and it would soon be down again.
+/// A ping from every node would keep the member from answering, and it would soon be down again.
 #[test]
 fn a_member_that_was_slow_hears_from_few_of_the_others() {
     let nodes = 300;

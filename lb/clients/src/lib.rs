@@ -1,6 +1,5 @@
-//! The clients of services, as far as proxies and runtimes both deal with them: the runtimes know who connects
-//! ([`Origins`]) and which replicas can answer a client's own address, and the proxies connect accordingly
-//! ([`Transparent`]).
+//! Client handling shared by proxies and runtimes. The runtimes know the origin of a connection ([`Origins`]) and which
+//! replicas can answer a client's own address, and the proxies connect accordingly ([`Transparent`]).
 
 mod origin;
 mod transparent;

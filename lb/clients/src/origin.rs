@@ -1,4 +1,4 @@
-//! Who connects, as far as this node knows: what isolation between networks goes by.
+//! The origin of a connection, as far as this node knows it. Network isolation is based on it.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,14 +17,14 @@ pub struct Peer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     Replica(Arc<Networks>),
-    /// Anybody else: people and programs of this host that are no replicas, or that cannot be
-    /// distinguished from such.
+    /// Any other client: users and programs on this host that are not replicas, or that cannot be distinguished from
+    /// such.
     Other,
 }
 
 impl Origin {
-    /// Whether it may connect to services in these networks. Networks are between services: who
-    /// is none of them is not held back.
+    /// Whether the origin may connect to services in these networks. Networks isolate only services from each other;
+    /// other clients are not restricted.
     pub fn reaches(&self, networks: &Networks) -> bool {
         match self {
             Self::Replica(own) => share_network(own, networks),
@@ -34,8 +34,8 @@ impl Origin {
 }
 
 pub trait Origins: fmt::Debug + Send + Sync {
-    /// What is known at once of a connection to a service in these networks; `None` when
-    /// [`Self::find`] has to be asked.
+    /// The origin of a connection to a service in these networks, if it is known without a lookup. On `None`, call
+    /// [`Self::find`].
     fn known(&self, peer: &Peer, target: &Networks) -> Option<Origin>;
 
     fn find(
@@ -45,7 +45,7 @@ pub trait Origins: fmt::Debug + Send + Sync {
     ) -> Pin<Box<dyn Future<Output = Origin> + Send + '_>>;
 }
 
-/// Asks for the origin only if it is not known at once.
+/// Looks up the origin only if it is not already known.
 pub async fn origin(origins: &dyn Origins, peer: Peer, target: &Arc<Networks>) -> Origin {
     match origins.known(&peer, target) {
         Some(origin) => origin,

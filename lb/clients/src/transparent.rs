@@ -1,9 +1,9 @@
-//! Connections to replicas that come from their clients' own addresses: what a program logs, counts and
-//! bars is the client then, and not this host.
+//! Connections to replicas that keep the client's source address, so that a program logs, counts and blocks the client
+//! and not this host.
 //!
-//! A socket may have an address that is not its host's (`IP_TRANSPARENT`), if the daemon may change the
-//! network. What the replica answers has that address too, and is only brought back to the socket by a route
-//! on this host. The owner of those routes reports here which replicas have one; all others see this host.
+//! A socket may bind a non-local address (`IP_TRANSPARENT`) if the daemon may change the network. The replica answers
+//! to that address, and only a route on this host brings the answer back to the socket. The owner of those routes
+//! reports here which replicas have one; all other replicas see this host's address.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,14 +23,14 @@ mod session;
 use session::Claims;
 pub use session::SessionSocket;
 
-/// How long an answer may take that shows whether the way back is there. It comes from this host.
+/// Timeout for the answer that proves the return route. The answer comes from this host.
 const PROOF: Duration = Duration::from_millis(500);
 
 /// How long a connection waits for a replica that may be found again after a restart of the daemon.
 const ADOPTION: Duration = Duration::from_secs(1);
 
-/// Silence after which the kernel asks whether a client or a replica is still there. With its default of two
-/// hours, those that vanished would hold their places for as long.
+/// Idle time before TCP keep-alive probes to a client or replica. With the kernel's default, vanished peers would hold
+/// their connection permits for two hours.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(120);
 
 /// An address that no client has (RFC 5737).
@@ -39,9 +39,9 @@ const TEST_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 /// Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct Transparent {
-    /// The neighbours of each replica, which it answers directly and not through this host.
+    /// Each replica's subnet, which it answers directly and not through this host.
     replicas: Arc<RwLock<BTreeMap<(Protocol, SocketAddr), Cidr>>>,
-    /// Whether more replicas of the daemon before may follow.
+    /// Whether more replicas of the previous daemon may still be found.
     adopting: Arc<watch::Sender<bool>>,
     sessions: Claims,
     virtual_addresses: VipRange,
@@ -60,13 +60,13 @@ impl Transparent {
         self.virtual_addresses
     }
 
-    /// While containers of an earlier life of the daemon are looked for, connections to them wait: a UDP session
-    /// keeps the address that it begins with.
+    /// While the daemon looks for the containers of its previous run, connections to them wait, because a UDP session
+    /// keeps its initial source address.
     pub fn set_adopting(&self, adopting: bool) {
         self.adopting.send_replace(adopting);
     }
 
-    /// From now on a replica sees its clients, except those in its own subnet.
+    /// From now on the replica sees its clients' addresses, except for clients in its own subnet.
     pub fn allow(&self, protocol: Protocol, replica: SocketAddr, subnet: Cidr) {
         let mut replicas = self
             .replicas
@@ -86,7 +86,7 @@ impl Transparent {
         replicas.retain(|(_, address), _| address.ip() != replica);
     }
 
-    /// Whether what a replica answers by TCP finds its way back: any answer shows it, also a refusal.
+    /// Whether the return route works for TCP. Any answer from the replica proves it, even a refusal.
     pub async fn works(replica: SocketAddr) -> bool {
         match timeout(PROOF, connect_from(TEST_CLIENT, replica)).await {
             Ok(Ok(_connected)) => true,
@@ -95,7 +95,7 @@ impl Transparent {
         }
     }
 
-    /// The address from which a client's connection goes on, if that is not this host's.
+    /// The source address for a client's connection to the replica. `None` means this host's address.
     async fn source(
         &self,
         protocol: Protocol,
@@ -153,7 +153,7 @@ impl Transparent {
     }
 }
 
-/// Whether an address is this host's: a process listens there, and not a container.
+/// Whether an address is this host's, so that a process and not a container listens there.
 fn is_own(address: IpAddr) -> bool {
     std::net::UdpSocket::bind((address, 0)).is_ok()
 }
@@ -173,8 +173,8 @@ async fn connect_from(source: IpAddr, replica: SocketAddr) -> io::Result<TcpStre
     socket.connect(replica).await
 }
 
-/// Lets a socket have an address that is not this host's, and choose its port when it connects, so that one
-/// port does for many replicas.
+/// Lets a socket bind a non-local address, and defers the choice of port until connect, so that one port can serve many
+/// replicas.
 #[allow(unsafe_code)]
 fn allow_foreign(socket: &impl std::os::fd::AsFd) -> io::Result<()> {
     let yes: libc::c_int = 1;
@@ -182,7 +182,7 @@ fn allow_foreign(socket: &impl std::os::fd::AsFd) -> io::Result<()> {
     let fd = socket.as_fd().as_raw_fd();
     for option in [libc::IP_TRANSPARENT, libc::IP_BIND_ADDRESS_NO_PORT] {
         let value = std::ptr::from_ref(&yes).cast();
-        // SAFETY: the kernel reads the number, whose size it gets.
+        // SAFETY: the kernel only reads the integer, and `size` is its size.
         let set = unsafe { libc::setsockopt(fd, libc::SOL_IP, option, value, size) };
         if set != 0 {
             return Err(io::Error::last_os_error());

@@ -1,4 +1,4 @@
-//! Who may connect at all.
+//! Allow and deny lists for source addresses.
 
 use std::net::IpAddr;
 

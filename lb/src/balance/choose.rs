@@ -1,4 +1,4 @@
-//! The policies.
+//! The balancing policies.
 
 use std::net::IpAddr;
 
@@ -17,16 +17,15 @@ impl Balancer {
                 from.get(next.unwrap_or(0)).copied()
             }
             Policy::LeastConnections => {
-                // The search begins anywhere, so that ties do not all go to the first.
+                // The search starts at a random position, so that ties do not all go to the first target.
                 let start = draw(low, from.len());
                 let (before, after) = from.split_at(start.min(from.len()));
                 let around = after.iter().chain(before);
                 around.min_by_key(|t| self.open(t)).copied()
             }
             Policy::RandomOfTwo if from.len() < 2 => from.first().copied(),
-            // Nearly as even as the best of all, and proxies that do not know of each other do not
-            // all rush to the same replica (Mitzenmacher, The Power of Two Choices in Randomized
-            // Load Balancing, 2001).
+            // Nearly as even as picking the best of all, and independent proxies do not all rush to the same replica
+            // (Mitzenmacher, The Power of Two Choices in Randomized Load Balancing, 2001).
             Policy::RandomOfTwo => {
                 let first = draw(low, from.len());
                 let second = (first + 1 + draw(high, from.len() - 1)) % from.len();
@@ -44,8 +43,8 @@ impl Balancer {
         }
     }
 
-    /// Smooth weighted round robin, as nginx does it: each gets credit by its weight, and the one
-    /// with the most pays for all.
+    /// Smooth weighted round robin, as in nginx: each target gains credit by its weight, and the one with the most is
+    /// chosen and loses the total.
     fn choose_by_weight(&mut self, from: &[Target]) -> Option<Target> {
         let mut total = 0;
         let mut best: Option<(i64, Target)> = None;
@@ -58,7 +57,7 @@ impl Balancer {
                 best = Some((state.credit, *target));
             }
         }
-        // Weights of zero mean "only when there is nobody else".
+        // A target with weight zero is used only when there is no other.
         let Some((_, chosen)) = best else {
             return from.first().copied();
         };
@@ -76,7 +75,7 @@ pub fn goes_aside(percent: u8, entropy: u64) -> bool {
     drawn < u128::from(percent)
 }
 
-/// A number for a source address, for policies that go by it.
+/// Hashes a source address, for policies that use it.
 pub fn source_hash(source: IpAddr) -> u64 {
     match source.to_canonical() {
         IpAddr::V4(a) => mix(u64::from(a.to_bits())),

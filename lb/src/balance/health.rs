@@ -1,4 +1,4 @@
-//! Whether a target is offered: ejection and probation.
+//! Passive health of a target: ejection and probation.
 
 /// Milliseconds for which the first failed connect ejects a replica. Membership takes 1 to 2 s to
 /// notice a dead node, so ejection bridges about that time and then the table itself drops it.
@@ -8,8 +8,8 @@ pub const EJECTION: u64 = 1_000;
 /// a replica idle long after it has recovered.
 pub const MAX_EJECTION: u64 = 30_000;
 
-/// Connections in a row that end before the replica said anything, until it is ejected. A client
-/// that hangs up early looks the same, so that one or two prove nothing.
+/// Consecutive connections that may end before the replica sends anything until it is ejected. A client that hangs up
+/// early looks the same, so one or two prove nothing.
 pub const STRIKES: u8 = 5;
 
 /// Judged by the outcome of connections, not by health checks.
@@ -54,8 +54,8 @@ impl Health {
         }
     }
 
-    /// One that is offered before its time, because nobody else is left, is not on trial: any
-    /// number of connections may be given to it at once.
+    /// Starts probation once the ejection has expired. A target chosen earlier, because no other is left, is not on
+    /// probation and may get any number of connections.
     pub(super) fn chosen(&mut self, now: u64) {
         if let Self::Ejected { until, failures } = *self
             && until <= now
@@ -71,8 +71,8 @@ impl Health {
         }
     }
 
-    /// Whether this ejects it. Connections that were under way when another one ejected it say
-    /// nothing new: counted, a burst of them would mean the longest time at once.
+    /// Returns true if this failure ejects the target. Failures of connections that were in flight at the ejection are
+    /// ignored, since a burst of them would reach the longest ejection at once.
     pub(super) fn failed(&mut self, entropy: u64, now: u64) -> bool {
         if let Self::Ejected { until, .. } = *self
             && until > now
@@ -100,7 +100,7 @@ impl Health {
         *strikes >= STRIKES && self.failed(entropy, now)
     }
 
-    /// A connection that ends before its outcome is known has taught nothing: the next may try.
+    /// A trial connection that ends without an outcome proves nothing, so the next connection may try.
     pub(super) fn closed(&mut self) {
         if let Self::Probation { failures } = *self {
             *self = Self::Ejected { until: 0, failures };

@@ -330,7 +330,7 @@ proptest! {
         }
     }
 
-    /// Whoever stays keeps all of its clients but those of the one that went.
+    /// When a target is removed, only its own clients move.
     #[test]
     fn sources_move_only_when_their_target_goes(
         source in any::<u32>(), count in 2..8_u8, gone in 0..8_u8,
@@ -404,7 +404,7 @@ fn a_request_for_a_slot_gets_no_other() {
             };
             assert_eq!(balancer.pick(&again), Pick::NoBackend);
         }
-        // Full is that replica, whatever the others have.
+        // The requested replica is full, even though the others have room.
         balancer.set_rules(Rules {
             max_connections: Some(1),
             ..rules(policy)

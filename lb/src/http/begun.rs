@@ -1,8 +1,8 @@
-//! The two ends of a client's connection that hyper leaves to others.
+//! Handles the start and the end of a client's connection, which hyper does not cover.
 //!
-//! Its beginning must come in time: hyper counts it only once it knows which protocol is spoken. And at its end, a
-//! client may still be sending a request that has been refused. If its connection were closed at once, its system
-//! might throw the answer away unread.
+//! The first bytes need a timeout, because hyper starts its own only once it knows the protocol. At the end, a client
+//! may still be sending a refused request. If the connection closed at once, the client's kernel might discard the
+//! answer unread.
 
 use std::io;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use tokio::time::{Sleep, sleep};
 use super::{Client, HEAD};
 use crate::proxy::with_shared;
 
-/// Bytes that HTTP/2 begins with, and less than any request has.
+/// Length of the HTTP/2 preface, which is shorter than any request.
 const PREFACE: usize = 24;
 
 /// How long a client may go on sending after the last answer. nginx waits for 5 s.
@@ -41,7 +41,7 @@ impl Begun {
         }
     }
 
-    /// Reads what the client still sends, for nothing, until it ends or its time is over.
+    /// Reads and discards the client's remaining data until EOF or the timeout.
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let limit = self.limit.get_or_insert_with(|| Box::pin(sleep(LINGER)));
         with_shared(|shared| {

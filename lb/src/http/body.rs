@@ -1,4 +1,4 @@
-//! The bodies of requests and answers, passed on piece by piece: neither is ever held as a whole.
+//! Request and response bodies. Both are streamed, never buffered whole.
 
 use std::error::Error;
 use std::fmt;
@@ -20,16 +20,16 @@ use super::upstream::{Download, Lent, Sender};
 
 pub(super) type BodyError = Box<dyn Error + Send + Sync>;
 
-/// How long a client may say nothing in the middle of its request: longer than a phone without reception in a
-/// tunnel, and it holds a connection to a replica all that time.
+/// How long a client may pause in the middle of its request. It outlasts a phone's loss of reception in a tunnel, but
+/// the client holds a replica connection meanwhile.
 const SILENCE: Duration = HEAD;
 
-/// Why a client's request has no end.
+/// Why a client's request body was not completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// It stopped sending in the middle.
+    /// The client stopped sending in the middle.
     Silent,
-    /// It sends more than its route allows.
+    /// The body is larger than the route allows.
     TooLarge,
 }
 
@@ -45,7 +45,7 @@ impl fmt::Display for Fault {
 impl Error for Fault {}
 
 impl Fault {
-    /// The one that kept a request from being sent.
+    /// Finds the fault, if any, that kept a request from being sent.
     pub(super) fn of(error: &hyper::Error) -> Option<Self> {
         let mut cause = error.source();
         while let Some(error) = cause {
@@ -71,7 +71,7 @@ pub(super) enum Upload {
     Repeatable(Repeatable),
 }
 
-/// Where a request's body comes from.
+/// The source of a request's body.
 pub(super) enum Source {
     /// HTTP/1 and HTTP/2.
     Tcp(Incoming),
@@ -101,7 +101,7 @@ impl Upload {
         Self::of(Source::Quic(Box::new(body)))
     }
 
-    /// Ends it with an error after so many bytes.
+    /// Makes the body fail after `most` bytes.
     pub(super) fn limit(&mut self, most: u64) {
         if let Self::Stream { left, .. } = self {
             *left = most;
@@ -189,10 +189,10 @@ pub(super) enum Answer {
         lent: Box<Lent<Sender>>,
     },
     Download(Box<Download>),
-    /// Of the node itself.
+    /// A response from the node's own site.
     Site(Box<SiteBody>),
     Gzip(Box<Gzip>),
-    /// Counts as being answered until its end.
+    /// Counts as in flight until the body ends.
     Counted(Box<(Answer, Permits)>),
 }
 

@@ -1,4 +1,4 @@
-//! What each route has answered since the daemon started.
+//! Response counters per route since the daemon started.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,8 +26,7 @@ pub struct RouteTally {
     pub path: String,
     /// Answers by the first digit of their status, from 1xx to 5xx.
     pub statuses: [u64; 5],
-    /// Answers by the time until their head was there, see [`ANSWER_BUCKETS`]; the last holds what took
-    /// longer.
+    /// Histogram of the time to the response head, see [`ANSWER_BUCKETS`]. The last bucket counts slower responses.
     pub times: Vec<u64>,
     /// Total answer time, in microseconds.
     pub time_sum: u64,

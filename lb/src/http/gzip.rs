@@ -1,4 +1,4 @@
-//! Answers made smaller on their way, for clients that take them so.
+//! Compresses responses for clients that accept gzip.
 
 use std::io::Write as _;
 use std::mem::take;
@@ -17,13 +17,13 @@ use hyper::{Response, StatusCode};
 
 use super::body::{Answer, BodyError};
 
-/// Shorter answers do not get smaller by it.
+/// Shorter responses do not shrink.
 const LEAST: u64 = 1_024;
 
-/// A quarter of the time of the best, and a tenth more bytes.
+/// Takes a quarter of the time of the best level, and gives a tenth more bytes.
 const LEVEL: Compression = Compression::new(4);
 
-/// Types that get smaller. Those of pictures, films and archives have been compressed already.
+/// Compressible content types. Images, videos and archives are already compressed.
 const TYPES: [&str; 12] = [
     "application/javascript",
     "application/json",
@@ -47,7 +47,7 @@ pub(super) struct Gzip {
     holds: bool,
 }
 
-/// Whether a client takes gzip.
+/// Whether a client accepts gzip.
 pub(super) fn takes(request: &HeaderMap) -> bool {
     let words = request.get_all(ACCEPT_ENCODING).iter();
     let words = words.filter_map(|value| value.to_str().ok());
@@ -69,7 +69,7 @@ fn is_worth(response: &Response<Answer>) -> bool {
     };
     let kind = text(CONTENT_TYPE).unwrap_or_default();
     let kind = kind.split(';').next().unwrap_or_default().trim();
-    // Events must not wait for others.
+    // Server-sent events must not wait in the encoder's buffer.
     let known = (kind.starts_with("text/") && kind != "text/event-stream") || TYPES.contains(&kind);
     let length = text(CONTENT_LENGTH).and_then(|length| length.parse().ok());
     let length = length.or_else(|| response.body().size_hint().exact());
@@ -89,11 +89,11 @@ pub(super) fn compressed(mut response: Response<Answer>) -> Response<Answer> {
     }
     let headers = response.headers_mut();
     headers.remove(CONTENT_LENGTH);
-    // Ranges are those of the original.
+    // Byte ranges refer to the uncompressed body.
     headers.remove(ACCEPT_RANGES);
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
-    // The same content in other bytes (RFC 9110, 8.8.1).
+    // The same content in different bytes needs a weak ETag (RFC 9110, 8.8.1).
     let tag = headers
         .get(ETAG)
         .filter(|tag| tag.as_bytes().starts_with(b"\""));
@@ -122,7 +122,7 @@ impl Gzip {
             let polled = Pin::new(&mut self.body).poll_frame(cx);
             let written = match polled {
                 Poll::Ready(Some(Ok(frame))) => {
-                    // Trailers of an answer that is no gRPC say nothing that a client needs.
+                    // Drops trailers: outside gRPC, clients do not need them.
                     let data = frame.into_data().unwrap_or_default();
                     self.holds |= !data.is_empty();
                     encoder.write_all(&data).map(|()| take(encoder.get_mut()))
@@ -132,7 +132,7 @@ impl Gzip {
                     .encoder
                     .take()
                     .map_or(Ok(Vec::new()), GzEncoder::finish),
-                // The client gets what there is while the service thinks.
+                // Flushes while the service has no more data, so that the client is not kept waiting.
                 Poll::Pending if take(&mut self.holds) => {
                     encoder.flush().map(|()| take(encoder.get_mut()))
                 }

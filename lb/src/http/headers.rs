@@ -1,4 +1,4 @@
-//! Headers that concern one connection alone, and those that name the client to a service.
+//! Hop-by-hop headers, and the headers that identify the client to a service.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,7 +12,7 @@ use hyper::header::{
 use super::Arrival;
 use super::router::Headers;
 
-/// Headers of one connection (RFC 9110, 7.6.1), and others that no proxy passes on.
+/// Hop-by-hop headers (RFC 9110, 7.6.1), and others that a proxy does not forward.
 static OF_CONNECTION: [HeaderName; 10] = [
     CONNECTION,
     EXPECT,
@@ -30,11 +30,11 @@ static OF_CONNECTION: [HeaderName; 10] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NoHost;
 
-/// The name that a request asks for, in lower case and without a port; and as it was written.
+/// The requested host: in lower case without a port, and as the client wrote it.
 pub(super) fn host<B>(request: &Request<B>) -> Result<(String, HeaderValue), NoHost> {
     let mut named = request.headers().get_all(HOST).iter();
     let (first, second) = (named.next(), named.next());
-    // What the request line says goes before the header (RFC 9112, 3.2.2).
+    // The request target's authority overrides the header (RFC 9112, 3.2.2).
     let written = match (request.uri().authority(), first, second) {
         (_, _, Some(_)) | (None, None, None) => return Err(NoHost),
         (Some(authority), _, None) => {
@@ -73,10 +73,10 @@ pub(super) fn strip(headers: &mut HeaderMap) {
         let words = headers.get_all(CONNECTION).iter();
         let words = words.filter_map(|value| value.to_str().ok());
         let words = words.flat_map(|value| value.split(',')).map(str::trim);
-        // Most say only this, and the headers that these mean go anyway.
+        // These are the usual values, and the headers that they name are removed anyway.
         let named = words.filter(|word| !matches!(*word, "keep-alive" | "close" | "Keep-Alive"));
         let named = named.filter_map(|name| name.parse().ok());
-        // Nobody may have the ones removed that this door sets.
+        // A peer must not be able to remove the headers that this proxy sets.
         let named: Vec<HeaderName> = named
             .filter(|name| *name != HOST && *name != CONTENT_LENGTH)
             .collect();
@@ -84,15 +84,15 @@ pub(super) fn strip(headers: &mut HeaderMap) {
             headers.remove(name);
         }
     }
-    // A look at each is quicker than to ask for all of them by their hashes.
+    // Scanning the headers is faster than a hash lookup for each name.
     while let Some(name) = headers.keys().find(|name| OF_CONNECTION.contains(name)) {
         let name = name.clone();
         headers.remove(name);
     }
 }
 
-/// One header of several: browsers send each cookie by itself over HTTP/2 and 3, and servers of HTTP/1 may know but the
-/// first (RFC 9113, 8.2.3).
+/// Joins cookie headers into one. Browsers send each cookie separately over HTTP/2 and 3, and HTTP/1 servers may read
+/// only the first (RFC 9113, 8.2.3).
 pub(super) fn join_cookies(headers: &mut HeaderMap) {
     let mut all = headers.get_all(COOKIE).iter();
     if all.next().is_none() || all.next().is_none() {
@@ -105,7 +105,7 @@ pub(super) fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Whether a header names the client, in whatever spelling: many programs read `X_Forwarded_For` as the same one.
+/// Whether a header identifies the client, in any spelling: many programs treat `X_Forwarded_For` as `X-Forwarded-For`.
 pub(super) fn is_client_header(name: &HeaderName) -> bool {
     let text = name.as_str();
     text.starts_with("x-forwarded")
@@ -116,8 +116,7 @@ pub(super) fn is_client_header(name: &HeaderName) -> bool {
         }
 }
 
-/// Sets the headers that name the client and its protocol to a service. What a client says of that itself is not
-/// passed on.
+/// Sets the headers that report the client and its protocol to a service. Drops any such headers that the client sent.
 pub(super) fn set_client(headers: &mut HeaderMap, arrival: Arrival) {
     while let Some(name) = headers.keys().find(|name| is_client_header(name)) {
         let name = name.clone();
@@ -130,7 +129,7 @@ pub(super) fn set_client(headers: &mut HeaderMap, arrival: Arrival) {
     let scheme = if arrival.secure { "https" } else { "http" };
     headers.insert("x-forwarded-proto", HeaderValue::from_static(scheme));
     let host = headers.get(HOST).cloned();
-    // The port that the client has asked for. A router may have mapped it to another one of this host.
+    // The port that the client requested. A router may have mapped it to another port on this host.
     let named = host.as_ref().and_then(|host| host.to_str().ok());
     let named = named.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
     let port = match (named, arrival.secure) {
@@ -144,8 +143,8 @@ pub(super) fn set_client(headers: &mut HeaderMap, arrival: Arrival) {
     }
 }
 
-/// Who asks where a proxy in front of this host says it. Only those are believed that the host's owner has named:
-/// each adds its client at the end, so that the last address that is none of theirs is the one that they saw.
+/// The real client, as reported by an upstream proxy. Only proxies that the operator configured are trusted. Each
+/// appends its client's address, so the last untrusted address is the client.
 pub(super) fn behind_proxy(headers: &HeaderMap, arrival: Arrival, trusted: &[Cidr]) -> Arrival {
     let is_proxy = |ip: IpAddr| trusted.iter().any(|network| network.contains(ip));
     if trusted.is_empty() || !is_proxy(arrival.from.ip()) {

@@ -1,4 +1,4 @@
-//! Requests of the door itself to services of the cluster: who may come in, and pages for errors.
+//! The HTTP proxy's own requests to services in the cluster, for authorization and error pages.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::{HttpProxy, headers, say};
 use crate::proxy::{Pool, PortKey};
 
 impl HttpProxy {
-    /// Asks a service at an address that a route names.
+    /// Sends a request to a service at an address that a route names.
     pub(super) async fn ask_service(
         self: &Arc<Self>,
         address: &str,
@@ -56,8 +56,8 @@ impl HttpProxy {
         Ok(response)
     }
 
-    /// The replicas of a service by one of its names, and whether they want TLS. A service of another namespace
-    /// must share a network, as if the service itself asked; or have a host here, where this client may ask it too.
+    /// Finds a service's replicas by one of its names, and whether they need TLS. A service in another namespace must
+    /// share a network with the route's service, or have a host on this proxy that this client may reach too.
     fn service_at(
         &self,
         address: &HttpAddress<'_>,

@@ -1,4 +1,4 @@
-//! Names and passwords, checked against lines of `htpasswd`.
+//! Checks user names and passwords against `htpasswd` lines.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,19 +14,19 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-/// How long a password that was right is not checked again: bcrypt takes a tenth of a second by design, and
-/// a browser sends it with each picture of a page.
+/// How long a correct password is cached. bcrypt takes a tenth of a second by design, and a browser sends the password
+/// with every image of a page.
 const REMEMBERED: Duration = Duration::from_secs(300);
 
 /// Limit of remembered correct passwords, stored as keyed hashes.
 const MAX_REMEMBERED: usize = 10_000;
 
-/// Passwords that are checked at a time. Unknown clients may send as many wrong ones as they like, and must not get
-/// all of the processor for it.
+/// Most concurrent password checks. Unknown clients can send any number of wrong passwords and must not get the whole
+/// CPU.
 const CHECKS: usize = 2;
 
-/// Passwords of one route that may wait for that, and of one client among them. A browser asks for all pictures of a
-/// page at once, but with the same password, which counts once.
+/// Most pending password checks per route, and per client among them. A browser requests all images of a page at once,
+/// but with the same password, which counts once.
 const WAITING: usize = 16;
 const OF_CLIENT: usize = 4;
 
@@ -34,15 +34,15 @@ const OF_CLIENT: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Busy;
 
-/// A check that is under way or waits for its turn. It is gone when no request wants its result any more.
+/// A running or queued check. It is dropped when no request needs its result.
 type Check = Weak<OnceCell<bool>>;
 
-/// The passwords of a route that are being checked, and from which clients they are.
+/// A route's pending password checks, each with its client.
 #[derive(Debug, Default)]
 pub(super) struct Queue(Mutex<BTreeMap<[u8; 32], (IpAddr, Check)>>);
 
 impl Queue {
-    /// The check of a password, which all requests share that bring the same one.
+    /// Returns the check for a password. Requests with the same password share one check.
     fn join(&self, proof: [u8; 32], client: IpAddr) -> Result<Arc<OnceCell<bool>>, Busy> {
         let client = network(client);
         let mut checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -84,7 +84,7 @@ impl Default for Passwords {
 }
 
 impl Passwords {
-    /// The name of the user, if this value of the header `Authorization` is one of theirs.
+    /// The user's name, if the `Authorization` header holds valid credentials of one of `users`.
     pub(super) async fn user(
         &self,
         (users, queue): (&[String], &Queue),
@@ -111,7 +111,7 @@ impl Passwords {
             return false;
         };
         let checked = spawn_blocking(move || {
-            // It goes on when its client has gone, and has its turn until then.
+            // The check continues if its client disconnects, so it holds its permit until it ends.
             let _turn = turn;
             let (_, password) = given.split_once(':').unwrap_or_default();
             is_right(password, &hash)
@@ -143,7 +143,7 @@ impl Passwords {
     }
 }
 
-/// A name with its password as the header gives them, the name alone, and the hash that the password should have.
+/// Returns `name:password` from the header, the name alone, and that user's stored hash.
 fn claimed(users: &[String], header: &[u8]) -> Option<(String, String, String)> {
     let text = header.strip_prefix(b"Basic ")?;
     let given = String::from_utf8(BASE64.decode(text).ok()?).ok()?;
@@ -257,7 +257,7 @@ mod tests {
             assert_eq!(user(&users, &basic(wrong)).await, None, "{wrong}");
         }
         assert_eq!(user(&users, b"Bearer x").await, None);
-        // Another password for the same name: what was right is so no longer.
+        // After a password change, the cached password is no longer accepted.
         let changed = [format!("ada:{}", bcrypt::hash("new", 4).unwrap())];
         assert_eq!(user(&changed, &basic("ada:test")).await, None);
     }

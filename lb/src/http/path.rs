@@ -1,9 +1,9 @@
-//! The paths that a request's path may stand for.
+//! Normalizes request paths, which backends interpret in different ways.
 //!
-//! Programs read one path in several ways: most resolve dots, many merge slashes, and some decode `%2f`, read `\` as
-//! `/` or cut off what follows a `;`. A rule has to hold for all of them. So a path is compared in its normal form
-//! and in its loosest one. In the first, equal paths are spelled equally. The second is what remains of any reading
-//! when all others are applied to it, so that a path that some program takes for `/admin` begins with that here.
+//! Most programs resolve dot segments, many merge slashes, and some decode `%2f`, read `\` as `/` or cut off everything
+//! after a `;`. A rule must hold for all of them, so a path is compared in its normal form and in its loosest form. In
+//! the normal form, equivalent paths have the same spelling. The loosest form applies all of these interpretations, so
+//! a path that any program takes for `/admin` starts with `/admin` in that form.
 
 use std::borrow::Cow;
 
@@ -18,7 +18,7 @@ pub(super) fn is_plain(path: &str) -> bool {
         })
 }
 
-/// A request's path in its normal form, and whether that took dots out of it.
+/// A request path in normal form, and whether dot segments were removed.
 pub(super) fn normal(path: &str) -> (Cow<'_, str>, bool) {
     if is_plain(path) || !path.is_empty() && !path.starts_with('/') {
         return (Cow::Borrowed(path), false);
@@ -39,19 +39,18 @@ pub(super) fn normal(path: &str) -> (Cow<'_, str>, bool) {
     (Cow::Owned(format!("/{}{end}", kept.join("/"))), has_dots)
 }
 
-/// A path of a rule as it begins the normal form of those that it is for. Dots stay, since `/.` may stand for
-/// `/.git`.
+/// A rule's path as a prefix for paths in normal form. Dots are kept, since `/.` may be meant to match `/.git`.
 pub(super) fn of_rule(path: &str) -> String {
     merged(spelled(path).into_owned())
 }
 
-/// A path of a rule as it begins the loosest form of those that it is for.
+/// A rule's path as a prefix for paths in loosest form.
 pub(super) fn of_rule_loosely(path: &str) -> String {
     merged(path.split('/').map(decoded).collect::<Vec<_>>().join("/"))
 }
 
-/// A path in its loosest form. `None` if no rule can say what it is for: it leads to a folder above in some readings,
-/// ends early, or loses a part with what follows a `;`.
+/// A path in loosest form. `None` if it is too ambiguous for any rule: some programs would resolve it to a parent
+/// folder, truncate it, or lose a segment after a `;`.
 pub(super) fn loosest(path: &str) -> Option<String> {
     let mut parts = Vec::new();
     for part in path.split('/') {
@@ -102,7 +101,7 @@ fn encoded(text: &[u8]) -> Option<u8> {
     }
 }
 
-/// Encodes what has to be, in capitals, and nothing else (RFC 3986, 6.2.2).
+/// Percent-encodes exactly the bytes that need it, with upper-case digits (RFC 3986, 6.2.2).
 fn spelled(path: &str) -> Cow<'_, str> {
     if path.bytes().all(is_path_byte) {
         return Cow::Borrowed(path);
@@ -122,7 +121,7 @@ fn spelled(path: &str) -> Cow<'_, str> {
     Cow::Owned(spelled)
 }
 
-/// Decodes a part of a path as often as there is something to decode.
+/// Percent-decodes a path segment repeatedly until nothing is left to decode.
 fn decoded(part: &str) -> String {
     let mut decoded = Vec::with_capacity(part.len());
     for byte in part.bytes() {

@@ -1,4 +1,4 @@
-//! Requests that are kept while they are sent, to be sent again if a replica is lost with them.
+//! Buffers requests while they are sent, so that they can be retried if the replica fails.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,10 +11,10 @@ use hyper::{Method, Request};
 
 use super::body::{BodyError, Upload};
 
-/// Bytes of a body that are kept: forms and documents. Larger ones are sent once.
+/// Most body bytes to buffer, enough for forms and documents. Larger requests are not retried.
 const MOST: usize = 64 * 1024;
 
-/// Whether it does no harm to send such a request twice (RFC 9110, 9.2.2).
+/// Whether the method is idempotent (RFC 9110, 9.2.2).
 pub(super) fn is_harmless(method: &Method) -> bool {
     let safe = [Method::GET, Method::HEAD, Method::OPTIONS, Method::TRACE];
     safe.contains(method) || [Method::PUT, Method::DELETE].contains(method)
@@ -26,17 +26,17 @@ pub(super) struct Replay {
 }
 
 struct Kept {
-    /// What has not been read yet.
+    /// The unread part of the body.
     rest: Upload,
     read: Vec<Bytes>,
     bytes: usize,
-    /// Whether `read` has all from the beginning.
+    /// Whether `read` holds everything from the start of the body.
     whole: bool,
-    /// Counts the times that it is sent: a connection that is given up must read no more of it.
+    /// Number of the current attempt. An abandoned attempt must not read any more of the body.
     turn: u32,
 }
 
-/// The body of a request that is kept.
+/// The body of a buffered request.
 pub(super) struct Repeatable {
     kept: Arc<Mutex<Kept>>,
     turn: u32,
@@ -59,7 +59,7 @@ impl Replay {
         }
     }
 
-    /// The request from its beginning, unless it was too long to be kept.
+    /// The request from its start, or `None` if it was too long to buffer.
     pub(super) fn request(&self) -> Option<Request<Upload>> {
         let mut kept = lock(&self.kept);
         kept.turn += 1;

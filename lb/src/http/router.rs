@@ -1,4 +1,4 @@
-//! Which service gets a request. Pure: made of the route table alone.
+//! Chooses the service for a request. Pure: built from the route table alone.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use crate::proxy::PortKey;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Asked<'a> {
-    /// The name that is asked for, in lower case and without a port.
+    /// The requested host, in lower case and without a port.
     pub host: &'a str,
     /// The path as received, still percent-encoded.
     pub path: &'a str,
@@ -33,7 +33,7 @@ pub struct Entry {
     /// Its port; `None` when it has no TCP port yet.
     pub port: Option<PortKey>,
     pub route: HttpRoute,
-    /// Whether this release knows all that it says. Otherwise it is not served.
+    /// Whether this release understands the whole route. If not, the route is not served.
     pub known: bool,
     /// Index of the route's counters.
     pub number: usize,
@@ -42,22 +42,22 @@ pub struct Entry {
     patterns: HttpPatterns,
 }
 
-/// What a request must be.
+/// The conditions that a request must meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rule {
-    /// What its path begins with.
+    /// The required path prefix.
     path: String,
     when: Vec<HttpCondition>,
 }
 
-/// The route of a request, and the path that its service gets in the place of the one that was sent.
+/// A request's route, and the path that the service gets in place of the original.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Found<'r> {
     pub entry: &'r Arc<Entry>,
     pub path: Option<String>,
 }
 
-/// Some programs would read this path as one that other rules are for.
+/// Some programs would interpret this path as one that other rules cover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AmbiguousPath;
 
@@ -75,10 +75,10 @@ struct Host {
 }
 
 impl Router {
-    /// The routes of a table.
+    /// Builds the routes of a table.
     ///
-    /// A change that gave one host to two namespaces is refused. Two sides of a partition may take one
-    /// each; then the first namespace in the alphabet has it on all nodes.
+    /// A change that gives one host to two namespaces is refused, but two sides of a partition may each accept one. The
+    /// alphabetically first namespace then owns the host on all nodes.
     pub fn new(table: &RouteTable) -> Self {
         let mut hosts: BTreeMap<String, Host> = BTreeMap::new();
         // Ordered by namespace.
@@ -105,7 +105,7 @@ impl Router {
             }
         }
         for host in hosts.values_mut() {
-            // Stable, so that of equals the first service in the alphabet comes first everywhere.
+            // A stable sort, so that on equal rank the alphabetically first service wins on every node.
             host.entries
                 .sort_by_key(|entry| std::cmp::Reverse(entry.route.rank()));
         }
@@ -125,7 +125,7 @@ impl Router {
         self.hosts.values().flat_map(|host| &host.entries)
     }
 
-    /// The routes of a name, of the host that is nearest to it.
+    /// The routes of the closest matching host: exact, then wildcard, then default.
     pub fn of_host(&self, name: &str) -> &[Arc<Entry>] {
         let below = || name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
         let exact = self.hosts.get(name);
@@ -135,13 +135,13 @@ impl Router {
             .map_or(&[], |host| &host.entries)
     }
 
-    /// The route of a request, whatever the spelling of its path.
+    /// Finds the route of a request, however its path is spelled.
     ///
-    /// Where routes depend on paths, the service gets the path as it was sent only if that leads to the same route
-    /// in every reading, and else in its normal form.
+    /// If routes depend on paths, the service gets the original path only when every interpretation of it leads to the
+    /// same route. Otherwise it gets the normal form.
     ///
     /// # Errors
-    /// If a program could still read the path as one that is better protected.
+    /// If a program could still interpret the path as a better protected one.
     pub fn find(&self, asked: &Asked<'_>) -> Result<Option<Found<'_>>, AmbiguousPath> {
         let entries = self.of_host(asked.host);
         let of = |path, form: usize| {
@@ -176,14 +176,14 @@ impl Router {
 }
 
 impl Entry {
-    /// Whether it is for this request, whose path is in its normal form (0) or in its loosest one (1).
+    /// Whether the route matches the request. `form` says whether the path is in normal form (0) or loosest form (1).
     fn fits(&self, asked: &Asked<'_>, form: usize) -> bool {
         self.rules[form].fits(asked)
             && self.patterns.fit_host(asked.host)
             && self.patterns.fit_path(asked.path)
     }
 
-    /// Whether its steps do something with the path, or another service judges it.
+    /// Whether the route's steps rewrite the path or pass it to an auth service.
     fn uses_path(&self) -> bool {
         let mut steps = self.route.steps.iter();
         steps.any(|step| {
@@ -209,7 +209,7 @@ impl Entry {
         !self.route.path.is_empty() || self.route.when.iter().any(is_path) || self.uses_path()
     }
 
-    /// Whether no request is kept from this route that the other one lets pass.
+    /// Whether this route admits every request that `other` admits.
     fn is_as_open_as(&self, other: &Self) -> bool {
         let is_open = self.known && self.route.steps.is_empty() && self.route.when.is_empty();
         is_open
@@ -240,8 +240,7 @@ impl Rule {
     }
 }
 
-/// The port that a route leads to: the one that it names, or the first TCP port. What is declared comes
-/// before what replicas were found to listen on.
+/// A route's port: the one that it names, or else the first TCP port. Declared ports come before discovered ones.
 fn port(service: &ServiceKey, route: &ServiceRoute, named: Option<u16>) -> Option<PortKey> {
     let mut ports = route.ports.iter().filter(|p| p.protocol == Protocol::Tcp);
     let target = named.or_else(|| ports.next().map(|port| port.target))?;
@@ -262,9 +261,9 @@ fn holds(condition: &HttpCondition, asked: &Asked<'_>) -> bool {
             has_parameter(asked.query, name, value.as_deref()) != *not
         }
         HttpCondition::Client { value, not } => value.contains(asked.client) != *not,
-        // These are looked at apart.
+        // These are checked separately.
         HttpCondition::HostMatches { .. } | HttpCondition::PathMatches { .. } => true,
-        // The route is found, and refused: another one may be open to more people.
+        // Matches, so that the request is refused. Another route might be less restricted.
         HttpCondition::Unknown => true,
     }
 }

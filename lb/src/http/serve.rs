@@ -1,4 +1,4 @@
-//! One request: led to its service, and its answer back.
+//! Forwards one request to its service and returns the response.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ use super::upstream::{Call, Ends, Lent, NoAnswer, Sender, Speech};
 use super::{HttpProxy, State, gzip, say};
 use crate::proxy::{Pool, TurnedAway, add};
 
-/// Where the CA of RFC 8555 looks for its token.
+/// The path prefix of ACME challenges (RFC 8555).
 const CHALLENGE: &str = "/.well-known/acme-challenge/";
 
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +34,7 @@ pub struct Arrival {
     pub secure: bool,
 }
 
-/// A route, and what is kept for it.
+/// A route and its state.
 type Known = (Arc<Entry>, Arc<State>);
 
 struct Refusal {
@@ -51,7 +51,7 @@ impl From<Box<Response<Answer>>> for Refusal {
     }
 }
 
-/// What few requests need lies in boxes: each request pays for the largest way that it may take.
+/// Rare paths are boxed, since every request's future is as large as its largest branch.
 impl HttpProxy {
     pub(super) async fn answer(
         self: Arc<Self>,
@@ -89,7 +89,7 @@ impl HttpProxy {
             let text = "this is no proxy to elsewhere";
             return Err(say(StatusCode::METHOD_NOT_ALLOWED, text).into());
         }
-        // Also by HTTPS: a proxy in front may have sent the authority there.
+        // Also over HTTPS, since an upstream proxy may have redirected the authority there.
         if let Some(token) = request.uri().path().strip_prefix(CHALLENGE)
             && let Some(proof) = self.tls.challenge(&name, token).await
         {
@@ -212,7 +212,7 @@ impl HttpProxy {
         })
     }
 
-    /// Sends a request for another protocol, which both ends speak from then on if the service agrees.
+    /// Sends an upgrade request. If the service agrees, both ends switch to the new protocol.
     async fn change(
         &self,
         call: &Call<'_>,
@@ -235,7 +235,7 @@ impl HttpProxy {
         Ok((response.map(|body| Answer::Stream { body, lent }), slot))
     }
 
-    /// The replicas that a route leads to, if this client may ask them.
+    /// The pool of a route's replicas, if this client may use it.
     fn pool(
         &self,
         entry: &Entry,
@@ -300,15 +300,15 @@ fn speech<B>(request: &Request<B>) -> Speech {
     }
 }
 
-/// The protocol that a client wants to change to, such as WebSocket, and its connection then.
+/// The protocol that a client wants to upgrade to, such as WebSocket, and its upgraded connection.
 fn takes_over(request: &mut Request<Upload>) -> Option<(HeaderValue, OnUpgrade)> {
     let wants = request.version() == Version::HTTP_11 && headers::is_upgrade(request.headers());
     let protocol = request.headers().get(UPGRADE).filter(|_| wants).cloned()?;
     Some((protocol, hyper::upgrade::on(request)))
 }
 
-/// Removes what a client says for this connection alone, or of itself, and names it to the service. The steps come
-/// after that, so that what they set arrives. Returns whether the client takes trailers.
+/// Removes hop-by-hop headers and the client's claims about itself, and sets the headers that identify it to the
+/// service. The steps run afterwards, so that their headers survive. Returns whether the client accepts trailers.
 fn take_over_headers(headers: &mut HeaderMap, incoming: ClientRequest<'_>) -> bool {
     let trailers = headers.get(TE).is_some_and(|te| te == "trailers");
     headers::strip(headers);
@@ -324,7 +324,7 @@ fn for_service(
     trailers: bool,
 ) -> Request<Upload> {
     if speech(&request) == Speech::Two {
-        // Its servers want these where HTTP/1 has other means.
+        // HTTP/2 servers need these fields, which HTTP/1 conveys in other ways.
         if trailers {
             let value = HeaderValue::from_static("trailers");
             request.headers_mut().insert(TE, value);
@@ -341,7 +341,7 @@ fn for_service(
         }
         *request.version_mut() = Version::HTTP_2;
     } else {
-        // A step may have removed it, and no request is without.
+        // A step may have removed `Host`, which every request needs.
         let headers = request.headers_mut();
         headers
             .entry(HOST)
@@ -355,7 +355,7 @@ fn for_service(
     request
 }
 
-/// Carries what two ends say that have agreed on another protocol.
+/// Relays bytes between the two ends of an upgraded connection.
 async fn tunnel(client: OnUpgrade, replica: OnUpgrade, lent: Lent<Sender>) {
     /// Both sides have agreed already: this is only the time to hand the connection over.
     const HAND_OVER: Duration = Duration::from_secs(10);

@@ -18,7 +18,7 @@ pub type SiteBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
 
 pub type SiteAnswer<'a> = Pin<Box<dyn Future<Output = Response<SiteBody>> + Send + 'a>>;
 
-/// Answers them.
+/// Handles requests for the panel.
 pub trait Site: fmt::Debug + Send + Sync {
     fn answer(&self, request: Request<SiteBody>, arrival: Arrival) -> SiteAnswer<'_>;
 }

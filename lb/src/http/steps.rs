@@ -1,5 +1,5 @@
-//! What a route does to a request before its service gets it, and to the answer. Read once, when routes change:
-//! a request finds its expressions compiled and its headers ready.
+//! The steps that a route applies to a request and to its response. They are prepared once when routes change, so that
+//! a request finds regular expressions compiled and headers parsed.
 
 mod auth;
 mod cors;
@@ -24,10 +24,10 @@ use super::body::Answer;
 use super::password::{Busy, Queue};
 use super::{Arrival, HttpProxy, path, say};
 
-/// Names what was taken off the beginning of a path.
+/// The header that reports the prefix stripped from a path.
 const PREFIX: &str = "x-forwarded-prefix";
 
-/// A request's client, and what it asks for.
+/// A request's client and target.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientRequest<'a> {
     pub(super) arrival: Arrival,
@@ -37,7 +37,7 @@ pub(super) struct ClientRequest<'a> {
     pub(super) service: &'a ServiceKey,
 }
 
-/// Headers that are set; those without a value are removed.
+/// Headers to set; those without a value are removed.
 type Headers = Vec<(HeaderName, Option<HeaderValue>)>;
 
 #[derive(Debug)]
@@ -63,23 +63,23 @@ enum Step {
     MaxBody(u64),
     Cors(Box<Cors>),
     ErrorPage(Vec<(u16, u16)>, String),
-    /// Of a later release, or broken: it might keep people out, so that nobody is let in.
+    /// A step from a later release, or a broken one. It might restrict access, so all requests are refused.
     Unusable,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Steps {
     steps: Vec<Step>,
-    /// Whether the service is asked by HTTPS.
+    /// Whether the proxy uses HTTPS to the service.
     pub(super) secure: bool,
 }
 
-/// What the steps found out about a request.
+/// The results of the steps for one request.
 #[derive(Debug, Default)]
 pub(super) struct StepResults {
-    /// Bytes of its body at most.
+    /// Largest allowed body, in bytes.
     pub(super) most: Option<u64>,
-    /// The other site that a browser asks for.
+    /// The `Origin` of a browser's cross-origin request.
     origin: Option<HeaderValue>,
     pub(super) permits: Permits,
 }
@@ -96,7 +96,7 @@ impl Steps {
         self.steps.is_empty()
     }
 
-    /// Takes the steps one after the other. An answer ends them.
+    /// Runs the steps in order, until one of them produces a response.
     pub(super) async fn take<B: Send>(
         &self,
         proxy: &Arc<HttpProxy>,
@@ -107,11 +107,11 @@ impl Steps {
         let client = incoming.arrival.from.ip();
         for step in &self.steps {
             if let Some(path) = step.path(request.uri().path()) {
-                // Without its beginning, `/files../x` would lead to a folder above.
+                // With its prefix stripped, `/files../x` would lead to a parent folder.
                 path::loosest(&path).ok_or_else(bad_path)?;
                 let prefix = step.prefix(request.uri().path());
                 if let Some(prefix) = prefix.filter(|prefix| *prefix != "/" && !prefix.is_empty()) {
-                    // Programs put it before the links that they write.
+                    // Programs prepend it to the links that they generate.
                     let prefix = HeaderValue::try_from(prefix).map_err(|_bad| bad_path())?;
                     request.headers_mut().append(PREFIX, prefix);
                 }
@@ -166,7 +166,7 @@ impl Steps {
                 Step::Unusable => {
                     return Err(say(StatusCode::SERVICE_UNAVAILABLE, "not served here"));
                 }
-                // Those of paths have been taken, and a page is for the answer.
+                // Path steps were handled above, and an error page applies to the response.
                 Step::ReplacePath(..)
                 | Step::StripPrefix(_)
                 | Step::AddPrefix(_)
@@ -176,7 +176,7 @@ impl Steps {
         Ok(())
     }
 
-    /// What the steps do to the answer, whoever gives it.
+    /// Applies the steps to the response, whether it comes from the service or from the proxy.
     pub(super) fn finish(
         &self,
         taken: StepResults,
@@ -195,7 +195,7 @@ impl Steps {
         }
     }
 
-    /// Where there is a page for an error.
+    /// The address of the error page for this status, if any.
     pub(super) fn error_page(&self, status: StatusCode) -> Option<String> {
         let status = status.as_u16();
         self.steps.iter().find_map(|step| match step {
@@ -210,7 +210,7 @@ impl Steps {
 }
 
 impl Step {
-    /// The path that it makes of this one, if it changes it.
+    /// The rewritten path, if this step changes it.
     fn path(&self, path: &str) -> Option<String> {
         match self {
             Self::ReplacePath(regex, replacement) if regex.is_match(path) => {
@@ -226,7 +226,7 @@ impl Step {
         }
     }
 
-    /// What it takes off this path.
+    /// The prefix that this step strips from the path.
     fn prefix(&self, path: &str) -> Option<&str> {
         let Self::StripPrefix(prefixes) = self else {
             return None;
@@ -315,7 +315,7 @@ fn set_headers(headers: &mut HeaderMap, set: &Headers) {
     }
 }
 
-/// The whole URL that a client has asked for.
+/// The full URL that a client requested.
 fn url(uri: &Uri, incoming: ClientRequest<'_>) -> String {
     let scheme = if incoming.arrival.secure {
         "https"
@@ -326,7 +326,7 @@ fn url(uri: &Uri, incoming: ClientRequest<'_>) -> String {
     format!("{scheme}://{}{path}", incoming.host)
 }
 
-/// Refuses a body at once that says how long it is. Others are counted.
+/// Refuses a body at once if its declared length is too large. Bodies without a length are counted as they stream.
 fn fits(headers: &HeaderMap, most: u64) -> Result<(), Box<Response<Answer>>> {
     let length = headers.get(CONTENT_LENGTH).and_then(|l| l.to_str().ok());
     let length = length.and_then(|length| length.parse::<u64>().ok());
@@ -376,8 +376,8 @@ pub(super) fn to_https(uri: &Uri, client: ClientRequest<'_>, port: u16) -> Box<R
     sent_on(format!("https://{host}{port}{path}"), false)
 }
 
-/// The port at which a client reaches HTTPS. Who has asked for another port than that of this host has come through a
-/// router or a proxy, which has the usual ones.
+/// The port at which a client reaches HTTPS. A client that requested a port other than this host's came through a
+/// router or proxy, which is assumed to use the standard ports.
 fn port_outside(client: ClientRequest<'_>, port: u16) -> u16 {
     let written = client.written.to_str().unwrap_or_default();
     let asked = written.rsplit_once(':');

@@ -1,7 +1,7 @@
-//! Keeps a client at the replica that has answered it first, by a cookie.
+//! Sticky sessions: a cookie keeps a client on the replica that first answered it.
 //!
-//! Its value is the slot and a number that decides between the two services of a split, so that a client stays with
-//! the one that it has seen. A slot whose replica moves to another node keeps its clients.
+//! The cookie holds the slot and a number that chooses between the two services of a split, so that a client stays with
+//! the same service. A slot keeps its clients when its replica moves to another node.
 
 use dunlin_model::Slot;
 use hyper::header::{COOKIE, HeaderMap, HeaderValue, SET_COOKIE};
@@ -11,15 +11,15 @@ use crate::proxy::Pool;
 #[derive(Debug)]
 pub(super) struct Sticky<'r> {
     name: &'r str,
-    /// Those of `Set-Cookie`, each with a semicolon before it.
+    /// The `Set-Cookie` attributes, each preceded by a semicolon.
     attributes: &'r str,
-    /// What the client has said.
+    /// The slot and number from the client's cookie.
     known: Option<(String, u8)>,
     draw: u8,
 }
 
 impl<'r> Sticky<'r> {
-    /// `cookie` is its name, and attributes if there are any.
+    /// `cookie` is the cookie's name, optionally followed by attributes.
     pub(super) fn new(cookie: &'r str, headers: &HeaderMap) -> Option<Self> {
         let (name, attributes) = cookie.split_at(cookie.find(';').unwrap_or(cookie.len()));
         let name = name.trim();
@@ -41,7 +41,7 @@ impl<'r> Sticky<'r> {
         })
     }
 
-    /// What decides between the services of a split: the middle of the hundredth that was drawn.
+    /// The value that chooses between the services of a split: the middle of the drawn percentile.
     pub(super) fn entropy(&self) -> u64 {
         const HUNDREDTH: u64 = u64::MAX / 100;
         u64::from(self.draw) * HUNDREDTH + HUNDREDTH / 2

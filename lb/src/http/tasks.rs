@@ -1,4 +1,4 @@
-//! The tasks of connections: counted, and ended together.
+//! Tracks the tasks of connections and ends them together.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use hyper::rt::Executor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Starts tasks that end at the latest with their owner. Clones share them.
+/// Spawns tasks that end no later than their owner. Clones share the tasks.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tasks {
     running: TaskTracker,
@@ -23,7 +23,7 @@ impl Drop for End {
 }
 
 impl Tasks {
-    /// Starts one. It does not hold the owner: what it runs may hold clones.
+    /// Spawns a task. The wrapper does not keep the owner alive, but the future itself may hold clones.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let end = self.end.0.clone();
         self.running.spawn(async move {

@@ -1,4 +1,4 @@
-//! The door with real replicas on loopback, asked as browsers, programs and worse do.
+//! Tests of the HTTP proxy with real replicas on loopback, and with browsers, programs and hostile clients.
 
 mod hostile;
 mod labels;
@@ -165,7 +165,7 @@ fn at(host: &str) -> HttpRoute {
     }
 }
 
-/// A replica that answers with its name, what it was asked, and what came with it.
+/// A replica that answers with its name and the request's method, URI, headers and body length.
 async fn replica(name: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -308,7 +308,7 @@ async fn http_2_is_answered_too() {
     );
 }
 
-/// gRPC needs HTTP/2 all the way, and says in trailers how a call has ended.
+/// gRPC needs HTTP/2 end to end, and reports a call's status in trailers.
 #[tokio::test]
 async fn grpc_passes_with_its_trailers() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -336,7 +336,7 @@ async fn grpc_passes_with_its_trailers() {
     house.tasks.spawn(async move {
         let _ended = connection.await;
     });
-    // Both on one connection to the replica, which takes no other.
+    // Both calls share one connection, since the replica accepts only one.
     for _call in 0..2 {
         let call = Request::post("http://a.lan/hello.Greeter/Say")
             .header("content-type", "application/grpc+proto")
@@ -403,7 +403,7 @@ async fn clients_are_sent_to_https_where_there_is_a_certificate() {
     let answer = house.ask_by(stream, request(&host, "/x?y")).await;
     assert_eq!(answer.status(), 307);
     assert_eq!(answer.headers()[LOCATION], "https://a.lan:8443/x?y");
-    // A router leads its port 80 to this one, and 443 to the other.
+    // A router forwards its port 80 to this port, and 443 to the other.
     let answer = house.ask(request("a.lan", "/x?y")).await;
     assert_eq!(answer.headers()[LOCATION], "https://a.lan/x?y");
     assert_eq!(house.get("b.lan", "/").await.0, 200);

@@ -1,4 +1,4 @@
-//! HTTP/3: the same door by QUIC. A client comes here after an answer by HTTP/2 has named the port.
+//! HTTP/3: the same HTTP proxy over QUIC. Clients switch to it after an HTTP/2 response has advertised the port.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -26,10 +26,11 @@ use super::{Arrival, DRAIN, HEAD, HttpProxy, MAX_HEAD, STREAMS};
 /// How long a client may take for the handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// Clients from which on a new one has to prove its address first: others could be made to look like many.
+/// From this many clients on, a new one must validate its address first, since forged addresses could fake many
+/// clients.
 const CROWD: usize = 256;
 
-/// Bytes that a client may send ahead on a stream, and on its connection.
+/// Flow control windows in bytes, per stream and per connection.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const WINDOW: u32 = 4 * STREAM_WINDOW;
 
@@ -58,10 +59,10 @@ impl Received {
 }
 
 impl HttpProxy {
-    /// Answers requests by HTTP/3 on this socket until `stop` is cancelled.
+    /// Serves HTTP/3 on this socket until `stop` is cancelled.
     ///
     /// # Errors
-    /// When the socket cannot be used, or `tls` not for this.
+    /// When the socket is unusable, or `tls` is unsuitable for QUIC.
     pub async fn serve_quic(
         self: &Arc<Self>,
         socket: UdpSocket,
@@ -92,7 +93,7 @@ impl HttpProxy {
                 () = stop.cancelled() => break,
                 incoming = endpoint.accept() => match incoming {
                     Some(incoming) if clients.len() >= CROWD && !incoming.remote_address_validated() => {
-                        // One that has gone does not matter.
+                        // A failure does not matter: the client is gone.
                         let _gone = incoming.retry();
                     }
                     Some(incoming) => {
@@ -163,7 +164,7 @@ impl HttpProxy {
             return;
         };
         let (mut send, mut stream) = stream.split();
-        // Nothing but its end says whether there is a body. Those that have none end at once.
+        // Only the end of the stream shows whether there is a body. Requests without one end at once.
         let may_have = [Method::POST, Method::PUT, Method::PATCH].contains(request.method())
             && request
                 .headers()
@@ -190,7 +191,7 @@ impl HttpProxy {
             send.send_response(Response::from_parts(head, ())).await?;
             while let Some(frame) = body.frame().await {
                 let Ok(frame) = frame else {
-                    // What has come so far must not pass for all.
+                    // The client must not mistake a partial body for a complete one.
                     send.stop_stream(Code::H3_INTERNAL_ERROR);
                     return Ok(());
                 };

@@ -1,8 +1,8 @@
-//! Connections to replicas, which requests take turns on.
+//! Pooled connections to replicas.
 //!
-//! A replica is chosen for each request, by the same balancer as for connections, and one of its idle
-//! connections is taken, or a new one made. What a replica has never got is sent to another one. What it may
-//! have got is sent again only if that does no harm.
+//! The balancer that serves TCP connections chooses a replica for each request, which then takes an idle connection or
+//! opens a new one. A request that never reached its replica is sent to another. A request that may have reached it is
+//! retried only if it is idempotent.
 
 mod idle;
 mod plain;
@@ -37,14 +37,14 @@ use super::tasks::Tasks;
 use crate::balance::{Target, source_hash};
 use crate::proxy::{Lease, Pool, Shared, TargetEnds, add, dial};
 
-/// Pauses before replicas that have all failed are tried again, as for connections.
+/// Backoff before retrying once all replicas have failed, as for TCP connections.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a replica may take for its part of a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 
-/// Times that a request is sent which may have reached a replica.
+/// Most attempts for a request that may have reached a replica.
 const SENDS: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,30 +63,30 @@ pub(super) enum NoAnswer {
     Late,
     /// A replica may have processed the request, but sent no answer.
     Broken,
-    /// The client did not send all of its request, for a reason of its own or for this one.
+    /// The client did not send its whole request. Holds the fault, if known.
     Cut(Option<Fault>),
 }
 
-/// Whom a request is from, and whom it was sent to.
+/// A request's source and destination addresses.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ends {
     pub(super) from: SocketAddr,
     pub(super) to: SocketAddr,
 }
 
-/// Which replicas are asked, and how.
+/// The replicas to send a request to, and how.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Call<'a> {
     pub(super) pool: &'a Arc<Pool>,
     pub(super) ends: Ends,
     pub(super) speech: Speech,
-    /// Whether they want TLS.
+    /// Whether the replicas need TLS.
     pub(super) secure: bool,
-    /// The replica that this client had before, which is asked first.
+    /// The client's previous replica, which is tried first.
     pub(super) slot: Option<Slot>,
 }
 
-/// How a connection is used: one for something else is no use.
+/// A connection's protocol and TLS setting. It can be reused only with the same ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Way {
     speech: Speech,
@@ -112,12 +112,12 @@ pub(super) struct Upstreams {
     shared: Shared,
     plain: Idle<Box<Connection>>,
     others: Idle<Sender>,
-    /// By HTTP/1.1 and HTTP/2; made when the first service wants TLS.
+    /// TLS configurations for HTTP/1.1 and HTTP/2, built when the first service needs TLS.
     tls: [OnceLock<Option<Arc<ClientConfig>>>; 2],
     tasks: Tasks,
 }
 
-/// A connection to a replica while an answer comes by it, counted as open.
+/// A replica connection that is carrying a response. It counts as open meanwhile.
 pub(super) struct Lent<L> {
     upstreams: Arc<Upstreams>,
     lease: Option<Lease>,
@@ -142,7 +142,7 @@ impl<L> Lent<L> {
         add(&self.pool.counters.sent, bytes as u64);
     }
 
-    /// What ends a connection whose replica has left, and has had its time to finish.
+    /// Cancelled when the replica has left and its drain time is over.
     pub(super) fn cut(&self) -> CancellationToken {
         let cut = self.lease.as_ref().map(|lease| lease.ends.cut.clone());
         cut.unwrap_or_default()
@@ -208,14 +208,14 @@ impl Download {
 }
 
 impl Upstreams {
-    /// Whether a connection may carry another request after an upload. One to another node may have died with it
-    /// unnoticed, and what may not be sent twice would be lost there: a new one shows that the node lives.
+    /// Whether a connection may be reused after an upload. A connection to another node may have died unnoticed with
+    /// that node, and a non-idempotent request would be lost on it. A new connection proves that the node is alive.
     fn lasts(&self, target: &Target) -> bool {
         self.shared.link_to(target.node).is_none()
     }
 }
 
-/// Whether replicas learn the client by the PROXY protocol: then a connection is one client's alone.
+/// Whether replicas identify clients by the PROXY protocol. If so, clients cannot share a connection.
 fn names_client(pool: &Pool) -> bool {
     pool.policy().proxy_protocol.is_some()
 }
@@ -240,7 +240,7 @@ impl Upstreams {
         })
     }
 
-    /// The answer to a request, and which replica has given it.
+    /// Sends a request. Returns the response and the slot of the replica that answered.
     pub(super) async fn send(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -253,7 +253,7 @@ impl Upstreams {
         let (response, mut lent) = Box::pin(self.carry(call, request)).await?;
         let slot = lent.slot();
         if response.body().is_end_stream() {
-            // Nobody looks at a body that is none.
+            // An empty body is never polled, so the connection is returned here.
             lent.give_back();
             return Ok((response.map(|_none| Answer::nothing()), slot));
         }
@@ -261,7 +261,7 @@ impl Upstreams {
         Ok((response.map(|body| Answer::Stream { body, lent }), slot))
     }
 
-    /// Sends a request that may be sent more than once.
+    /// Sends an idempotent request without a body, with retries.
     async fn ask(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -289,8 +289,8 @@ impl Upstreams {
                 }
                 Err(error) => {
                     debug!(%error, port = %call.pool.key, "a replica broke the connection of a request");
-                    // An idle connection that was closed meanwhile says nothing about its replica, and others
-                    // may have been closed with it.
+                    // A closed idle connection says nothing about its replica, and other idle connections may be closed
+                    // too.
                     if is_new {
                         tried.insert(lease.failed());
                     }
@@ -301,7 +301,7 @@ impl Upstreams {
         Err(NoAnswer::Broken)
     }
 
-    /// Sends a request once, and again only while no replica has received any of it, or if that does no harm.
+    /// Sends a request. Retries only if no replica has received any of it, or if it is idempotent.
     pub(super) async fn carry(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -334,7 +334,7 @@ impl Upstreams {
             };
             request = failed.take_message();
             let error = failed.into_error();
-            // No replica can help that.
+            // The client is at fault, so another replica would not help.
             if error.is_user() {
                 return Err(NoAnswer::Cut(Fault::of(&error)));
             }
@@ -362,7 +362,7 @@ impl Upstreams {
         }
     }
 
-    /// Tries one replica after the other, for ever. `None` when too many wait for one.
+    /// Tries replicas in turn, without a time limit. `None` if too many requests are already waiting.
     async fn connection<L: Line>(
         &self,
         call: &Call<'_>,
@@ -375,7 +375,7 @@ impl Upstreams {
         loop {
             let mut found = pick(call, tried, source);
             if found.is_none() {
-                // Notified of changes from here on, so that none is missed.
+                // Subscribes before the second pick, so that no change is missed.
                 let changed = pool.changed();
                 let mut changed = std::pin::pin!(changed);
                 changed.as_mut().enable();
@@ -415,7 +415,7 @@ impl Upstreams {
     }
 
     async fn open<L: Line>(&self, call: &Call<'_>, lease: &Lease) -> io::Result<L> {
-        // One connection serves many clients, who are named in headers; so it is this host's own.
+        // One connection serves many clients, which headers identify, so it uses this host's address.
         let own = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let (from, to) = match names_client(call.pool) {
             true => (call.ends.from, call.ends.to),
@@ -447,7 +447,7 @@ impl Upstreams {
     }
 }
 
-/// The replica that the client had before, or any.
+/// Picks the client's previous replica if possible, or else any.
 fn pick(call: &Call<'_>, tried: &BTreeSet<Target>, source: u64) -> Option<Lease> {
     let of = |only| call.pool.pick(tried, (only, source)).ok();
     let before = call.slot.and_then(|slot| of(Some(slot)));

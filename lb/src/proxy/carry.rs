@@ -1,4 +1,4 @@
-//! One connection: admitted, given to a replica, and carried.
+//! Admits one connection, assigns it to a replica, and relays it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,21 +22,20 @@ use super::relay::{Carried, End, Wire, relay};
 use super::{DEFAULT_IDLE, Entrance, Shared};
 use crate::balance::{Target, source_hash};
 
-/// Pause before the replicas that have all failed are tried again, unless the route table changes
-/// first: short against the second or two that a replacement takes, long against a refused connect.
-/// It doubles each time, up to [`MAX_RETRY_PAUSE`], so that thousands of waiting clients do not
-/// become a storm of attempts.
+/// Initial backoff once all replicas have failed; a change of the route table ends it early. It is short compared with
+/// the second or two that a replacement takes, and long compared with a refused connect. It doubles up to
+/// [`MAX_RETRY_PAUSE`], so that thousands of waiting clients do not cause a retry storm.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Longest pause between attempts; a replica that comes up without a change of the table (one that
-/// was ready all the time and did not listen) is found after this.
+/// Longest backoff between attempts. It bounds the time to find a replica that starts listening without a change of the
+/// table, because it already counted as ready.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) enum Path {
     Tcp(TcpStream),
     Udp(SessionSocket),
-    /// On another node. The link is held so that it stays as long as this is used.
+    /// On another node. Holds the link to keep it open while the stream is in use.
     NodeLink(Arc<Link>, Wire),
 }
 
@@ -54,16 +53,16 @@ pub(crate) enum DialError {
     Late,
 }
 
-/// Takes a client's TCP connection to a replica and carries it to its end.
+/// Connects a client's TCP connection to a replica and relays it until it ends.
 pub(crate) async fn carry(
     stream: TcpStream,
     from: SocketAddr,
     entrance: Entrance,
     shared: Arc<Shared>,
 ) {
-    // Whoever batches small writes does so itself. What comes from another node may come in two
-    // pieces, and the second would wait until the client has acknowledged the first (40 ms). It
-    // fails for a client that is gone, which is found out soon enough.
+    // Programs that want to batch small writes do so themselves. Data from another node may arrive in two pieces, and
+    // the second would wait for the client's delayed ACK (40 ms). The call fails if the client is gone, which shows
+    // soon anyway.
     let _gone = stream.set_nodelay(true);
     let peer = Peer {
         protocol: Protocol::Tcp,
@@ -119,7 +118,7 @@ async fn to_replica(
     let asked = carried.up() > 0;
     match end {
         End::Done if answered || asked => lease.judged(answered),
-        // A client that only looked whether the port is open.
+        // A client that only checked whether the port is open.
         End::Done => {}
         End::Broken(error) => {
             debug!(%error, "a connection broke");
@@ -136,8 +135,7 @@ async fn to_replica(
     }
 }
 
-/// Tries one replica after the other until one takes the connection; for ever, so that the caller
-/// sets the limit.
+/// Tries replicas in turn until one accepts the connection. The caller must set the timeout.
 pub(crate) async fn connect(
     shared: &Shared,
     (pool, only): (&Arc<Pool>, Option<Slot>),

@@ -1,4 +1,4 @@
-//! What a pool has counted since the daemon started.
+//! A pool's counters since the daemon started.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +9,7 @@ pub const LATENCY_BUCKETS: [u64; 11] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000,
 ];
 
-/// Counters of one port of a service. Each is read alone, so nothing orders them.
+/// Counters of one port of a service. Each is read independently, so they need no memory ordering.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) connections: AtomicU64,
@@ -36,7 +36,8 @@ pub struct Tally {
     /// Accepted connections or UDP sessions.
     pub connections: u64,
     pub active: u64,
-    /// What clients have said first, or after an answer: requests, of protocols that take turns.
+    /// Times that a client sent first or after an answer. For request-response protocols, this is the number of
+    /// requests.
     pub requests: u64,
     /// Bytes from clients.
     pub received: u64,
@@ -52,18 +53,18 @@ pub struct Tally {
     pub overflowed: u64,
     /// Connections that no replica accepted in time.
     pub unserved: u64,
-    /// Connects to a replica that failed and were made to another one or again.
+    /// Failed connects that were retried, on the same or another replica.
     pub retries: u64,
-    /// Times that a replica was offered no connections for a while, because it had failed some.
+    /// Times that a replica was ejected after failed connections.
     pub ejections: u64,
     /// Connections that either side reset.
     pub broken: u64,
     pub idle: u64,
-    /// Ended because their replica had left and the time to finish was over.
+    /// Connections closed because their replica had left and the drain time was over.
     pub cut: u64,
     /// UDP datagrams dropped, such as when a queue was full.
     pub dropped: u64,
-    /// Connects by time, see [`LATENCY_BUCKETS`]; the last holds what took longer.
+    /// Histogram of connect times, see [`LATENCY_BUCKETS`]. The last bucket counts slower connects.
     pub latency: Vec<u64>,
     /// Total time to connect to replicas, in microseconds.
     pub latency_sum: u64,
@@ -103,9 +104,8 @@ impl Counters {
     }
 }
 
-/// Who has spoken last on a connection, so that requests can be counted without a look at what is
-/// said. Exact for HTTP/1 without pipelining; one more for a TLS handshake; fewer where several
-/// requests are under way at once, as with HTTP/2.
+/// Tracks which side sent last, to count requests without inspecting the data. The count is exact for HTTP/1 without
+/// pipelining, one too high with a TLS handshake, and too low with concurrent requests, as in HTTP/2.
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
     /// Whether the client was the last side to send.
@@ -115,7 +115,7 @@ pub(crate) struct Turn {
 impl Turn {
     /// Counts a request when the client sends for the first time after the replica.
     pub(crate) fn ask(&self, requests: &AtomicU64) {
-        // Mostly it is the same side again, and a load is all that it costs.
+        // Usually the same side sends again, which costs only an atomic load.
         if !self.asked.load(Ordering::Relaxed) {
             self.asked.store(true, Ordering::Relaxed);
             add(requests, 1);
@@ -133,7 +133,7 @@ pub(crate) fn add(counter: &AtomicU64, count: u64) {
     counter.fetch_add(count, Ordering::Relaxed);
 }
 
-/// One more of something that is open, until it is dropped: also when its task is cut off.
+/// Increments a gauge until dropped, which also happens when its task is aborted.
 pub(crate) struct Open<'a>(&'a AtomicU64);
 
 impl<'a> Open<'a> {

@@ -1,7 +1,7 @@
-//! The PROXY protocol: names the client of a connection to a replica.
+//! The PROXY protocol, which reports a connection's client to a replica.
 //!
-//! Written by the specification of haproxy (`doc/proxy-protocol.txt`, sections 2.1 and 2.2). Only
-//! the header is sent; nothing is ever believed that a client says of itself.
+//! Follows haproxy's specification (`doc/proxy-protocol.txt`, sections 2.1 and 2.2). The proxy only sends the header;
+//! it never trusts one from a client.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -44,7 +44,7 @@ pub(super) fn header(version: ProxyProtocol, client: SocketAddr, server: SocketA
     }
 }
 
-/// Both addresses in the same family, as the header wants it.
+/// Converts both addresses to the same family, as the header requires.
 fn same_family(a: IpAddr, b: IpAddr) -> (IpAddr, IpAddr) {
     let (a, b) = (a.to_canonical(), b.to_canonical());
     let mapped = |ip: IpAddr| match ip {

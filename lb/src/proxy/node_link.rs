@@ -1,10 +1,10 @@
-//! The way to replicas on other nodes: one QUIC connection between two nodes, one stream in it for
-//! each TCP connection.
+//! The node link reaches replicas on other nodes: one QUIC connection between two nodes, with one stream per TCP
+//! connection.
 //!
-//! Either side may open the connection, and both use it. When both did at once, the one that the
-//! smaller node id opened is kept, and the other ends with the streams that are on it already.
-//! A node takes streams for its own ready replicas alone, by its own route table: it is asked for
-//! a slot in an epoch, never for an address, so nobody can use it as a relay to anywhere else.
+//! Either side may open the connection, and both use it. If both open one at once, the one from the smaller node id is
+//! kept, and the other closes when its existing streams have ended. A node accepts streams only for its own ready
+//! replicas, according to its own route table. A request names a slot and an epoch, never an address, so a peer cannot
+//! use the node as an open relay.
 
 mod acceptor;
 mod link;
@@ -51,8 +51,8 @@ use super::pool::PortKey;
 use super::relay::Wire;
 use crate::balance::Target;
 
-/// Reads the head of a stream as a node does that is asked for a replica, and writes it again;
-/// `None` when it is refused. For tests with hostile input.
+/// Parses a stream's request header as the receiving node does, and encodes it again. `None` if it is refused. For
+/// tests with hostile input.
 pub fn reread_request(bytes: &[u8]) -> Option<Vec<u8>> {
     let (length, rest) = bytes.split_first_chunk::<2>()?;
     if usize::from(u16::from_be_bytes(*length)) != rest.len() {
@@ -61,15 +61,14 @@ pub fn reread_request(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(Request::decode(rest).ok()?.encode())
 }
 
-/// The data plane listens on so many ports after the membership port.
+/// Offset of the data plane's port from the membership port.
 pub const PORT_OFFSET: u16 = 2;
 
-/// Bytes that a stream may have on the way. One gigabit at 8 ms; two hosts in one data centre need
-/// a tenth. What a slow replica does not take waits here and nowhere else.
+/// Flow control window of a stream, in bytes. It fills one gigabit at 8 ms; two hosts in one data centre need a tenth.
+/// Data for a slow replica is buffered here and nowhere else.
 const STREAM_WINDOW: u32 = 1 << 20;
 
-/// Bytes that all streams of a connection may have on the way. So many replicas that take nothing
-/// (256) have to be there before they hold up the others.
+/// Flow control window of a connection, in bytes. It takes 256 stalled streams to block the others.
 const CONNECTION_WINDOW: u32 = 256 << 20;
 
 /// Bytes that may be sent and not acknowledged on a connection.
@@ -84,8 +83,8 @@ const DATAGRAMS: usize = 1 << 20;
 /// Interval of keep-alive packets, so that middleboxes keep an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// Silence after which a connection is given up. Membership notices much sooner; this is for
-/// what it cannot see, a port that is blocked.
+/// Idle timeout of a connection. Membership detects a dead node much sooner; this covers a blocked port, which
+/// membership cannot see.
 const IDLE: Duration = Duration::from_secs(30);
 
 /// Bytes of the socket's buffers: bursts of a fast connection fit in (measured: without, a third of
@@ -95,14 +94,14 @@ const SOCKET_BUFFER: usize = 4 << 20;
 /// The largest packets that are tried: those of networks with jumbo frames.
 const MAX_MTU: u16 = 8_928;
 
-/// After a failed attempt, further ones to that node fail at once for so long: each would hold a
-/// client up for the whole of its time.
+/// After a failed dial, further dials to that node fail immediately for this long. Otherwise each would delay a client
+/// for its whole timeout.
 const FAILED_PAUSE: Duration = Duration::from_millis(300);
 
 /// Capacity of the queues for new connections and for unreachable nodes.
 const NEW_LINKS: usize = 64;
 
-/// A node that has not answered within this time may be one that nobody can call: several round trips.
+/// A node that has not answered within this time, several round trips, may not accept incoming connections.
 const ANSWER_SOON: Duration = Duration::from_millis(300);
 
 /// Time for an unreachable node to connect to this one instead.
@@ -162,15 +161,14 @@ pub struct NodeLink {
 pub struct NodeLinkView {
     /// The nodes with an open connection, ordered.
     pub links: Vec<NodeId>,
-    /// What peers have brought to replicas of this node: connections, bytes of TCP, what was not
-    /// served, what broke.
+    /// Counters of traffic from peers to this node's replicas: connections, TCP bytes, unserved and broken connections.
     pub served: Tally,
 }
 
 #[derive(Default)]
 struct Peer {
     state: Mutex<PeerState>,
-    /// Held while a connection is made, so that only one is.
+    /// Held while dialing, so that only one dial runs at a time.
     dialing: tokio::sync::Mutex<()>,
 }
 
@@ -190,13 +188,13 @@ pub struct NodeLinkTask {
     opened: mpsc::Receiver<Arc<Link>>,
     unreached: Option<mpsc::Receiver<NodeId>>,
     server: Server,
-    /// Cancelled when nobody on this node uses the connections any more.
+    /// Cancelled when this node no longer uses the connections.
     users: Option<CancellationToken>,
 }
 
 impl NodeLink {
-    /// Sets the hop up. Nothing is answered before [`NodeLinkTask::run`]. `places` bounds the streams of
-    /// all peers together; all have to be free yet.
+    /// Sets up the node link. It accepts nothing before [`NodeLinkTask::run`]. `places` bounds the streams of all peers
+    /// together, and all its permits must still be free.
     ///
     /// # Errors
     /// When the socket or the key cannot be used.
@@ -249,7 +247,7 @@ impl NodeLink {
         Ok((node_link, task))
     }
 
-    /// What it carries now and has carried, for those who show it.
+    /// Current connections and totals, for display.
     pub fn view(&self) -> NodeLinkView {
         let peers = self.lock();
         let live = peers.iter().filter(|(_, peer)| peer.live().is_some());
@@ -264,8 +262,8 @@ impl NodeLink {
         self.used.contains(slot)
     }
 
-    /// Opens a stream to a replica and waits until the replica has taken the connection. The caller
-    /// bounds the time.
+    /// Opens a stream to a replica and waits until the replica has accepted the connection. The caller sets the
+    /// timeout.
     pub(crate) async fn open(
         &self,
         target: &Target,
@@ -311,7 +309,7 @@ impl NodeLink {
         if failed.is_some_and(|at| at.elapsed() < FAILED_PAUSE) {
             return Err(NodeLinkError::FailedBefore);
         }
-        // Noted beforehand: whoever gives up waiting has found out as much as an error would say.
+        // Records the failure in advance, so that a dial cancelled by the caller's timeout counts as failed too.
         peer.lock().failed = Some(Instant::now());
         let connection = match self.connect_or_be_called(node, &peer).await? {
             Reached::ByUs(connection) => connection,
@@ -327,8 +325,8 @@ impl NodeLink {
         Ok(link)
     }
 
-    /// Connects to a node. One behind a router or a firewall lets nobody in: if it does not answer soon, it is
-    /// asked to connect to this one, and both use that.
+    /// Connects to a node. A node behind NAT or a firewall accepts no connections, so if it does not answer soon, it is
+    /// asked to connect to this node, and both use that connection.
     async fn connect_or_be_called(
         &self,
         node: NodeId,
@@ -342,7 +340,7 @@ impl NodeLink {
             Ok(Err(error)) => Some(error),
             Err(_elapsed) => None,
         };
-        // With a full queue it has been asked just now.
+        // If the queue is full, the node was asked just now.
         let _asked = self.unreached.try_send(node);
         let called = async {
             loop {
@@ -397,7 +395,7 @@ impl NodeLink {
         Ok(connecting.await?)
     }
 
-    /// Uses a new connection for what is to come, unless there is one already that is to be kept.
+    /// Uses a new connection for future streams, unless an existing connection takes precedence.
     fn register(&self, link: &Arc<Link>) {
         let peer = Arc::clone(self.lock().entry(link.node).or_default());
         let mut state = peer.lock();
@@ -414,7 +412,7 @@ impl NodeLink {
         }
     }
 
-    /// Forgets those who are members no longer. Whoever looks after their connections closes them.
+    /// Forgets nodes that are no longer members. The tasks that serve their connections close them.
     fn forget_non_members(&self) {
         let table = self.routes.borrow().clone();
         self.lock().retain(|node, _| table.nodes.contains_key(node));
@@ -456,22 +454,22 @@ impl NodeLinkTask {
         self
     }
 
-    /// The nodes that do not let this one in, each time that it needs a connection: whoever reads this asks
-    /// them to call.
+    /// Yields a node each time that this node needs a connection and cannot dial it. The receiver asks that node to
+    /// connect back.
     pub fn unreached(&mut self) -> Option<mpsc::Receiver<NodeId>> {
         self.unreached.take()
     }
 
-    /// Keeps connections open after a stop until `users` is cancelled, within the drain: this
-    /// node's own proxies are through then.
+    /// After a stop, keeps connections open until `users` is cancelled, at most for the drain time. By then this node's
+    /// own proxies have finished.
     #[must_use]
     pub fn used_until(mut self, users: CancellationToken) -> Self {
         self.users = Some(users);
         self
     }
 
-    /// Looks after all connections until `stop` is cancelled. Then no stream is taken any more, and
-    /// those that are open may go on for `drain`.
+    /// Serves all connections until `stop` is cancelled. It then accepts no new streams, and open streams may continue
+    /// for `drain`.
     pub async fn run(mut self, stop: CancellationToken, drain: Duration) {
         let mut routes = self.node_link.routes.clone();
         let (mut acceptor, mut tasks) = (Acceptor::default(), JoinSet::new());
@@ -517,7 +515,7 @@ impl NodeLinkTask {
             tasks.shutdown().await;
         }
         self.node_link.endpoint.close(CLOSED, b"stopping");
-        // Peers that are not notified now find out by silence.
+        // Peers that are not notified now detect the close by timeout.
         let _idle = timeout(
             Duration::from_millis(100),
             self.node_link.endpoint.wait_idle(),
@@ -526,9 +524,8 @@ impl NodeLinkTask {
     }
 }
 
-/// Asks for large buffers: past the system's limit where that is permitted, else as much as it
-/// grants. With less, bursts lose packets, and whoever waits for one of those waits for tens of
-/// milliseconds.
+/// Requests large buffers: beyond the system's limit if permitted, otherwise up to it. With smaller buffers, bursts
+/// lose packets, and each loss delays a stream by tens of milliseconds.
 fn enlarge(socket: &UdpSocket) {
     if set_socket_recv_buffer_size_force(socket, SOCKET_BUFFER).is_err() {
         let _granted = set_socket_recv_buffer_size(socket, SOCKET_BUFFER);

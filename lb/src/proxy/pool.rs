@@ -1,7 +1,7 @@
 //! One port of one service on this node: its balancer, its rules and its counters.
 //!
-//! However many listeners lead to it (virtual addresses, published ports), they share it, so that
-//! what one connection learns of a replica holds for all.
+//! All listeners for the port (virtual addresses, published ports) share one pool, so that a replica's failure on one
+//! connection is known to all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,17 +19,16 @@ use tokio_util::sync::CancellationToken;
 use super::counters::{Counters, Tally, add};
 use crate::balance::{self, Ask, Balancer, Candidate, Distance, Pick, Rules, Target, TargetView};
 
-/// How long a connection may wait for the first replica of a service that has none unless somebody
-/// connects: a decision, an auction, an image of usual size and a slow start. Most clients give up
-/// before that by themselves.
+/// How long a connection may wait for the first replica of a service that scales from zero. It covers a decision, an
+/// auction, an image of usual size and a slow start. Most clients give up earlier.
 pub(crate) const WAKE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// The same where a replica is on its way, since it is updated or started again: slow hosts take more than the usual
-/// time, and most clients rather wait than fail.
+/// How long a connection may wait for a replica that is being updated or restarted. Slow hosts need more than the usual
+/// timeout, and most clients would rather wait than fail.
 const COMING_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Connections that may wait for such a replica on one node and port, where the specification says
-/// nothing: each takes a descriptor, and whoever wakes a service shall not be able to take all.
+/// Default limit of connections that wait for such a replica, per node and port. Each takes a file descriptor, and
+/// clients that wake a service must not be able to take them all.
 const MAX_WAKING: u32 = 1_024;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,9 +62,9 @@ pub struct PortView {
     /// Its replicas, also those that have left and still have connections.
     pub targets: Vec<TargetView>,
     pub pending: u32,
-    /// Whether they wait for the first replica of a service that has none unless somebody connects.
+    /// Whether connections wait for the first replica of a service that scales from zero.
     pub waits: bool,
-    /// The time at which ejections end is by this clock, in milliseconds.
+    /// The current time in milliseconds, on the clock that ejection deadlines use.
     pub now: u64,
     pub tally: Tally,
 }
@@ -78,7 +77,7 @@ pub(crate) struct Pool {
     inner: Mutex<Inner>,
     /// Wakes waiting connections so that they try to get a replica again.
     changed: Notify,
-    /// Notified when one begins to wait although there is no replica.
+    /// Notified when a connection starts to wait while there is no replica.
     bell: Arc<Notify>,
 }
 
@@ -92,7 +91,7 @@ struct Inner {
     coming: bool,
     networks: Arc<Networks>,
     limiter: Option<Limiter<IpAddr>>,
-    /// The pool of the service that gets a share, and which share.
+    /// For a traffic split, the percentage and the pool of the other service.
     aside: Option<(u8, Arc<Pool>)>,
     /// Ends the connections of a target.
     cuts: BTreeMap<Target, Cut>,
@@ -108,9 +107,10 @@ struct Cut {
 /// Notifies connections of a replica's end.
 #[derive(Debug)]
 pub(crate) struct TargetEnds {
-    /// Cancelled when the replica has left and the time to finish is over.
+    /// Cancelled when the replica has left and the drain time is over.
     pub(crate) cut: CancellationToken,
-    /// Cancelled then, and as soon as its node may have died: what can be asked again elsewhere should be.
+    /// Cancelled with `cut`, or as soon as the replica's node may have died. Requests that can be retried elsewhere
+    /// should then be retried.
     pub(crate) lost: CancellationToken,
 }
 
@@ -149,10 +149,10 @@ impl Pool {
         })
     }
 
-    /// Takes over what the table says. `aside` is the pool of the service that gets a share.
+    /// Applies the route table. `aside` is the pool of the other service in a traffic split.
     pub(crate) fn follow(&self, table: &RouteTable, me: Option<NodeId>, aside: Option<Arc<Self>>) {
         let mut inner = self.lock();
-        // The last connections of a service that is removed end by its own rules.
+        // The last connections of a removed service drain under its previous rules.
         let gone = ServiceRoute {
             traffic: TrafficPolicy::clone(&inner.policy),
             networks: Networks::clone(&inner.networks),
@@ -180,7 +180,7 @@ impl Pool {
         if *inner.networks != route.networks {
             inner.networks = Arc::new(route.networks.clone());
         }
-        // A program may close a port that no specification names and go on with who is connected.
+        // A program may close an undeclared port and keep serving connected clients.
         let declared = route.declared().iter().any(|port| self.key.is(port));
         let is_there = |target: &Target| {
             let of = |b: &Backend| (b.slot, b.node, b.epoch);
@@ -246,7 +246,7 @@ impl Pool {
         Arc::clone(&self.lock().networks)
     }
 
-    /// The pool that a connection to this one is carried by: this one, or the other of a split.
+    /// The pool for a new connection: this one, or the other pool of a split.
     pub(crate) fn share(self: &Arc<Self>, entropy: u64) -> Arc<Self> {
         let aside = match &self.lock().aside {
             Some((percent, pool)) if balance::goes_aside(*percent, entropy) => Arc::clone(pool),
@@ -305,8 +305,7 @@ impl Pool {
         may.then(|| Queued(Arc::clone(self)))
     }
 
-    /// How long a connection may wait for a replica: longer than `usual` where it is the first that
-    /// brings one.
+    /// How long a connection may wait for a replica: longer than `usual` while a replica is being woken or started.
     pub(crate) fn patience(&self, usual: Duration) -> Duration {
         let inner = self.lock();
         match (inner.wakes, inner.coming) {
@@ -316,8 +315,8 @@ impl Pool {
         }
     }
 
-    /// Waits for a replica to be `found` for as long as [`Self::patience`] allows, which may change meanwhile. An
-    /// error says how long that was.
+    /// Awaits `found` for as long as [`Self::patience`] allows, which may change meanwhile. The error holds the timeout
+    /// that expired.
     pub(crate) async fn wait<T>(
         &self,
         usual: Duration,
@@ -336,12 +335,12 @@ impl Pool {
         }
     }
 
-    /// To be asked for before looking, and waited for when nothing was found.
+    /// Call this before looking for a replica, and await it if none was found.
     pub(crate) fn changed(&self) -> tokio::sync::futures::Notified<'_> {
         self.changed.notified()
     }
 
-    /// Ends the connections whose time is over. Returns when to ask again.
+    /// Cuts connections at the end of their drain time. Returns when to call it again.
     pub(crate) fn reap(&self, now: Instant) -> Option<Instant> {
         let mut inner = self.lock();
         let Inner { balancer, cuts, .. } = &mut *inner;
@@ -392,7 +391,7 @@ impl Inner {
         self.wakes && self.balancer.pending() > 0 && !self.balancer.has_targets()
     }
 
-    /// Connections of those that have left may finish; of those that are back or still there, go on.
+    /// Starts the drain time for targets that have left, and cancels it for those that are present or have returned.
     fn note_departures(
         &mut self,
         is_there: impl Fn(&Target) -> bool,

@@ -1,10 +1,9 @@
-//! Carrying bytes both ways until both directions have ended.
+//! Relays bytes in both directions until both have ended.
 //!
-//! The end of one direction is carried as the end of that direction alone, and a reset as a reset,
-//! so that no program takes a part for the whole. A server that takes no more may have said why:
-//! that still reaches the client. A direction is read only as fast as the other
-//! side takes what was read: each holds at most one buffer, and that only while the other side is
-//! slow. A connection that is idle holds none at all, since all of a thread share one.
+//! A half-close is relayed as a half-close and a reset as a reset, so that no program mistakes partial data for
+//! complete data. If a server stops reading, its last response still reaches the client. Each direction is read only as
+//! fast as the other side accepts data, and holds at most one buffer, only while that side is slow. An idle connection
+//! holds no buffer, since all connections of a thread share one.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -26,15 +25,15 @@ use super::counters::{Counters, Turn, add};
 /// Bytes read at a time: a fast sender fills it, and it fits into a core's cache.
 const BUFFER: usize = 64 * 1024;
 
-/// Packets' worth of a stream that are written with one system call: what a fast sender delivers
-/// between two looks.
+/// Most stream chunks (one per packet) to write with one system call: about as many as a fast sender delivers between
+/// two polls.
 const CHUNKS: usize = 32;
 
 /// The code with which a stream between nodes is reset when the connection that it carries is.
 const RESET: VarInt = VarInt::from_u32(1);
 
-/// How long a client may go on sending after the last words of a server that took no more. If its connection were
-/// closed at once, its system might throw them away unread.
+/// How long a client may keep sending after the last response of a server that stopped reading. If the connection
+/// closed at once, the client's kernel might discard that response unread.
 const LINGER: Duration = Duration::from_secs(2);
 
 thread_local! {
@@ -68,7 +67,7 @@ impl Wire {
 
     /// Makes the peer see a reset once it has read what has been sent.
     fn reset_after_data(&mut self) {
-        // A stream that is reset itself loses what is under way. The opposite one says it in its place.
+        // Resetting the send stream would discard data in flight, so the opposite stream signals the reset.
         if let Self::NodeLink(send, recv) = self
             && recv.stop(RESET).is_ok()
         {
@@ -78,7 +77,7 @@ impl Wire {
         self.reset();
     }
 
-    /// Completes when the peer stops reading; with whether that was a reset.
+    /// Completes when the peer stops reading. Yields whether that was a reset.
     fn stopped(&self) -> impl Future<Output = bool> + use<> {
         let stopped = match self {
             Self::Tcp(_) => None,
@@ -113,8 +112,7 @@ enum Sink<'a> {
     NodeLink(&'a mut SendStream),
 }
 
-/// Whether the peer of a stream between nodes has reset the connection that it carries. To be asked at the end of
-/// what the peer sent.
+/// Whether the peer of a stream between nodes has reset the relayed connection. Call it at the end of the peer's data.
 pub(crate) fn was_reset(send: &SendStream, cx: &mut Context<'_>) -> bool {
     pin!(send.stopped()).poll(cx) == Poll::Ready(Ok(Some(RESET)))
 }
@@ -128,7 +126,7 @@ enum Fault {
 impl From<WriteError> for Fault {
     fn from(error: WriteError) -> Self {
         Self::Sink(match error {
-            // It only takes no more.
+            // The peer only stopped reading.
             WriteError::Stopped(code) if code != RESET => io::ErrorKind::BrokenPipe.into(),
             error => error.into(),
         })
@@ -150,7 +148,7 @@ pub(crate) enum End {
     Done,
     Broken(io::Error),
     Idle,
-    /// The replica left, and the time to finish was over.
+    /// The replica left, and the drain time was over.
     Cut,
 }
 
@@ -196,13 +194,13 @@ impl Meter<'_> {
     }
 }
 
-/// Resets both sides unless the connection came to its end: also when its task is cut off, since
-/// whoever sees an orderly end takes what it has for everything.
+/// Resets both sides unless the connection ended cleanly, even when its task is aborted. A peer that sees a clean close
+/// assumes that its data is complete.
 struct Both<'a> {
     client: &'a mut Wire,
     server: &'a mut Wire,
     done: bool,
-    /// Whether the server said something before it broke the connection.
+    /// Whether the server sent data before it broke the connection.
     answered: bool,
 }
 
@@ -218,8 +216,8 @@ impl Drop for Both<'_> {
     }
 }
 
-/// Carries a connection to its end. It ends after `idle` to twice as long without a byte, and when
-/// `cut` is cancelled. Unless it is done, both sides are reset.
+/// Relays a connection until it ends, has been idle for between `idle` and twice that, or `cut` is cancelled. Unless it
+/// ends cleanly, both sides are reset.
 pub(crate) async fn relay(
     client: &mut Wire,
     server: &mut Wire,
@@ -274,12 +272,12 @@ pub(crate) async fn relay(
     end
 }
 
-/// What is known of a server that takes no more.
+/// The state of a server that has stopped reading.
 #[derive(Default)]
 struct Refusal {
     /// Whether it reset its connection.
     reset: AtomicBool,
-    /// Whether all that it said has been carried.
+    /// Whether all of its data has been relayed.
     over: AtomicBool,
 }
 
@@ -299,7 +297,7 @@ async fn directions(
         if let Err(error) = ended {
             let is_reset = error.kind() != io::ErrorKind::BrokenPipe;
             refusal.reset.store(is_reset, Ordering::Relaxed);
-            // A client that is not done with sending may not listen yet.
+            // A client that is still sending may not be reading yet.
             while timeout(LINGER, discard(&mut from_client)).await.is_err()
                 && !refusal.over.load(Ordering::Relaxed)
             {}
@@ -323,7 +321,7 @@ async fn directions(
     tokio::try_join!(upwards, downwards).map(|((), ())| ())
 }
 
-/// Reads to the end, for nothing.
+/// Reads and discards data until the end.
 async fn discard(from: &mut Source<'_>) {
     match from {
         Source::Tcp(from) => {
@@ -339,8 +337,8 @@ async fn discard(from: &mut Source<'_>) {
     }
 }
 
-/// Returns when nothing has been carried for `idle`. It looks once in that time instead of noting
-/// the time of every byte.
+/// Returns when nothing has been relayed for `idle`. It checks a flag once per period instead of timestamping every
+/// transfer.
 pub(crate) async fn quiet(touched: &AtomicBool, idle: Duration) {
     loop {
         sleep(idle).await;
@@ -354,7 +352,7 @@ async fn pump(from: &mut Source<'_>, to: &mut Sink<'_>, meter: &Meter<'_>) -> Re
     match (from, to) {
         (Source::Tcp(from), Sink::Tcp(to)) => between_sockets(from, to, meter).await,
         (Source::Tcp(from), Sink::NodeLink(to)) => into_link(from, to, meter).await,
-        // Its list of chunks would make every connection larger by 3 kB, also those that need none.
+        // Boxed, since its chunk array would add 3 kB to every connection, including those that do not use it.
         (Source::NodeLink(from), Sink::Tcp(to)) => Box::pin(out_of_link(from, to, meter)).await,
         (Source::NodeLink(from), Sink::NodeLink(to)) => between_links(from, to, meter).await,
     }
@@ -384,7 +382,7 @@ async fn between_sockets(
     }
 }
 
-/// Reads once and writes at once what can be written. Only what cannot is copied.
+/// Reads once and immediately writes as much as possible. Only the remainder is copied.
 fn move_some(
     cx: &mut Context<'_>,
     from: &mut ReadHalf<'_>,
@@ -407,7 +405,7 @@ fn move_some(
     })
 }
 
-/// What there is to read; nothing at the end.
+/// Reads the available bytes. An empty slice means EOF.
 fn poll_some<'b>(
     cx: &mut Context<'_>,
     from: &mut ReadHalf<'_>,
@@ -459,7 +457,7 @@ async fn out_of_link(
     }
 }
 
-/// Writes these with as few system calls as the socket takes them in.
+/// Writes the chunks with as few system calls as the socket allows.
 async fn write_together(
     to: &mut WriteHalf<'_>,
     chunks: &[Bytes],

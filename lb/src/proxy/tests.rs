@@ -18,7 +18,7 @@ fn web() -> ServiceKey {
     "web".parse().unwrap()
 }
 
-/// A replica that says its number and then sends back what it gets, until its client ends.
+/// A replica that sends its number and then echoes its input until the client closes.
 struct Replica {
     address: SocketAddr,
     task: JoinHandle<()>,
@@ -113,7 +113,7 @@ async fn start(replicas: &[SocketAddr], policy: Policy, limits: Limits) -> Runni
     }
 }
 
-/// Sends `text`, ends that direction, and returns who answered and all that came after.
+/// Sends `text` and half-closes. Returns the replica's number and the rest of its output.
 async fn call(proxy: SocketAddr, text: &[u8]) -> io::Result<(u8, Vec<u8>)> {
     let mut stream = TcpStream::connect(proxy).await?;
     let number = stream.read_u8().await?;
@@ -171,7 +171,7 @@ async fn a_call_waits_for_a_replica_to_come() {
     let answer = waiting.await.unwrap().unwrap();
     assert_eq!(answer, (4, b"early".to_vec()));
 
-    // Nothing reports a restart at the same address, so it has to be tried.
+    // No event reports a restart at the same address, so the proxy must retry.
     let address = replica.address;
     replica.kill().await;
     let waiting = tokio::spawn(call(proxy.address, b"late"));
@@ -252,7 +252,7 @@ async fn a_replica_that_resets_is_seen_as_a_reset() {
     let proxy = start(&[replica], Policy::RandomOfTwo, Limits::default()).await;
     let mut client = TcpStream::connect(proxy.address).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
-    // Reset before the proxy has seen the connection stand, it would try again.
+    // If the reset came before the proxy saw the connection established, the proxy would retry.
     server.write_u8(1).await.unwrap();
     assert_eq!(client.read_u8().await.unwrap(), 1);
     server.set_zero_linger().unwrap();
@@ -265,11 +265,11 @@ async fn a_replica_that_resets_is_seen_as_a_reset() {
 fn a_request_is_what_a_client_says_first_or_after_an_answer() {
     let (turn, requests) = (counters::Turn::default(), AtomicU64::new(0));
     let count = || requests.load(Relaxed);
-    // A replica that greets has not been asked.
+    // A replica's greeting is not a request.
     turn.answer();
     assert_eq!(count(), 0);
     for asked in 1..=3 {
-        // In several pieces, as large ones come and go.
+        // Large requests and answers come in several pieces.
         turn.ask(&requests);
         turn.ask(&requests);
         turn.answer();

@@ -1,8 +1,8 @@
-//! UDP: a session for each client, carried to one replica for as long as it lasts.
+//! UDP: one session per client, relayed to the same replica for the session's lifetime.
 //!
-//! Between nodes a session is a stream that says which replica it is for; its datagrams travel as
-//! QUIC datagrams that name the stream. One that is too large for a packet goes by the stream
-//! itself, after two bytes with its length. The session ends with the stream.
+//! Between nodes, a session is a stream that names its replica, and its datagrams travel as QUIC datagrams that name
+//! the stream. A datagram too large for a packet is sent on the stream itself, with a two-byte length prefix. The
+//! session ends with the stream.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
@@ -31,8 +31,8 @@ use super::pool::{Lease, Pool};
 use super::relay::{Wire, quiet, with_shared};
 use super::{Entrance, Shared};
 
-/// Sessions of one listener. A flood of made-up sources fills them and then opens no more; those
-/// that are there go on.
+/// Most sessions per listener. A flood of forged sources fills the table and blocks new sessions, but existing ones
+/// continue.
 const SESSIONS: usize = 4_096;
 
 /// Limit of a client's datagrams that wait for their replica.
@@ -40,22 +40,22 @@ const QUEUE: usize = 64;
 
 const MAX_DATAGRAM: usize = 65_535;
 
-/// Silence after which a session ends, when the specification says nothing. For two minutes the kernel
-/// remembers that a client's datagrams went to a replica, and takes what that sends to the client for an
-/// answer: it has to find the session. Later it goes out as any other datagram does.
+/// Default idle timeout of a session. For two minutes the kernel remembers that a client's datagrams went to a replica,
+/// and treats the replica's datagrams to that client as answers, so the session must still exist. Later they are routed
+/// like any other datagram.
 pub(crate) const IDLE: Duration = Duration::from_secs(130);
 
-/// The same after a single exchange, such as a DNS query, which the kernel forgets after 30 s. There may be
-/// a hundred of them in a second.
+/// Idle timeout after a single exchange, such as a DNS query, which the kernel forgets after 30 s. There may be a
+/// hundred such sessions a second.
 const BRIEF: Duration = Duration::from_secs(30);
 
-/// How often a session is looked at.
+/// Interval between idle checks of a session.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// Pause after a receive that failed for a reason that may last.
+/// Pause after a receive error that may persist.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A socket that says at which of its addresses a datagram arrived, and answers from there.
+/// A socket that reports the local address of each datagram, and answers from that address.
 #[derive(Debug)]
 pub(crate) struct Listener {
     socket: UdpSocket,
@@ -114,8 +114,8 @@ impl Listener {
     }
 }
 
-/// Carries the sessions of one listener until `stop` is cancelled; then they end at once, since
-/// the end of a UDP client cannot be noticed.
+/// Relays the sessions of one listener until `stop` is cancelled. They then end at once, since the proxy cannot tell
+/// when a UDP client has finished.
 pub(crate) async fn serve(
     listener: Arc<Listener>,
     entrance: Entrance,
@@ -140,7 +140,7 @@ pub(crate) async fn serve(
             received = table.listener.receive(&mut buffer) => match received {
                 Ok(meta) => {
                     let pair = Pair { client: meta.addr, to: meta.dst_ip };
-                    // The kernel may hand over several of one size in one piece.
+                    // The kernel may coalesce several datagrams of equal size (GRO).
                     let bytes = buffer.get(..meta.len).unwrap_or_default();
                     for payload in bytes.chunks(meta.stride.max(1)) {
                         table.take(pair, Bytes::copy_from_slice(payload));
@@ -172,7 +172,7 @@ impl Sessions {
             match session.try_send(payload) {
                 Ok(()) => return,
                 Err(TrySendError::Full(_)) => return add(dropped, 1),
-                // It has just ended: this opens another.
+                // The session has just ended, so open a new one.
                 Err(TrySendError::Closed(again)) => return self.open(pair, again),
             }
         }
@@ -272,7 +272,7 @@ impl Session<'_> {
                 add(&counters.broken, 1);
                 lease.failed();
             },
-            // The client's next datagram opens another, which need not wait for a node that may have died.
+            // The client's next datagram opens a new session, which need not wait for a node that may have died.
             () = lease.ends.lost.cancelled() => add(&counters.cut, 1),
             () = silence(&self.touched, idle) => add(&counters.idle, 1),
         }
@@ -341,7 +341,7 @@ impl Session<'_> {
     }
 }
 
-/// Returns when nothing has been carried for as long as the specification says, or as is usual.
+/// Returns when the session has been idle for the specified timeout, or else for the default.
 async fn silence(touched: &AtomicBool, idle: Option<Duration>) {
     if let Some(idle) = idle {
         return quiet(touched, idle).await;
@@ -355,7 +355,7 @@ async fn silence(touched: &AtomicBool, idle: Option<Duration>) {
     }
 }
 
-/// In looks: how many have found something, and how many nothing since.
+/// Counts the checks that saw traffic, and the idle checks since the last of them.
 #[derive(Debug, Default)]
 struct Silence {
     busy: u32,
@@ -375,7 +375,7 @@ impl Silence {
     }
 }
 
-/// The other side: carries a session that a peer has opened to this node's own replica.
+/// The receiving side: relays a session that a peer has opened to this node's own replica.
 pub(crate) async fn serve_far(
     mut sink: FarSink,
     mut inbox: Inbox,
@@ -417,7 +417,8 @@ pub(crate) async fn serve_far(
     }
 }
 
-/// The next datagram. The buffer is one of the thread's, so that thousands of sessions need none.
+/// Receives the next datagram into the thread's shared buffer, so that thousands of sessions need no buffers of their
+/// own.
 async fn receive(socket: &UdpSocket) -> io::Result<Bytes> {
     loop {
         socket.readable().await?;

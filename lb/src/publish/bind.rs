@@ -1,10 +1,9 @@
-//! Taking addresses.
+//! Binds the addresses of listeners.
 //!
-//! Linux lets nobody listen on `0.0.0.0:80` and on `10.0.0.1:80` at once, unless both sockets say
-//! `SO_REUSEPORT`. This node needs that: a published port is often the same as the port of some
-//! service on its virtual address, and the more particular address wins as it should. But with
-//! that option, a second daemon on the host would silently share the ports of the first. So it is
-//! set only beside a listener of our own, and a [`Guard`] keeps daemons apart.
+//! Linux refuses listeners on both `0.0.0.0:80` and `10.0.0.1:80` unless both sockets set `SO_REUSEPORT`. This node
+//! needs both: a published port often equals a service's port on its virtual address, and the more specific address
+//! correctly wins. But with that option, a second daemon on the host would silently share the first daemon's ports. So
+//! it is set only next to one of this daemon's own listeners, and a [`Guard`] keeps daemons apart.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdTcpListener, UdpSocket as StdUdpSocket};
@@ -22,24 +21,23 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use super::Sockets;
 use super::plan::Place;
 
-/// Connections that the kernel keeps while all places are taken; what Linux grants at most by
-/// default is 4096.
+/// Listen backlog, which holds connections while the connection limit is reached. Linux's default maximum is 4096.
 const BACKLOG: u32 = 4_096;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct How {
     /// Whether an IPv6 listener accepts no IPv4 connections.
     pub(super) only_v6: bool,
-    /// Whether no device has the address: a route alone makes it the host's. For IPv6 the kernel
-    /// needs an option that says that this is meant.
+    /// Whether no interface has the address and only a route makes it local. For IPv6, binding such an address needs a
+    /// socket option.
     pub(super) virtual_address: bool,
-    /// Whether a listener of our own has the same port on another address.
+    /// Whether another listener of this daemon has the same port on another address.
     pub(super) beside: bool,
 }
 
-/// Holds the name of an address among the daemons of this host: an abstract Unix socket, which is
-/// bound to the network namespace as the address is, and goes with the process. Virtual addresses
-/// need none: their range is held as a whole.
+/// Reserves an address against other daemons on this host. It is an abstract Unix socket, which is scoped to the
+/// network namespace like the address, and is released when the process exits. Virtual addresses need no guard, since
+/// their range is reserved as a whole.
 #[derive(Debug)]
 pub(super) struct Guard {
     socket: OwnedFd,
@@ -67,13 +65,13 @@ pub(super) fn guard_name(place: Place) -> String {
     format!("guard {} {}", place.protocol, place.address)
 }
 
-/// The name by which a listener is handed over. One that differs in how it was made is another.
+/// The name under which a listener is handed over. Listeners with different options get different names.
 pub(super) fn listener_name(place: Place, only_v6: bool) -> String {
     let how = if only_v6 { "v6only" } else { "all" };
     format!("listener {} {} {how}", place.protocol, place.address)
 }
 
-/// The same of one that connections are led to from elsewhere.
+/// The handover name of a listener that gets its connections by eBPF steering.
 pub(super) fn led_name(place: Place) -> String {
     format!("led {} {}", place.protocol, place.address)
 }
@@ -85,7 +83,7 @@ pub(super) fn taken_tcp(socket: OwnedFd) -> io::Result<TcpListener> {
     TcpListener::from_std(listener)
 }
 
-/// The clients that have connected to a listener of the daemon before, which is closed then.
+/// Accepts the clients queued on a listener of the previous daemon, then closes that listener.
 pub(super) fn queued(socket: OwnedFd) -> Vec<(TcpStream, SocketAddr)> {
     let listener = StdTcpListener::from(socket);
     if listener.set_nonblocking(true).is_err() {
@@ -106,8 +104,8 @@ pub(super) fn taken_udp(socket: OwnedFd) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket)
 }
 
-/// Listens for TCP. The address may be taken again at once after it was closed, though connections
-/// of before linger in the kernel. What is set here holds for the connections too.
+/// Listens for TCP. The address can be bound again right after a close, even while old connections linger in the
+/// kernel. Accepted connections inherit these options.
 pub(super) fn tcp(address: SocketAddr, how: How) -> io::Result<TcpListener> {
     let attempt = |shared: bool| -> io::Result<TcpListener> {
         let socket = match address {
@@ -153,7 +151,7 @@ pub(super) fn udp(address: SocketAddr, how: How) -> io::Result<UdpSocket> {
     twice(how.beside, attempt)
 }
 
-/// Tries to have the address alone, and beside a listener of our own only if that fails.
+/// Tries to bind the address exclusively, and shares it with this daemon's other listener only if that fails.
 fn twice<T>(beside: bool, attempt: impl Fn(bool) -> io::Result<T>) -> io::Result<T> {
     match attempt(false) {
         Err(error) if beside && error.raw_os_error() == Some(Errno::ADDRINUSE.raw_os_error()) => {

@@ -6,7 +6,7 @@ use std::io;
 use std::mem::size_of;
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
 
-/// Commands, types and places as the kernel numbers them (`linux/bpf.h`).
+/// Command, type and attach type numbers from `linux/bpf.h`.
 const MAP_CREATE: libc::c_int = 0;
 const MAP_UPDATE_ELEM: libc::c_int = 2;
 const PROG_LOAD: libc::c_int = 5;
@@ -15,7 +15,7 @@ const SOCKHASH: u32 = 18;
 const PROG_SK_LOOKUP: u32 = 30;
 const ATTACH_SK_LOOKUP: u32 = 36;
 
-/// Says which helpers a program may call: those that ours calls are everybody's.
+/// The licence determines which helpers a program may call. This program uses only unrestricted helpers.
 const LICENSE: &CStr = c"Apache-2.0";
 
 #[derive(Debug, Clone, Copy)]
@@ -82,8 +82,8 @@ struct LinkCreate {
 
 /// Runs a command. `T` is one of the structures above, the one that belongs to the command.
 fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<libc::c_int> {
-    // SAFETY: the kernel reads the structure, whose size it gets, and the memory that its addresses
-    // name, which the callers keep alive.
+    // SAFETY: the kernel reads the structure, with the given size, and the memory that its addresses point to, which
+    // the callers keep alive.
     let result = unsafe { libc::syscall(libc::SYS_bpf, command, attributes, size_of::<T>()) };
     match libc::c_int::try_from(result) {
         Ok(result) if result >= 0 => Ok(result),
@@ -94,7 +94,7 @@ fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<libc::c_int> {
 /// Runs a command that returns a file descriptor.
 fn open<T>(command: libc::c_int, attributes: &T) -> io::Result<OwnedFd> {
     let fd = bpf(command, attributes)?;
-    // SAFETY: it is new, and nobody else has it.
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -107,7 +107,7 @@ fn address<T: ?Sized>(of: &T) -> u64 {
     std::ptr::from_ref(of).cast::<u8>() as u64
 }
 
-/// Makes a map from keys of such a size to sockets. One that is closed leaves it.
+/// Creates a map from keys of `key_size` bytes to sockets. A closed socket is removed from it automatically.
 pub(super) fn socket_map(key_size: usize, max_entries: u32) -> io::Result<OwnedFd> {
     let attributes = MapCreate {
         map_type: SOCKHASH,
@@ -134,8 +134,8 @@ pub(super) fn put<const WORDS: usize>(
     bpf(MAP_UPDATE_ELEM, &attributes).map(drop)
 }
 
-/// Has a program choose the sockets of connections that come to a network namespace, for as long as
-/// the descriptor is open.
+/// Attaches a program that chooses the socket for incoming connections in a network namespace. It stays attached while
+/// the returned descriptor is open.
 pub(super) fn choose_sockets(
     program: &[Instruction],
     namespace: BorrowedFd<'_>,

@@ -1,4 +1,4 @@
-//! Which listeners there should be. Pure.
+//! Computes the listeners that a node should have. Pure.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,11 +28,11 @@ impl fmt::Display for Place {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WantedPort {
     pub port: PortKey,
-    /// Whether an IPv6 listener must leave IPv4 alone: a written `::` means IPv6 and no more.
+    /// Whether an IPv6 listener must not accept IPv4. An explicit `::` means IPv6 only.
     pub only_v6: bool,
-    /// Whether it is a virtual address: of those, none needs an event of its own.
+    /// Whether it is a virtual address. Those get no individual events.
     pub virtual_address: bool,
-    /// Leads only to the replica in this slot; to any when absent.
+    /// Restricts connections to the replica in this slot. `None` allows any replica.
     pub only: Option<Slot>,
 }
 
@@ -45,8 +45,8 @@ pub enum Unpublishable {
         "{host_ip} is not among what this node publishes on ({bind_ip}); start it with another address"
     )]
     OtherFamily { host_ip: IpAddr, bind_ip: IpAddr },
-    /// Another service has it. A deployment is refused for this; it takes two at the same time, on
-    /// two sides of a partition, to get here.
+    /// Another service publishes the port. A deployment with this conflict is refused, so it takes two concurrent
+    /// deployments on two sides of a partition.
     #[error(
         "{holder} already publishes it, and comes first in the order of names; publish one of them on another port"
     )]
@@ -60,11 +60,11 @@ pub struct Refusal {
     pub reason: Unpublishable,
 }
 
-/// What the listeners of a node depend on besides the table.
+/// The node's own settings that affect its listeners.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Site {
-    /// The addresses to publish on where a port names none: `0.0.0.0` and `::` are all of their
-    /// family, and `::` alone is all of both.
+    /// The addresses to publish on if a port names none. `0.0.0.0` and `::` each mean all addresses of their family,
+    /// and `::` alone means all of both.
     pub publish_on: Vec<IpAddr>,
     /// Limit of listeners for ports that no specification names.
     pub max_learned: usize,
@@ -74,13 +74,13 @@ pub struct Site {
 pub struct Plan {
     pub wanted_ports: BTreeMap<Place, WantedPort>,
     pub refusals: Vec<Refusal>,
-    /// Places that get none because there are too many ports that no specification names.
+    /// Number of listeners omitted because there are too many undeclared ports.
     pub left_out: usize,
 }
 
-/// The listeners that a table asks for: of every port on the virtual addresses of its service and of
-/// its replicas, and of published ports. Also what cannot be had. Services without ready replicas have
-/// theirs too, for the ports of their specifications: clients wait there.
+/// The listeners that a table requires: every port on the virtual addresses of its service and its replicas, and
+/// published ports. The plan also lists refused publications. Services without ready replicas get listeners for their
+/// declared ports too, so that clients can wait there.
 pub fn plan(table: &RouteTable, site: &Site) -> Plan {
     let mut plan = Plan::default();
     for (service, route) in &table.services {
@@ -100,13 +100,13 @@ pub fn plan(table: &RouteTable, site: &Site) -> Plan {
             }
         }
     }
-    // After all others, which nobody's program shall push aside.
+    // Undeclared ports come last, so that no program can displace the other listeners.
     let mut left = site.max_learned;
     for (service, route) in &table.services {
         for port in route.learned() {
             let key = key(service, port);
             for (place, only) in virtual_places(route, port) {
-                // Of single replicas only those answer that listen.
+                // A replica's own address gets a listener only if that replica listens on the port.
                 if only.is_some_and(|slot| !listens(route, slot, port)) {
                     continue;
                 }
@@ -130,7 +130,7 @@ fn key(service: &ServiceKey, port: &PortSpec) -> PortKey {
     }
 }
 
-/// Where a port answers at virtual addresses, and for which replica alone.
+/// A port's virtual addresses, each with its slot if it belongs to a single replica.
 fn virtual_places<'a>(
     route: &'a ServiceRoute,
     port: &'a PortSpec,
@@ -201,8 +201,8 @@ fn ingress(port: &PortSpec) -> impl Iterator<Item = Publication> + '_ {
     port.publications().filter(move |_| here)
 }
 
-/// The addresses to listen on, never wider ones than are written: a particular address is taken
-/// as it is, and "all addresses" means all of that family that this node publishes on.
+/// The addresses to listen on, never wider than specified. A specific address is used as it is, and a wildcard means
+/// the addresses of that family that this node publishes on.
 fn addresses(published: &Publication, publish_on: &[IpAddr]) -> Result<Vec<IpAddr>, Unpublishable> {
     let Some(text) = &published.host_ip else {
         return Ok(publish_on.to_vec());
@@ -395,7 +395,7 @@ mod tests {
         assert_eq!(plan.refusals, []);
     }
 
-    /// `db` with two replicas, of which the second alone listens on 5432, at addresses of their own.
+    /// `db` with two replicas at their own addresses. Only the second listens on 5432.
     fn with_learned() -> RouteTable {
         let mut table = table(&[("db", vec![port(8080, None)])]);
         let route = table.services.values_mut().next().unwrap();

@@ -1,5 +1,5 @@
-//! The listeners of a node as they are now: opened when the table wants them, tried again when that
-//! failed, closed when nobody wants them any more.
+//! A node's current listeners: opened when the table requires them, retried after a failure, and closed when no longer
+//! required.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,15 +27,15 @@ use crate::proxy::{
 /// [`MAX_RETRY`].
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Longest pause between tries: how late a port is noticed to have become free.
+/// Longest pause between retries, and so the longest delay in noticing that a port is free.
 const MAX_RETRY: Duration = Duration::from_secs(5);
 
-/// The failure in a row that is worth an event. The first ones may only mean that a listener of
-/// our own on the same address is not closed yet.
+/// Consecutive failures before an event is emitted. The first failures may only mean that this daemon's previous
+/// listener on the address is not closed yet.
 const FAILURES_TO_REPORT: u32 = 3;
 
-/// How long sockets of the daemon before are kept that nobody wants yet: those of replicas are
-/// wanted when their nodes have reported.
+/// How long to keep inherited sockets that the table does not require yet. Replicas' sockets are required once their
+/// nodes have reported.
 const INHERITANCE: Duration = Duration::from_secs(10);
 
 pub(super) struct Ports {
@@ -45,16 +45,16 @@ pub(super) struct Ports {
     open: BTreeMap<Place, Open>,
     failed: BTreeMap<Place, Failed>,
     refused: BTreeSet<Refusal>,
-    /// Places that got no listener at the last look, see [`Plan::left_out`].
+    /// Listeners omitted from the last plan, see [`Plan::left_out`].
     left_out: usize,
-    /// Leads connections to virtual addresses; absent inside where that is not possible.
+    /// Steers connections to virtual addresses. The inner `None` means that steering is unavailable.
     steering: Option<Option<Steering>>,
-    /// When sockets of the daemon before are closed that nobody wanted.
+    /// When unclaimed sockets of the previous daemon are closed.
     unclaimed_until: Instant,
     pub(super) proxies: JoinSet<()>,
 }
 
-/// A socket that is listened on. Its task has it too, and lets it go first.
+/// A listening socket. Its task holds a reference too, and releases that first.
 #[derive(Debug, Clone)]
 enum Listening {
     Tcp(Arc<TcpListener>),
@@ -131,7 +131,7 @@ impl Ports {
         for (key, pool) in pools.iter() {
             let route = table.services.get(&key.service);
             let other = route.and_then(|r| r.traffic.split.as_ref());
-            // Else a split would lead around the walls between networks.
+            // Otherwise a split would bypass network isolation.
             let open = |service: &ServiceKey| table.share_network(&key.service, service);
             let aside = other
                 .filter(|split| open(&split.service))
@@ -241,7 +241,7 @@ impl Ports {
         let pause = RETRY.saturating_mul(1 << failures.min(10)).min(MAX_RETRY);
         let again = Instant::now() + pause;
         let reason = match error.kind() {
-            // Ranges of virtual addresses are ours alone, so it is not this address that is taken.
+            // The virtual ranges belong to this daemon alone, so the conflict must be with a wildcard listener.
             io::ErrorKind::AddrInUse if wanted_port.virtual_address => {
                 format!("a program of this host listens there on all addresses: {error}")
             }
@@ -326,7 +326,7 @@ impl Ports {
         let led = may_be_led.then(|| self.listen_led(place)).flatten();
         let taken = self.publisher.inherited.remove(&name);
         if let Some((name, listening)) = led {
-            // That of an earlier release bars the port.
+            // The listener of an earlier release would block the port.
             let queued = taken.map(bind::queued).unwrap_or_default();
             return Ok(Listened {
                 name,
@@ -334,7 +334,7 @@ impl Ports {
                 queued,
             });
         }
-        // A wildcard and an address in it bar each other, unless both say that they know.
+        // A wildcard and a specific address conflict unless both set `SO_REUSEPORT`.
         let beside = self.open.keys().any(|open| {
             open.protocol == place.protocol && open.address.port() == place.address.port()
         });
@@ -360,7 +360,7 @@ impl Ports {
         })
     }
 
-    /// A socket that gets the connections to a virtual address, where the kernel leads them.
+    /// A socket that gets a virtual address's connections by eBPF steering, if the kernel allows it.
     fn listen_led(&mut self, place: Place) -> Option<(String, Listening)> {
         let inherited = &mut self.publisher.inherited;
         let steering = self.steering.get_or_insert_with(|| {
@@ -387,7 +387,7 @@ impl Ports {
         Some((name, Listening::Tcp(Arc::new(listener))))
     }
 
-    /// Gives all sockets to the heir, if there is one, and lets go of them.
+    /// Passes all sockets to the heir, if there is one, and releases them.
     pub(super) fn hand_over(&mut self) {
         let heir = self.publisher.heir.take();
         let open = std::mem::take(&mut self.open);
@@ -399,7 +399,7 @@ impl Ports {
         sockets.extend(steering.map(Steering::duplicate).into_iter().flatten());
         for (place, open) in &open {
             let name = open.name.clone();
-            // One that cannot be duplicated is refused between the two daemons.
+            // If a socket cannot be duplicated, its port refuses connections until the next daemon binds it.
             sockets.extend(open.listening.duplicate().ok().map(|s| (name, s)));
             let guard = open.guard.as_ref().and_then(|g| g.duplicate().ok());
             sockets.extend(guard.map(|socket| (bind::guard_name(*place), socket)));
@@ -407,7 +407,7 @@ impl Ports {
         heir(sockets);
     }
 
-    /// When something has to be tried again, or a connection's time is over.
+    /// The time of the next retry or deadline.
     pub(super) fn next_due(&self) -> Option<Instant> {
         let now = Instant::now();
         let pools = self.publisher.views.pools();

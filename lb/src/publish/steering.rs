@@ -1,14 +1,13 @@
-//! Virtual addresses and programs of the host do not bar each other's ports.
+//! Keeps virtual addresses and the host's programs from blocking each other's ports.
 //!
-//! Linux lets nobody listen on `10.93.0.20:5432` while another program listens on `0.0.0.0:5432`, nor the
-//! other way round: a host's database would keep a container's from answering, and could not be
-//! started anew itself. So the sockets of virtual addresses listen on a port that nobody wants, and a small
-//! program in the kernel (`BPF_PROG_TYPE_SK_LOOKUP`, Linux 5.9) leads connections to them: it is asked
-//! before the addresses that sockets are bound to are looked at. The connection itself has the
-//! addresses that the client sees.
+//! Linux refuses a listener on `10.93.0.20:5432` while another program listens on `0.0.0.0:5432`, and the reverse. A
+//! host's database would keep a container's from answering, and could not be restarted itself. So the sockets of
+//! virtual addresses listen on an unused port, and a small eBPF program (`BPF_PROG_TYPE_SK_LOOKUP`, Linux 5.9) steers
+//! connections to them. The kernel runs it before the normal socket lookup. The connection keeps the addresses that the
+//! client sees.
 //!
-//! For TCP alone: a UDP socket would answer from its own port. Where the daemon may not load programs
-//! (`CAP_BPF`, `CAP_NET_ADMIN`), sockets are bound to virtual addresses as to any other.
+//! This works only for TCP, since a UDP socket would answer from its own port. If the daemon may not load programs
+//! (`CAP_BPF`, `CAP_NET_ADMIN`), sockets bind virtual addresses like any other address.
 
 use std::fs::File;
 use std::io;
@@ -36,8 +35,8 @@ type Key = [u32; 6];
 pub(super) struct Steering {
     map: OwnedFd,
     program: OwnedFd,
-    /// Where its sockets are bound, at their own addresses: one port for all, since the system gives no
-    /// client a port that is bound anywhere.
+    /// The port that the steered sockets bind, each on its own address. All share one port, since the system gives
+    /// clients no ephemeral port that is bound on any address.
     port: u16,
 }
 
@@ -74,12 +73,12 @@ impl Steering {
         Ok(listener)
     }
 
-    /// From now on a socket gets the connections to this address, until it is closed.
+    /// Steers connections for this address to the socket, until the socket is closed.
     pub(super) fn lead(&self, to: SocketAddr, socket: &impl AsFd) -> io::Result<()> {
         bpf::put(self.map.as_fd(), &key(to), socket.as_fd())
     }
 
-    /// What the next daemon needs so that the sockets that it takes over stay reachable.
+    /// The descriptors that the next daemon needs to keep its inherited sockets reachable.
     pub(super) fn duplicate(&self) -> Sockets {
         let both = [(MAP, &self.map), (PROGRAM, &self.program)];
         let both = both.into_iter();
@@ -95,7 +94,7 @@ fn allow_locked() {
             current: Some(LOCKED),
             maximum: limit.maximum.map(|most| most.max(LOCKED)),
         };
-        // Without it the next attempt fails too, and says so.
+        // If this fails, the next attempt fails too and reports the error.
         let _refused = setrlimit(Resource::Memlock, raised);
     }
 }
@@ -116,14 +115,14 @@ fn key(to: SocketAddr) -> Key {
 const AF_INET: u32 = 2;
 const AF_INET6: u32 = 10;
 
-/// Looks the destination of a TCP connection up in the map, and gives the connection to the socket that is
-/// there. All others go their usual way.
+/// Looks up a TCP connection's destination in the map and assigns the connection to that socket. All other connections
+/// get the normal lookup.
 fn program(map: &OwnedFd) -> [Instruction; 38] {
     use std::os::fd::AsRawFd as _;
     const fn op(code: u8, to: u8, from: u8, offset: i16, immediate: i32) -> Instruction {
         Instruction::new(code, to, from, offset, immediate)
     }
-    // Words of the context (`struct bpf_sk_lookup`), and of the key, which stands on the stack.
+    // Accessors for words of the context (`struct bpf_sk_lookup`) and of the key, which is on the stack.
     const fn read(to: u8, at: i16) -> Instruction {
         op(0x61, to, 6, at, 0)
     }
@@ -177,7 +176,7 @@ fn program(map: &OwnedFd) -> [Instruction; 38] {
         op(0x07, 2, 0, 0, -24),
         call(1),
         op(0x15, 0, 0, 7, 0),
-        // This very socket (`bpf_sk_assign`), and no other that shares its port; then lets go of it
+        // Assigns exactly this socket (`bpf_sk_assign`), not another that shares its port, then releases it
         // (`bpf_sk_release`).
         copy(7, 0),
         copy(1, 6),
@@ -186,7 +185,7 @@ fn program(map: &OwnedFd) -> [Instruction; 38] {
         call(124),
         copy(1, 7),
         call(86),
-        // Goes on.
+        // Returns `SK_PASS`.
         set(0, 1),
         op(0x95, 0, 0, 0, 0),
     ]
@@ -220,7 +219,7 @@ mod tests {
         let mut text = String::new();
         client.read_to_string(&mut text).unwrap();
         assert_eq!(text, "hello");
-        // Others go where they went.
+        // Other connections are unaffected.
         let _other = TcpStream::connect(("127.45.0.8", port)).unwrap();
         program_of_host.accept().unwrap();
         drop(listener);

@@ -122,7 +122,7 @@ async fn ports_open_change_hands_and_close_with_the_table() {
     assert_eq!(node.events.recv().await, Some(opened("web")));
     assert_eq!(call(address).await.unwrap(), 1);
 
-    // The same port, another service; no warning for what is our own hand-over.
+    // The same port for another service. The daemon's own handover causes no warning.
     node.routes
         .send_replace(table(&[("shop", port(published), two)]));
     assert_eq!(node.events.recv().await, Some(closed("web")));
@@ -179,7 +179,7 @@ async fn reports_once_what_cannot_be_published() {
     assert!(matches!(next, PublishEvent::Opened { .. }), "{next}");
 }
 
-/// A virtual address with the port that is published on all addresses, next to it.
+/// A virtual address uses the same port number as a port published on all addresses.
 #[tokio::test]
 async fn a_published_port_and_virtual_addresses_of_the_same_number_live_side_by_side() {
     let (one, two) = (replica(1).await, replica(2).await);
@@ -395,7 +395,7 @@ async fn repeat(stream: &mut TcpStream, byte: u8) -> io::Result<u8> {
     stream.read_u8().await
 }
 
-/// The same when its service is removed altogether: its rules still hold then.
+/// Also when the service is removed altogether: its rules still apply then.
 #[tokio::test]
 async fn connections_of_a_leaving_replica_go_on_until_the_deadline_and_are_cut_then() {
     for removed in [false, true] {
@@ -421,7 +421,7 @@ async fn connections_of_a_leaving_replica_go_on_until_the_deadline_and_are_cut_t
         let mut first = TcpStream::connect(address).await.unwrap();
         assert_eq!(repeat(&mut first, 1).await.unwrap(), 1);
 
-        // It leaves with an hour's time: nothing happens to the connection.
+        // The replica leaves with a drain time of an hour, so the connection is unaffected.
         routes.send_replace(with(new, HOUR));
         let mut second = TcpStream::connect(address).await.unwrap();
         assert_eq!(repeat(&mut second, 2).await.unwrap(), 2);
@@ -436,7 +436,7 @@ async fn connections_of_a_leaving_replica_go_on_until_the_deadline_and_are_cut_t
 
         assert_eq!(views.ports(None)[0].tally.requests, 3);
 
-        // The other one leaves with a moment's time, which is known before.
+        // The other replica leaves with a short drain time, which is configured beforehand.
         let mut shorter = RouteTable::clone(&with(new, 20));
         let other = table(&[("other", port(free_port().await), old)]);
         shorter.services.extend(other.services.clone());
@@ -450,7 +450,7 @@ async fn connections_of_a_leaving_replica_go_on_until_the_deadline_and_are_cut_t
         let error = second.read_u8().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
         if removed {
-            // So is every connection through a listener that is closed.
+            // Connections through a closed listener are cut too.
             let error = first.read_u8().await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
         } else {
@@ -501,7 +501,7 @@ async fn a_replicas_own_address_leads_to_it_alone() {
         assert_eq!(call(own(0)).await.unwrap(), 1);
         assert_eq!(call(own(1)).await.unwrap(), 2);
     }
-    // Its address goes with it, and nobody else's answers in its place.
+    // The replica's address goes away with it, and no other replica answers there.
     let web = table.services.values_mut().next().unwrap();
     web.backends.pop();
     web.replicas.pop_last();
@@ -512,7 +512,7 @@ async fn a_replicas_own_address_leads_to_it_alone() {
     assert_eq!(call(own(0)).await.unwrap(), 1);
 }
 
-/// Who comes from this address is a replica of the network `front`; it has to be looked for.
+/// Treats clients from this address as replicas in the network `front`, after a lookup.
 #[derive(Debug)]
 struct OfFront(IpAddr);
 

@@ -1,4 +1,4 @@
-//! What the proxies of a node see, for those who show it.
+//! The state of a node's proxies, for display.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,7 +33,7 @@ pub struct ListenerView {
     pub port: PortKey,
     /// Whether it is a virtual address, and not a published port.
     pub virtual_address: bool,
-    /// Leads only to the replica in this slot; to any when absent.
+    /// Restricts connections to the replica in this slot. `None` allows any replica.
     pub only: Option<Slot>,
     pub failure: Option<String>,
 }
@@ -47,8 +47,8 @@ impl Views {
         wanted.map(|(_, pool)| pool.view()).collect()
     }
 
-    /// Rings when a connection begins to wait for the first replica of a service that has none
-    /// unless somebody connects ([`PortView::waits`]).
+    /// Notified when a connection starts to wait for the first replica of a service that scales from zero
+    /// ([`PortView::waits`]).
     pub fn bell(&self) -> Arc<Notify> {
         Arc::clone(&self.0.bell)
     }

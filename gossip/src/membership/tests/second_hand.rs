@@ -1,4 +1,4 @@
-//! What a member says of others, and is not so.
+//! False second-hand updates from a lying member.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ const HONEST: [u8; 2] = [1, 2];
 const LIAR: u8 = 3;
 const ABSENT: u8 = 9;
 
-/// Machines by the last byte of their address, and datagrams that arrive at once.
+/// State machines keyed by the last byte of their address, with instant delivery of datagrams.
 struct Town {
     now: u64,
     machines: BTreeMap<u8, Membership>,
@@ -28,7 +28,7 @@ fn place(address: SocketAddr) -> u8 {
 }
 
 impl Town {
-    /// Two honest nodes and a liar, who all know each other.
+    /// Two honest nodes and a liar that all know each other.
     fn new() -> Self {
         let mut town = Self {
             now: 1_000,
@@ -148,7 +148,7 @@ impl Town {
     }
 }
 
-/// An identity of this node at an address where nobody lives.
+/// An identity of the given node at an unused address.
 fn elsewhere(node: u8, boot: u64, bump: u32) -> WireId {
     let mut id = id(node, boot, bump);
     id.member.address = SocketAddr::from(([10, 0, 0, ABSENT], 7000));
@@ -316,7 +316,7 @@ fn the_first_message_of_a_node_corrects_reports_about_it() {
 fn the_remains_of_an_earlier_epoch_fall_silent_when_the_later_one_speaks() {
     let [first, old] = HONEST;
     let mut town = Town::new();
-    // A copy of its disk, on another host, and started once more.
+    // A copy of the node's disk is started on another host.
     let mut later = id(old, 2, 0);
     later.member.address = SocketAddr::from(([10, 0, 0, 7], 7000));
     town.settle_in(7, later);

@@ -1,12 +1,11 @@
-//! How many connections may be on their way in, at once and one after the other.
+//! Concurrency and rate limits for incoming connections that are being set up.
 //!
-//! Until a connection has passed the gate, anybody can have opened it. The limit on all such
-//! connections bounds their cost; those of each address keep a single host from using up all of it,
-//! and so from keeping members out.
+//! A connection is unauthenticated until it passes the gate. The global limit bounds the cost of such connections, and
+//! the per-address limits keep one host from exhausting it and locking members out.
 //!
-//! QUIC and TCP are counted apart. By the time that this is asked, whoever opens a TCP connection has
-//! shown that packets to its address reach it, and the first packet of QUIC can carry any address. So
-//! forged ones keep out nothing but QUIC, and members come by TCP.
+//! QUIC and TCP are counted separately. At this check a TCP client has proven that it receives packets at its address,
+//! while the first QUIC packet can carry any source. Forged packets can therefore block only QUIC, and members fall
+//! back to TCP.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -29,15 +28,14 @@ use tokio::time::Instant;
 
 use super::identity;
 
-/// Connections being opened by QUIC, and as many by TCP, of strangers too: bounds what a flood of
-/// them costs.
+/// Most connections being set up, per transport, including those of unknown peers. Bounds the cost of a flood.
 const MAX_OPENING: usize = 64;
 
-/// Those of one address. Several nodes may share it, behind NAT or in a demo on one host.
+/// Most such connections per address. Several nodes may share an address, behind NAT or in a demo on one host.
 const MAX_OF_ADDRESS: usize = 16;
 
-/// How often one address may open a connection. Whoever fails waits for half a second at least; the
-/// burst is for all nodes of a host or a network that start at once.
+/// How often one address may open a connection. A node waits at least half a second after a failure; the burst allows
+/// all nodes of a host or network to start at once.
 const RATE: RateLimit = RateLimit {
     per_second: 20,
     burst: 256,

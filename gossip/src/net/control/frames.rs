@@ -4,7 +4,7 @@ use std::io;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Bytes allocated on the word of the other side; more only as its bytes arrive.
+/// Bytes allocated up front for a declared length. More is allocated only as the data arrives.
 const TRUSTED: usize = 64 * 1024;
 
 /// Reads a frame's length; refuses one over `max`.
@@ -60,12 +60,12 @@ where
     writer.write_all(body).await
 }
 
-/// Reads the frames, of at most `max` bytes each, that a stream with these bytes would bring, and
-/// writes them again. For tests with hostile input.
+/// Parses `bytes` as a stream of frames of at most `max` bytes each, and encodes them again. For tests with hostile
+/// input.
 pub fn reread(bytes: &[u8], max: usize) -> Vec<u8> {
     let mut stream = futures::io::Cursor::new(bytes);
     let mut again = Vec::new();
-    // Neither ever waits: all bytes are there.
+    // Neither call blocks, since all bytes are in memory.
     futures::executor::block_on(async {
         while let Ok(frame) = read(&mut stream, max).await {
             if write(&mut again, &frame, max).await.is_err() {

@@ -1,13 +1,12 @@
-//! Proof of membership, before anything else sees a connection.
+//! Proof of membership, before any protocol sees a connection.
 //!
-//! QUIC's TLS and TCP's noise authenticate *who* the other side is; neither says whether it belongs
-//! to this cluster. So the first substream of every connection carries one message each way, and
-//! only then does the connection reach the swarm. A stranger thus never meets a protocol handler.
+//! QUIC's TLS and TCP's noise authenticate the peer's identity, but not its membership of this cluster. So the first
+//! substream of every connection carries one message each way, and only then does the connection reach the swarm. An
+//! unknown peer never reaches a protocol handler.
 //!
-//! What is said and how it is judged is [`Gatekeeper`](dunlin_trust::Gatekeeper)'s business; here
-//! the messages travel, each with its length before it, bounded in size and in time. The dialer
-//! speaks first. A listener that refuses says why and keeps the connection until the dialer has
-//! read that.
+//! [`Gatekeeper`](dunlin_trust::Gatekeeper) builds and verifies the messages. This module transports them,
+//! length-prefixed and with size and time limits. The dialer sends first. A listener that refuses sends its reason and
+//! keeps the connection open until the dialer has read it.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -80,7 +79,7 @@ impl Gate {
         let address = point.get_remote_address();
         match error {
             GateError::Refused { node, verdict } => match verdict {
-                // The receiver of the event reports it to people, once.
+                // The receiver of the event reports it to the user, once.
                 Verdict::RefusedUs(reason) => {
                     tracing::debug!(%address, "refused by the other side: {reason}");
                     let (by, reason) = (*node, reason.clone());
@@ -173,9 +172,8 @@ impl Gate {
         stream.close().await.map_err(broke)
     }
 
-    /// Acts on the listener's answer. A welcome counts at once, so that the next connection is
-    /// already a member's; should this node crash before it is on disk, the ticket lets the same
-    /// node in again.
+    /// Acts on the listener's answer. A welcome takes effect at once, so that the next connection is made as a member.
+    /// If this node crashes before the welcome is on disk, the ticket admits the same node again.
     fn judge(&self, node: NodeId, answer: Option<&[u8]>) -> Result<(), GateError> {
         let answer = answer.unwrap_or_default();
         let now = wall_seconds();
@@ -205,7 +203,7 @@ async fn write<S: AsyncWrite + Unpin>(stream: &mut S, message: &[u8]) -> io::Res
     stream.flush().await
 }
 
-/// Reads a message; `None` when it is too long to be one, of which nothing is read then.
+/// Reads a message. Returns `None`, without reading the body, if it is too long.
 async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<Option<Vec<u8>>> {
     let mut len = [0; 4];
     stream.read_exact(&mut len).await?;
@@ -218,8 +216,8 @@ async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<Option<Vec<u8>
     Ok(Some(message))
 }
 
-/// Moves a connection's bytes until it breaks: yamux does so only while it is polled as a whole,
-/// QUIC by itself.
+/// Polls a connection until it breaks. yamux moves data only while the whole connection is polled; QUIC does so by
+/// itself.
 fn drive(connection: &mut StreamMuxerBox) -> impl Future<Output = io::Error> + Unpin {
     future::poll_fn(|cx| {
         loop {

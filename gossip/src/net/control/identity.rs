@@ -1,4 +1,4 @@
-//! Between Dunlin's names and libp2p's: node ids and peer ids, socket addresses and multiaddrs.
+//! Conversions between Dunlin's and libp2p's types: node ids and peer ids, socket addresses and multiaddrs.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,7 +15,7 @@ use libp2p::{Multiaddr, PeerId};
 const ED25519_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
 pub(crate) fn keypair(mut seed: [u8; 32]) -> Keypair {
-    // The seed's copy is wiped on the way.
+    // The call zeroes this copy of the seed.
     Keypair::ed25519_from_bytes(&mut seed).expect("any 32 bytes are an ed25519 seed")
 }
 
@@ -26,8 +26,8 @@ pub(crate) fn node_id(peer: &PeerId) -> Option<NodeId> {
     Some(NodeId::from_bytes(key.try_into().ok()?))
 }
 
-/// The connection that this event ends, and whose it was. One that a limit refuses after its handler
-/// was made ends too.
+/// The node and connection that this event ends. That includes a connection that a limit refuses after its handler was
+/// created.
 pub(super) fn ended(event: &FromSwarm<'_>) -> Option<(NodeId, ConnectionId)> {
     let (peer, id) = match event {
         FromSwarm::ConnectionClosed(closed) => (Some(closed.peer_id), closed.connection_id),
@@ -38,22 +38,21 @@ pub(super) fn ended(event: &FromSwarm<'_>) -> Option<(NodeId, ConnectionId)> {
     Some((node_id(&peer?)?, id))
 }
 
-/// The peer of a node. Total: whether the key is a point on the curve shows in the handshake.
+/// The peer id of a node. Infallible: the handshake checks whether the key is a point on the curve.
 pub(crate) fn peer_id(node: &NodeId) -> PeerId {
     let mut bytes = ED25519_PREFIX.to_vec();
     bytes.extend_from_slice(node.as_bytes());
     PeerId::from_bytes(&bytes).expect("36 bytes are an identity multihash")
 }
 
-/// Where the control plane of a node listens that has this membership address: the next port.
-/// `None` for port 65535, which has no next. An IPv4 address that came through an IPv6 socket
-/// becomes IPv4 again, as the transports know it.
+/// The control address for a membership address: the next port, or `None` for port 65535. An IPv4-mapped address is
+/// converted back to IPv4, as the transports expect.
 pub(crate) fn control_address(membership: SocketAddr) -> Option<SocketAddr> {
     let port = membership.port().checked_add(1)?;
     Some(SocketAddr::new(membership.ip().to_canonical(), port))
 }
 
-/// The membership address of the node whose control plane is there.
+/// The membership address for a control address.
 pub(crate) fn membership_address(control: &Multiaddr) -> Option<SocketAddr> {
     let (control, _) = socket_address(control)?;
     Some(SocketAddr::new(
@@ -72,7 +71,7 @@ pub(crate) fn tcp_address(control: SocketAddr) -> Multiaddr {
     Multiaddr::from(control.ip()).with(Protocol::Tcp(control.port()))
 }
 
-/// The socket address at the start of a multiaddr, and whether TCP is spoken there.
+/// The socket address at the start of a multiaddr, and whether it uses TCP.
 pub(crate) fn socket_address(address: &Multiaddr) -> Option<(SocketAddr, bool)> {
     let mut parts = address.iter();
     let ip: IpAddr = match parts.next()? {
@@ -87,7 +86,7 @@ pub(crate) fn socket_address(address: &Multiaddr) -> Option<(SocketAddr, bool)> 
     }
 }
 
-/// A multiaddr without the peer id at its end, for a person to read.
+/// A multiaddr without its trailing peer id, for display.
 pub(crate) fn without_peer(address: &Multiaddr) -> Multiaddr {
     let parts = address.iter();
     parts

@@ -1,18 +1,16 @@
 //! One-way messages between connected nodes, protocol `/dunlin/control/1`.
 //!
-//! Every connection carries two long-lived streams in each direction, one for small messages and
-//! one for large ones, so that a whole document under way does not hold up a bid. On each, messages
-//! keep their order, cost four bytes beyond themselves, and need no round trip. (One stream per
-//! message, as libp2p's request-response does it, costs a protocol negotiation each and keeps no
-//! order.)
+//! Every connection carries two long-lived streams in each direction, one for small messages and one for large ones, so
+//! that a whole document in transit does not delay a bid. On each stream, messages keep their order, have four bytes of
+//! overhead and need no round trip. (One stream per message, as in libp2p's request-response, costs a protocol
+//! negotiation each time and keeps no order.)
 //!
-//! Every stream has a bounded queue before it; what does not fit is dropped and counted. So a peer
-//! that reads slowly, or not at all any more, costs a bounded amount of memory and no time. What
-//! has arrived holds a [`Place`] until it was used, of which every connection has its own: a peer
-//! that sends more than can be used waits, and holds up nobody else.
+//! Every stream has a bounded send queue; messages that do not fit are dropped and counted. A peer that reads slowly or
+//! not at all therefore costs bounded memory and no time. A received message holds a [`Place`] until it is processed,
+//! and each connection has its own places, so a peer that sends too fast blocks only itself.
 //!
-//! TCP has no keep-alive that ends a dead connection within seconds, so on TCP empty frames flow
-//! when nothing else does, and a silent connection is closed. QUIC does that by itself.
+//! TCP has no keep-alive that ends a dead connection within seconds, so an idle TCP connection carries empty frames,
+//! and a silent one is closed. QUIC does this by itself.
 
 mod handler;
 mod queue;
@@ -44,7 +42,7 @@ use crate::net::counters::Counters;
 /// Bytes of the largest message: a saved document of 8 MiB and its envelope.
 pub const MAX_MESSAGE: usize = 8 * 1024 * 1024 + 100 * 1024;
 
-/// Bytes from which a message travels on the stream for large ones.
+/// Size in bytes from which a message uses the stream for large messages.
 const LARGE: usize = 64 * 1024;
 
 /// Small messages waiting for a connection: several seconds of a busy node's traffic to one peer.
@@ -82,8 +80,7 @@ pub(super) enum MessagesEvent {
     Received(NodeId, Bytes, Place),
     /// After [`Behaviour::finish`], a peer has read everything.
     Finished,
-    /// A connection is of no use any more. Closing it properly may take TCP minutes, so it counts
-    /// as gone from now on.
+    /// A connection is unusable. A clean TCP close may take minutes, so it counts as closed from now on.
     Dead(NodeId, ConnectionId),
 }
 
@@ -100,9 +97,9 @@ struct Connection {
 pub(super) struct Behaviour {
     local: NodeId,
     connections: BTreeMap<NodeId, BTreeMap<ConnectionId, Connection>>,
-    /// Connections whose queues have ended and whose peer has not read everything yet.
+    /// Connections with closed queues that the peer has not finished reading.
     finishing: BTreeSet<ConnectionId>,
-    /// At most as long as what one poll of the swarm brings.
+    /// Bounded by the events of one poll of the swarm.
     events: VecDeque<ToSwarm<MessagesEvent, std::convert::Infallible>>,
     budget: Budget,
     counters: Arc<Counters>,
@@ -120,8 +117,8 @@ impl Behaviour {
         }
     }
 
-    /// Queues a message on the connection with `to` that stays, if there are two. False when there
-    /// is none, or its queue is full.
+    /// Queues a message for `to`. Of two connections, uses the one that will be kept. Returns false if there is no
+    /// connection or its queue is full.
     pub(super) fn send(&self, to: &NodeId, bytes: Bytes) -> bool {
         let kept_side = peers::kept_side(&self.local, to);
         let connections = self.connections.get(to);

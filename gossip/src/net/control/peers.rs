@@ -1,4 +1,4 @@
-//! Who is connected, who is being dialed, and what waits for a connection. Pure: time comes in.
+//! Tracks connected peers, dials in progress, and items that wait for a connection. Pure: the caller passes the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,21 +17,21 @@ const MAX_WAITING: usize = 256;
 /// Limit of bytes that wait for one connection: two documents.
 const MAX_WAITING_BYTES: usize = 2 * MAX_MESSAGE;
 
-/// Time without traffic after which a connection closes that nobody wants.
+/// Idle time after which a connection closes, unless it was requested as persistent.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Connections dialed on demand that are kept; beyond, the least recently used close.
+/// Most on-demand connections to keep. Beyond this, the least recently used close.
 const MAX_ON_DEMAND: usize = 64;
 
-/// Age at which a connection that doubles another one closes: by then both sides send on the other.
+/// Age at which a duplicate connection closes. By then both sides send on the other one.
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// Age from which a connection counts as dead when its peer opens another: who has one does not dial,
-/// so the peer has lost it, as it does when it is killed and started again. Younger ones may be two
-/// that were opened at once, which are up within some round trips of each other.
+/// Age from which a connection counts as dead when its peer opens another. A connected peer does not dial, so it must
+/// have lost the connection, for example by being killed and restarted. Younger connections may have been opened
+/// simultaneously, within a few round trips of each other.
 const REPLACED: Duration = Duration::from_secs(1);
 
-/// Time after a failed dial during which a mere message does not dial again.
+/// Backoff after a failed dial, during which a plain message does not trigger a new dial.
 const PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,21 +62,20 @@ pub(super) enum Route {
     Dial,
     /// The item is queued until the running dial ends.
     Waits,
-    /// It does not fit, or the last dial has just failed.
+    /// The item does not fit, or the last dial has just failed.
     Dropped(Waiting),
 }
 
 #[derive(Debug)]
 pub(super) struct Up {
-    /// Whether it is the first, not counting those that it replaces.
+    /// Whether this is the first connection, not counting those that it replaces.
     pub(super) first: bool,
     pub(super) waited: Vec<Waiting>,
-    /// Those that the peer has lost without a word: they are forgotten already, and are to be closed.
+    /// Connections that the peer has silently lost. They are already forgotten, and the caller must close them.
     pub(super) replaced: Vec<ConnectionId>,
 }
 
-/// Who opened the connection that stays when both sides have opened one: the smaller node id. Both
-/// sides reckon the same.
+/// If both sides have dialed, the connection opened by the smaller node id is kept. Both sides compute the same result.
 pub(super) fn kept_side(local: &NodeId, remote: &NodeId) -> Opener {
     if local < remote {
         Opener::Us
@@ -236,12 +235,12 @@ impl Peers {
         };
         let was_open = peer.connections.remove(&id).is_some();
         let last = was_open && peer.connections.is_empty();
-        // Who wants it hears that it is gone and asks again.
+        // The caller gets the disconnect event and requests the connection again if it needs it.
         peer.wanted &= !last;
         last
     }
 
-    /// A dial has failed. Returns what had waited for it, unless another connection is up.
+    /// Records a failed dial. Returns the items that waited for it, unless another connection is up.
     pub(super) fn dial_failed(
         &mut self,
         node: NodeId,
@@ -257,7 +256,7 @@ impl Peers {
             return None;
         }
         peer.dial_failed = Some(now);
-        // Who wants it hears of the failure and asks again.
+        // The caller gets the failure event and requests the connection again if it needs it.
         peer.wanted = false;
         Some(peer.take_waiting())
     }
@@ -268,7 +267,7 @@ impl Peers {
         }
     }
 
-    /// Forgets what is over, and returns the connections to close that nobody needs any more.
+    /// Removes stale peers, and returns the unneeded connections for closing.
     pub(super) fn sweep(&mut self, now: Instant) -> Vec<ConnectionId> {
         self.peers.retain(|_, peer| !peer.is_forgettable(now));
         let mut closing = self.doubles(now);
@@ -287,7 +286,7 @@ impl Peers {
         closing
     }
 
-    /// This node's connections with peers that have opened one too, where theirs is the keeper.
+    /// This node's connections that duplicate one opened by the peer, where the peer's is the one to keep.
     fn doubles(&self, now: Instant) -> Vec<ConnectionId> {
         let settled = |open: &Connection| now.duration_since(open.since) >= SETTLED;
         let mut doubles = Vec::new();

@@ -1,8 +1,6 @@
-//! Requests from node to node, `/dunlin/rpc/1`, and the question whether one lives,
-//! `/dunlin/probe/1`.
+//! Requests between nodes, `/dunlin/rpc/1`, and liveness probes, `/dunlin/probe/1`.
 //!
-//! They are separate protocols with separate limits, so that a node busy with requests still
-//! answers whether it lives.
+//! They are separate protocols with separate limits, so that a node busy with requests still answers probes.
 
 use std::io;
 use std::time::Duration;
@@ -20,7 +18,7 @@ pub const MAX_REQUEST: usize = 64 * 1024;
 /// Bytes of the largest answer.
 pub const MAX_RESPONSE: usize = 1024 * 1024;
 
-/// The longest that a request may take; deadlines over it are cut to it.
+/// The longest that a request may take. Longer deadlines are capped to it.
 pub const MAX_RPC_TIME: Duration = Duration::from_secs(30);
 
 pub const PROBE_TIME: Duration = Duration::from_secs(1);

@@ -1,11 +1,10 @@
-//! Streams both ways between two connected nodes, protocol `/dunlin/stream/1`.
+//! Bidirectional streams between two connected nodes, protocol `/dunlin/stream/1`.
 //!
-//! For what is neither a message nor a question with one answer: a command that is run beside a
-//! replica of another node, the content of a volume. What travels is opaque here; both ends have
-//! proven who they are. Each stream has its own flow control, so that one whose reader is slow
-//! holds up no other, and dropping an end notifies the other.
+//! They carry traffic that is neither a message nor a single request, such as a command run beside a replica on another
+//! node, or the content of a volume. The data is opaque here, and both ends are authenticated. Each stream has its own
+//! flow control, so a slow reader delays no other stream. Dropping one end notifies the other.
 //!
-//! A connection with open streams is not closed for want of traffic.
+//! A connection with open streams is never closed as idle.
 
 mod handler;
 
@@ -89,7 +88,7 @@ struct Connection {
 pub(super) struct Behaviour {
     local: NodeId,
     connections: BTreeMap<NodeId, BTreeMap<ConnectionId, Connection>>,
-    /// At most as long as what one poll of the swarm and the commands before it bring.
+    /// Bounded by the events of one poll of the swarm and the commands before it.
     events: VecDeque<ToSwarm<(NodeId, PeerStream), Open>>,
 }
 
@@ -102,14 +101,14 @@ impl Behaviour {
         }
     }
 
-    /// Opens a stream on the connection with `to` that stays, if there are two.
+    /// Opens a stream to `to`. Of two connections, uses the one that will be kept.
     pub(super) fn open(&mut self, to: &NodeId, reply: Reply) {
         let kept_side = peers::kept_side(&self.local, to);
         let connections = self.connections.get(to);
         let best =
             connections.and_then(|all| all.iter().min_by_key(|(_, c)| c.opener != kept_side));
         let Some((id, _)) = best else {
-            // Whoever asked may have stopped waiting.
+            // The caller may have stopped waiting.
             let _ = reply.send(Err(RpcError::Disconnected));
             return;
         };

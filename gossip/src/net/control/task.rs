@@ -31,7 +31,7 @@ use crate::net::trust::Trust;
 
 pub(super) use self::requests::Request;
 
-/// Events that could not be handed over yet; at as many the swarm is left alone.
+/// Most undelivered events. At this limit the task stops polling the swarm.
 const OUTBOX: usize = 256;
 
 /// Interval between checks for idle connections.
@@ -43,8 +43,8 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 /// Time to notify peers that this node closes its connections.
 const FAREWELL: Duration = Duration::from_millis(500);
 
-/// Time for the ports to be free after that. A connection that was being made holds one for
-/// seconds; then the end of the process frees it.
+/// Time to wait after that for the ports to be released. A connection that was being set up holds a port for seconds;
+/// process exit then frees it.
 const RELEASE: Duration = Duration::from_millis(300);
 
 pub(in crate::net) struct ControlTask {
@@ -102,8 +102,8 @@ impl ControlTask {
         Ok((task, node, control, event_receiver))
     }
 
-    /// Runs until `stop`, or until nobody reads events any more; then closes all connections and
-    /// waits until the ports are free.
+    /// Runs until `stop` or until the event receiver is dropped. Then closes all connections and waits until the ports
+    /// are free.
     pub(in crate::net) async fn run(mut self, stop: CancellationToken) {
         let events = self.events.clone();
         let mut sweep = tokio::time::interval(SWEEP);
@@ -143,7 +143,7 @@ impl ControlTask {
             Command::Knock(address) => self.knock(address),
             Command::Renew => self.renew(),
             Command::Expel(node) => {
-                // Fails when there is no connection, which is as well.
+                // Fails if there is no connection, which is fine.
                 let _ = self.swarm.disconnect_peer_id(identity::peer_id(&node));
             }
             Command::Disconnect(node) => {
@@ -217,7 +217,7 @@ impl ControlTask {
             ]
         });
         let dial = DialOpts::peer_id(identity::peer_id(&node))
-            // Whether to dial was decided when this was called.
+            // The caller has already decided to dial.
             .condition(PeerCondition::Always)
             .addresses(addresses.unwrap_or_default())
             .build();
@@ -228,7 +228,7 @@ impl ControlTask {
         }
     }
 
-    /// Dials whoever lives there: over QUIC, and over TCP in case that does not pass.
+    /// Dials an address without knowing the node there: over QUIC, and over TCP in case QUIC is blocked.
     fn knock(&mut self, membership: SocketAddr) {
         let Some(control) = identity::control_address(membership) else {
             return;
@@ -247,12 +247,12 @@ impl ControlTask {
     fn renew(&mut self) {
         let peers: Vec<PeerId> = self.swarm.connected_peers().copied().collect();
         for peer in peers {
-            // Fails when it has just gone by itself.
+            // Fails if the peer has just disconnected.
             let _ = self.swarm.disconnect_peer_id(peer);
         }
     }
 
-    /// Nothing is retried: whoever wants the node hears of it and decides.
+    /// Does not retry: the caller gets an event and decides.
     fn on_dial_failed(&mut self, node: NodeId, id: ConnectionId, reason: &str) {
         let Some(waited) = self.peers.dial_failed(node, id, Instant::now()) else {
             return;
@@ -261,8 +261,7 @@ impl ControlTask {
         for what in waited {
             self.give_up(what, reason);
         }
-        // Unlike everything else in the outbox this can come from commands, which go on while the
-        // node reads no events.
+        // Unlike the other events, this one can come from commands, which continue while the node reads no events.
         if self.outbox.len() < OUTBOX {
             self.outbox.push_back(ControlEvent::Unreachable {
                 node,
@@ -307,7 +306,7 @@ impl ControlTask {
                 self.counters.connections_failed.add_one();
                 tracing::debug!(from = %send_back_addr, %error, "connection not accepted");
             }
-            // Whoever sends bytes that are no handshake causes one.
+            // Any client can cause this by sending an invalid handshake.
             SwarmEvent::ListenerError { error, .. } if self.warnings.may_warn(Instant::now()) => {
                 tracing::warn!(%error, "control listener");
             }
@@ -336,7 +335,7 @@ impl ControlTask {
             self.swarm.close_connection(*old);
         }
         if up.first && !up.replaced.is_empty() {
-            // What was sent lately may not have arrived.
+            // Recently sent messages may not have arrived.
             self.outbox.push_back(ControlEvent::Disconnected(node));
         }
         if up.first {
@@ -381,7 +380,7 @@ impl ControlTask {
     fn on_discovered(&mut self, found: &[(PeerId, libp2p::Multiaddr)]) {
         for (peer, address) in found {
             let node = identity::node_id(peer).filter(|_| peer != self.swarm.local_peer_id());
-            // Both transports listen on the same number: one address says everything.
+            // Both transports use the same port number, so one address is enough.
             let quic = identity::socket_address(address).filter(|(_, tcp)| !tcp);
             let (Some(node), Some((control, _))) = (node, quic) else {
                 continue;
@@ -408,11 +407,11 @@ impl ControlTask {
         }
     }
 
-    /// Sends what has been handed over, and waits until it has been read: closing a QUIC connection
-    /// discards what is under way.
+    /// Sends the queued messages and waits until the peers have read them, because closing a QUIC connection discards
+    /// data in flight.
     async fn say_last_words(&mut self) {
         while let Ok(command) = self.commands.try_recv() {
-            // Nothing new is begun.
+            // Starts no new dials or requests.
             if let Command::Send { node, bytes, .. } = command
                 && self.swarm.is_connected(&identity::peer_id(&node))
             {
@@ -431,11 +430,11 @@ impl ControlTask {
         }
         let peers: Vec<PeerId> = self.swarm.connected_peers().copied().collect();
         for peer in peers {
-            // Fails when it has just gone by itself.
+            // Fails if the peer has just disconnected.
             let _ = self.swarm.disconnect_peer_id(peer);
         }
-        // Peers call again as soon as they hear of the end, and a connection that has just come up holds
-        // the port for seconds. Not before the last words: it ends all connections over QUIC.
+        // Peers redial as soon as they see the close, and a new connection holds the port for seconds. This must follow
+        // the last messages, because removing a listener ends all QUIC connections.
         for listener in std::mem::take(&mut self.listeners) {
             self.swarm.remove_listener(listener);
         }
@@ -451,8 +450,8 @@ impl ControlTask {
         self.tasks.close();
         let released = async {
             self.tasks.wait().await;
-            // The QUIC endpoint's own task cannot be waited for; it ends when its connections have
-            // drained. The port shows it.
+            // The QUIC endpoint's task cannot be awaited. It ends when its connections have drained, which frees the
+            // port.
             while UdpSocket::bind(self.listen).is_err() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -463,7 +462,7 @@ impl ControlTask {
     }
 }
 
-/// In words for a person: libp2p's own text repeats itself at every layer.
+/// A readable reason for a failed dial. libp2p's own text repeats itself at every layer.
 fn dial_reason(error: &DialError) -> String {
     let attempts = match error {
         DialError::Transport(attempts) => attempts,

@@ -59,14 +59,14 @@ impl Bare {
     pub(in crate::net) async fn write(&mut self, bytes: &[u8]) -> SubstreamBox {
         let open = future::poll_fn(|cx| self.connection.poll_outbound_unpin(cx));
         let mut stream = open.await.unwrap();
-        // Fails when the other side has had enough.
+        // Fails if the peer has closed the stream.
         let _ = stream.write_all(bytes).await;
         let _ = stream.flush().await;
         stream
     }
 
     pub(in crate::net) async fn write_messages(&mut self, bytes: &[u8]) -> SubstreamBox {
-        // multistream-select: each line with its length before it.
+        // multistream-select: each line is length-prefixed.
         let mut wire = b"\x13/multistream/1.0.0\n\x12/dunlin/control/1\n".to_vec();
         wire.extend_from_slice(bytes);
         self.write(&wire).await

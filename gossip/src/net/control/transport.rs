@@ -35,8 +35,7 @@ const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Bytes in flight on one QUIC stream: 1 MB fills 100 Mbit/s at 80 ms.
 const QUIC_STREAM_WINDOW: u32 = 1_000_000;
 
-/// Bytes in flight on one QUIC connection; libp2p's default of 15 MB is what a peer could make this
-/// node hold.
+/// Bytes in flight on one QUIC connection. With libp2p's default, a peer could make this node buffer 15 MB.
 const QUIC_CONNECTION_WINDOW: u32 = 2_000_000;
 
 /// Streams that a peer may have open: 64 requests, 16 probes, 32 streams, those of messages, and
@@ -89,8 +88,8 @@ pub(in crate::net) enum Listen {
 }
 
 impl Listen {
-    /// Binds the ports at `address`. Unlike the membership socket, those of the transports have one
-    /// family of addresses each: all addresses of IPv6 are taken to mean those of IPv4 too.
+    /// Binds the ports at `address`. Unlike the membership socket, each transport socket has one address family, so the
+    /// IPv6 wildcard also binds the IPv4 wildcard.
     pub(super) fn bind(
         self,
         swarm: &mut Swarm<Behaviour>,
@@ -130,7 +129,7 @@ pub(super) fn swarm(
     let transport = transport(keypair, gate).map_err(StartError::Noise)?;
     let spawn = move |task| drop(tasks.spawn(task));
     let config = swarm::Config::with_executor(spawn)
-        // The dialer knows what it wants and the listener speaks it: no round trip to agree.
+        // The dialer knows that the listener supports the protocol, so negotiation needs no round trip.
         .with_substream_upgrade_protocol_override(Version::V1Lazy)
         .with_max_negotiating_inbound_streams(MAX_STREAMS)
         // QUIC first; TCP a moment later unless QUIC has answered.
@@ -180,7 +179,7 @@ fn limits() -> ConnectionLimits {
         .with_max_established_per_peer(Some(MAX_PER_PEER))
 }
 
-/// A network without multicast is no reason not to start: peers are then named by a ticket.
+/// A network without multicast must not prevent startup. A ticket then names the peers.
 fn discovery(enabled: bool, local: PeerId) -> Toggle<mdns::tokio::Behaviour> {
     let start = || {
         mdns::tokio::Behaviour::new(mdns::Config::default(), local)

@@ -1,10 +1,10 @@
-//! Warnings that strangers can cause: some in a while, so that nobody can fill the log.
+//! Rate-limits warnings that unknown peers can trigger, so that they cannot flood the log.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Warnings in each [`WINDOW`]; further ones belong into the debug log.
+/// Most warnings per [`WINDOW`]. The rest go to the debug log.
 const WARNINGS: u32 = 10;
 const WINDOW: Duration = Duration::from_secs(10);
 

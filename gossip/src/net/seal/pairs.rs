@@ -1,4 +1,4 @@
-//! Keys that this node shares with single members, and who lives at which address.
+//! Pairwise keys that this node shares with individual members, and the member at each address.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,14 +8,14 @@ use std::time::Duration;
 use dunlin_trust::{PublicKey, SecretKey, pair_key};
 use tokio::time::Instant;
 
-/// Members and addresses that are remembered: as many as a node has members. Each key takes 80 bytes.
+/// Most members and addresses to remember, equal to the member limit. Each key takes 80 bytes.
 const MAX_PAIRS: usize = 8_192;
 
-/// How long after a member's last datagram its address is taken for its own. Then datagrams to there are
-/// signed again: a daemon that does not know these keys may have taken its place.
+/// How long an address stays associated with a member after its last datagram. Afterwards datagrams to the address are
+/// signed again, since a daemon without pairwise keys may have replaced the member.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// What two members, and nobody else, can prove to each other with.
+/// A key known to exactly two members, with which they authenticate to each other.
 #[derive(Clone, Copy)]
 pub(in crate::net) struct PairKey([u8; 32]);
 
@@ -50,7 +50,7 @@ impl Pairs {
         }
     }
 
-    /// Notes from where a verified datagram came, if its sender understands these keys.
+    /// Records the source of a verified datagram, if its sender understands pairwise keys.
     pub(in crate::net) fn heard(
         &mut self,
         from: SocketAddr,
@@ -66,7 +66,7 @@ impl Pairs {
         self.at.insert(from, (sender, now));
     }
 
-    /// The key for who lives at an address; `None` when that is not known for sure.
+    /// The key for the member at an address. `None` if that member is not known for sure.
     pub(in crate::net) fn at(&mut self, address: SocketAddr, now: Instant) -> Option<PairKey> {
         let (node, heard) = *self.at.get(&address)?;
         if now.saturating_duration_since(heard) > REMEMBERED {
@@ -78,7 +78,7 @@ impl Pairs {
         Some(key)
     }
 
-    /// Whether a proof is of that member. Only then its key is kept: anybody can invent members.
+    /// Whether the proof is from `sender`. The key is cached only then, since senders can be fabricated.
     pub(super) fn verifies(
         &mut self,
         sender: &PublicKey,

@@ -14,7 +14,7 @@ fn pairs(n: u8) -> Pairs {
     Pairs::new(SecretKey::from_seed([n; 32]))
 }
 
-/// As member 2 does it, of whom nobody has heard yet.
+/// Opens a datagram as member 2, with no state about any sender.
 fn open(key: &SealKey, sealed: &[u8]) -> Result<(PublicKey, Bytes), OpenError> {
     open_by(&mut Opener::default(), key, sealed)
 }
@@ -28,7 +28,7 @@ fn open_by(
     Ok((opened.sender, opened.text))
 }
 
-/// What member `from` seals for member `to` alone.
+/// Seals with the pairwise key of members `from` and `to`.
 fn seal_to(from: &mut Sealer, to: u8, plain: &[u8]) -> Vec<u8> {
     let address = ([10, 0, 0, to], 7400).into();
     let now = tokio::time::Instant::now();

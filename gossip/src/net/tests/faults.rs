@@ -11,15 +11,15 @@ async fn a_probe_finds_a_peer_that_has_restarted_on_the_same_address() {
     assert!(a.net.control.probe(b.net.node, b.address).await);
     let Node { net, address } = b;
     let node = net.node;
-    // Cut off, as by `kill -9`: no goodbye reaches the peer.
+    // Aborts the node as `kill -9` would: no goodbye reaches the peer.
     drop(net);
     let again = rebind(address, 2).await;
     assert_eq!(again.net.node, node);
     assert!(a.net.control.probe(node, address).await);
 }
 
-/// As a daemon does that was killed: its old connections are not closed, they are not there any more.
-/// Nothing but the new one says so before they time out.
+/// A killed daemon never closes its old connections. Until they time out, only its new connection shows that they are
+/// dead.
 #[tokio::test]
 async fn a_peer_that_comes_back_is_spoken_to_on_its_new_connection() {
     let mut node = start(1, 1);
@@ -31,7 +31,7 @@ async fn a_peer_that_comes_back_is_spoken_to_on_its_new_connection() {
     ];
     let peer = node.connected().await;
     let started = Instant::now();
-    // Connections that follow each other too quickly count as opened at once.
+    // Connections in quick succession count as opened simultaneously.
     let event = loop {
         assert!(started.elapsed() < PATIENCE);
         lives.push(
@@ -51,7 +51,7 @@ async fn a_peer_that_comes_back_is_spoken_to_on_its_new_connection() {
     assert_eq!(node.connected().await, peer);
 }
 
-/// Starts a node again where one has just been cut off.
+/// Restarts a node at the address of one that was just aborted.
 async fn rebind(address: SocketAddr, seed: u8) -> Node {
     let started = Instant::now();
     loop {
@@ -66,9 +66,9 @@ async fn rebind(address: SocketAddr, seed: u8) -> Node {
     }
 }
 
-/// Stands between two nodes' control ports until it is switched to swallow everything.
+/// A relay between two nodes' control ports that can be switched to drop everything.
 struct Path {
-    /// Membership address whose control port leads to the relay.
+    /// The membership address that corresponds to the relay's control port.
     address: SocketAddr,
     cut: Arc<AtomicBool>,
     _relays: JoinSet<io::Result<()>>,
@@ -144,7 +144,7 @@ async fn relay_stream(
     }
 }
 
-/// A peer behind a black hole is reported gone, and what is sent to it meanwhile stays bounded.
+/// A peer behind a black hole is reported as disconnected, and the data queued for it stays bounded.
 async fn assert_black_hole_is_noticed(quic: bool) {
     let (mut a, mut b) = (start(1, 1), start(2, 1));
     let path = path_to(&b, quic).await;

@@ -144,7 +144,7 @@ async fn a_keyring_change_reaches_connecting_nodes_without_a_split() {
     };
     assert_eq!(keyring.epoch, 2);
     b.connected().await;
-    // The old key is still taken for a while.
+    // The old key is still accepted for a while.
     let mut a = a;
     b.net.datagrams.send(a.address, "old".into());
     let received = timeout(PATIENCE, a.net.received.recv()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Those who do not belong, and members who misbehave.
+//! Non-members, and members that misbehave.
 
 use super::control::testing::Bare;
 use super::*;
@@ -116,7 +116,7 @@ async fn a_member_that_opens_too_many_streams_harms_no_other() {
     let bare = Bare::dial([2; 32], node.address).await;
     let mut member = bare.prove(gatekeeper(2, 1)).await;
     let from = node.connected().await;
-    // Each stays in the middle of a message.
+    // Each stream stops in the middle of a message.
     let half = [&100u32.to_be_bytes(), b"half".as_slice()].concat();
     let mut streams = Vec::new();
     for _ in 0..100 {
@@ -141,7 +141,7 @@ async fn a_flooding_member_holds_up_no_other() {
         .repeat(5_000);
     let _stream = member.write_messages(&flood).await;
     friend.send(&node, "fine");
-    // Nobody reads meanwhile: its places are taken, and one of the friend's.
+    // The node reads nothing meanwhile, so the flooder's places fill up, plus one of the friend's.
     wait_until(&node.net, |counters| counters.messages_received == 65).await;
     let mut before = 0;
     loop {

@@ -1,4 +1,4 @@
-//! Streams both ways.
+//! Bidirectional streams.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -10,7 +10,7 @@ async fn pair(a: &Node, b: &mut Node) -> (PeerStream, PeerStream) {
     let asked = async move { control.open_stream(node, address, PATIENCE).await };
     let asked = tokio::spawn(asked);
     let mut opened = asked.await.unwrap().unwrap();
-    // The other side learns of it with the first bytes.
+    // The peer sees the stream only with its first bytes.
     opened.write_all(b"!").await.unwrap();
     opened.flush().await.unwrap();
     let accept = |event| match event {
@@ -74,7 +74,7 @@ async fn dropping_one_end_ends_the_other() {
     let (here, mut there) = pair(&a, &mut b).await;
     drop(here);
     let mut rest = Vec::new();
-    // The end of the stream or its reset: both mean that nobody is there.
+    // Both EOF and a reset mean that the other end is gone.
     let ended = timeout(PATIENCE, there.read_to_end(&mut rest)).await;
     assert!(matches!(ended, Ok(Ok(0) | Err(_))), "{ended:?}");
     assert!(rest.is_empty());
@@ -94,7 +94,7 @@ async fn no_peer_has_more_streams_than_the_limit() {
     };
     assert_eq!(refused, RpcError::Unavailable);
     drop(held);
-    // Room again, as soon as the other side has noticed.
+    // A stream is available again once the peer has noticed.
     let freed = async {
         while let Err(error) = a
             .net
@@ -122,8 +122,7 @@ async fn a_stream_to_an_unknown_node_fails_with_a_reason() {
     );
 }
 
-/// The reader does not read, so that the writer is held up; then the writer goes. The reader learns
-/// of it when it writes itself.
+/// The reader does not read, so the writer blocks and is then dropped. The reader notices when it writes.
 async fn a_writer_that_goes_while_held_up_is_missed(listen: Listen) {
     let (a, mut b) = (start(1, 1), start_with(2, 1, listen));
     let (mut here, mut there) = pair(&a, &mut b).await;

@@ -154,7 +154,7 @@ fn a_proposal_made_during_a_compaction_lands_in_the_new_document() {
     assert_eq!(world.misbehaviour(), 0);
 }
 
-/// One run of everything bad at once. Returns the log's hash.
+/// One run with all faults at once. Returns the log's hash.
 fn chaos(seed: u64) -> blake3::Hash {
     let size = 5;
     let tuning = Tuning {

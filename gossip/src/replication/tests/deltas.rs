@@ -1,4 +1,4 @@
-//! Changes of registers: what they cost, who asks for more, and what liars make of them.
+//! Register deltas: their size, requests for missing bases, and tampering.
 
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ fn flush(machine: &mut Replication, now: u64) -> Vec<(NodeId, Message)> {
 }
 
 fn said(from: usize, message: Message) -> Input {
-    // Everything here has been on the wire.
+    // Every message goes through encoding and decoding.
     let mut bytes = Vec::new();
     ciborium::into_writer(&message, &mut bytes).unwrap();
     Input::Message {
@@ -83,7 +83,7 @@ fn said(from: usize, message: Message) -> Input {
     }
 }
 
-/// Bytes of a message about one claim that becomes ready, of so many.
+/// Message sizes in bytes for a register with `claims` claims: whole, and when one claim becomes ready.
 fn flip(claims: u32) -> (usize, usize) {
     let mut sender = machine(0);
     sender.handle(Input::Connected(node(1)), at(0));
@@ -187,12 +187,12 @@ fn what_liars_send_is_refused_and_counted() {
     for (lie, now) in lies.into_iter().zip(1..) {
         machine.handle(said(1, Message::Registers(vec![lie])), at(now));
         misbehaviour += 1;
-        // One that changes the life looks like news that builds on something unknown.
+        // A changed boot epoch looks like an update with an unknown base.
         misbehaviour -= u64::from(now == 3);
         assert_eq!(machine.metrics().misbehaviour, misbehaviour, "lie {now}");
         assert_eq!(machine.observed().version(node(9)), Some(version(1)));
     }
-    // The truth still gets in, and an old truth that is repeated changes nothing.
+    // The genuine register is still accepted, and replaying an older one changes nothing.
     machine.handle(said(1, Message::Registers(vec![whole(&second)])), at(20));
     machine.handle(said(1, Message::Registers(vec![whole(&first)])), at(21));
     assert_eq!(machine.observed().version(node(9)), Some(version(2)));

@@ -1,4 +1,4 @@
-//! What peers may send and must not break anything.
+//! Hostile messages from peers must not break anything.
 
 use bytes::Bytes;
 use dunlin_state::Now;
@@ -49,7 +49,7 @@ fn documents() -> impl Strategy<Value = DocumentId> + Clone {
     ]
 }
 
-/// Rubbish, and real documents and changes with or without a byte of damage.
+/// Random bytes, and real documents and changes with or without one damaged byte.
 fn payloads() -> impl Strategy<Value = Bytes> + Clone {
     let (_, saved, change) = foreign();
     let damaged = |real: Bytes| {
@@ -323,7 +323,7 @@ fn an_invalid_report_is_not_published() {
     assert!(machine.observed().is_empty());
 }
 
-/// A register as large as one can be, of a node that nobody has heard of.
+/// A register of maximum size for a fabricated node.
 fn giant(number: u8) -> Pushed {
     let invented = NodeId::from_bytes([number; 32]);
     let claim = |replica| {
@@ -371,7 +371,7 @@ fn invented_nodes_take_a_bounded_part_of_the_memory_and_leave_room_for_the_known
 #[test]
 fn a_node_that_was_heard_has_room_among_invented_ones() {
     let mut machine = machine();
-    // In a cluster of some size, where there is room for invented ones too.
+    // Simulates a larger cluster, which has room for some fabricated nodes too.
     for number in 0..64 {
         machine.handle(Input::Heard(NodeId::from_bytes([number; 32])), at(5));
     }
@@ -382,7 +382,7 @@ fn a_node_that_was_heard_has_room_among_invented_ones() {
     let newcomer = giant(200);
     machine.handle(said(Message::Registers(vec![newcomer.clone()])), at(20));
     assert_eq!(machine.registers.table().len(), invented, "nobody knows it");
-    // Its own word makes the difference, and in time the invented ones go.
+    // Nodes heard first-hand get room, and gradually evict the fabricated ones.
     let mut evicted = Vec::new();
     for number in 200..212 {
         let heard = NodeId::from_bytes([number; 32]);
@@ -426,7 +426,7 @@ fn repeated_requests_for_everything_are_answered_a_few_times() {
     let mut given = 0;
     for _ in 0..1_000 {
         given += ask(&mut machine, 1, 20);
-        // A new connection is no new beginning.
+        // Reconnecting does not reset the limit.
         machine.handle(Input::Disconnected(node(1)), at(20));
         machine.handle(Input::Connected(node(1)), at(20));
     }

@@ -42,7 +42,7 @@ fn forged(number: usize, boot: u64, seq: u64) -> Arc<Register> {
     Arc::new(Register::first(node(number), version, *named("forged"), &*liar).unwrap())
 }
 
-/// Recipients, each with the nodes whose registers it gets.
+/// Recipients, each with the nodes of the registers that it gets.
 fn pushed(effects: &[Effect]) -> Vec<(NodeId, Vec<NodeId>)> {
     let pushed = effects.iter().filter_map(|effect| match effect {
         Effect::Send {
@@ -184,7 +184,7 @@ fn a_forgotten_node_stays_forgotten_until_it_reports_anew() {
     assert!(machine.observed().get(node(9)).is_none());
     machine.handle(push(1, vec![register(9, 2, 1, "back")]), at(40));
     assert!(machine.observed().get(node(9)).is_some());
-    // Nobody can make us forget ourselves.
+    // A node never forgets its own register.
     machine.handle(Input::Report(named("me")), at(50));
     assert!(machine.handle(Input::Forget(node(0)), at(60)).is_empty());
 }
@@ -254,7 +254,7 @@ fn a_digest_of_a_thousand_nodes_costs_little_when_little_differs() {
     }
     world.unlink(0, 2);
     world.unlink(1, 2);
-    // What was to be passed on finds nobody.
+    // Lets the pending forwards run while there is no peer to receive them.
     world.run(200);
     let before = world.bytes;
     world.link(0, 1);

@@ -1,4 +1,4 @@
-//! Many nodes, joined as the overlay joins them.
+//! Many nodes, connected in the overlay's topology.
 
 use dunlin_state::Now;
 

@@ -1,5 +1,5 @@
-//! A simulated cluster: virtual time, a network that loses, repeats and reorders, disks that sync
-//! late and forget what they had not synced.
+//! A simulated cluster: virtual time, a network that loses, duplicates and reorders, and disks that sync late and lose
+//! unsynced writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(super) fn sealed(id: NodeId, version: Version, report: NodeReport) -> Arc<Re
     Arc::new(Register::first(id, version, report, &*seal(id)).unwrap())
 }
 
-/// As a peer would send it that knows nothing of the receiver, encoded.
+/// Encodes a whole register, as for a receiver with no known base.
 pub(super) fn whole(register: &Register) -> Pushed {
     Pushed::from_bytes(register.encode(None))
 }
@@ -244,7 +244,7 @@ impl TestCluster {
         self.set_timer(host);
     }
 
-    /// Power fails: what had not synced is gone, or has just made it.
+    /// Simulates a power failure: each unsynced write may or may not survive.
     pub(super) fn crash(&mut self, host: usize) {
         if let Some(machine) = self.hosts[host].machine.take() {
             let m = machine.metrics();
@@ -419,7 +419,7 @@ impl TestCluster {
         }
         let (_, writes) = state.disk.waiting.pop_front().unwrap();
         if state.disk.broken {
-            // Nobody knows whether a refused write is there; half of them are.
+            // A failed write may still reach the disk; here half of them do.
             if self.rng.random_bool(0.5) {
                 self.hosts[host].disk.apply(writes);
             }
@@ -431,7 +431,7 @@ impl TestCluster {
         }
     }
 
-    /// Whether all that run hold the same document and the same registers.
+    /// Whether all running nodes hold the same document and the same registers.
     pub(super) fn agrees(&self) -> bool {
         let mut up = self.hosts.iter().filter_map(|host| host.machine.as_ref());
         let Some(first) = up.next() else {

@@ -1,4 +1,4 @@
-//! What can go wrong.
+//! Fault injection.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ impl Sim {
         self.push(until, Happening::Thaw { node: index });
     }
 
-    /// It has another address, and nothing gets to the one before.
+    /// Gives the node a new address. Its old address becomes unreachable.
     pub fn give_address(&mut self, index: usize) -> SocketAddr {
         self.nodes[index].moves += 1;
         let address = self.source_of(index);
@@ -43,7 +43,7 @@ impl Sim {
         address
     }
 
-    /// It is behind a router that translates its address (NAT): only answers get to it.
+    /// Puts the node behind NAT, so that only answers reach it.
     pub fn hide(&mut self, index: usize) {
         self.nodes[index].called = Some(BTreeSet::new());
     }
@@ -56,7 +56,7 @@ impl Sim {
         self.cuts.insert((from, to));
     }
 
-    /// Datagrams do not get from one to the other; the reliable path does.
+    /// Blocks datagrams in one direction, but not the reliable path.
     pub fn cut_datagrams(&mut self, from: usize, to: usize) {
         self.lossy_cuts.insert((from, to));
     }

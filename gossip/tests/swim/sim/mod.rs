@@ -18,15 +18,15 @@ use rand_chacha::ChaCha8Rng;
 
 use processors::Processor;
 
-/// What a datagram costs beside its plain text, bytes: seal, UDP, IPv4.
+/// Overhead of a datagram in bytes: seal, UDP, IPv4.
 const OVERHEAD: u64 = 28 + 28;
 /// The core's check of a "down": how long it waits for an answer, and for how long the member
 /// must have been silent, ms.
 const CHECK_WAIT: u64 = 1_000;
 const CHECK_SILENCE: u64 = 2_000;
-/// In how many ms the members of a formed cluster start: less than any waits before it asks another.
+/// The members of a formed cluster start within this many ms, which is before any of them sends a probe.
 const FORMED_WITHIN: u64 = 200;
-/// Datagrams that wait for a process that stands still; as many as a socket buffer holds.
+/// Datagrams queued for a stalled process: as many as a socket buffer holds.
 const SOCKET_BUFFER: usize = 256;
 
 #[derive(Debug, Clone, Copy)]
@@ -98,8 +98,7 @@ struct Node {
     boot: u64,
     /// Number of address changes.
     moves: u8,
-    /// Whom it has sent something through its router, which lets their answers in and nothing else; `None`
-    /// when there is no such router.
+    /// The nodes that it has contacted through its NAT router, which lets in only their answers. `None` without NAT.
     called: Option<BTreeSet<usize>>,
     up: bool,
     frozen_until: u64,
@@ -108,8 +107,7 @@ struct Node {
     processor: Processor,
 }
 
-/// All inputs of one machine, so that they can be replayed: the time, and the input if it was
-/// not just the time.
+/// All inputs of one state machine, for replay: the time and the input, or `None` for a timer.
 pub type Tape = Vec<(u64, Option<Input>)>;
 
 pub struct Sim {
@@ -187,12 +185,12 @@ impl Sim {
         sim
     }
 
-    /// A cluster whose members know each other from the start, however many they are.
+    /// A cluster of any size in which all members know each other from the start.
     pub fn formed(count: usize, profile: Profile, network: Network, seed: u64) -> Self {
         let mut sim = Self::new(0, profile, network, seed);
         for index in 0..count {
             sim.add(Self::knowing_all(index, count, profile, seed, sim.now));
-            // All before the first asks another, and not all at the same moment.
+            // All start before the first probe, but not at the same moment.
             sim.now = 1_000_000 + index as u64 * FORMED_WITHIN / count as u64;
         }
         assert!(sim.agreed(), "a member is missing");
@@ -278,7 +276,7 @@ impl Sim {
         self.perform(index, effects);
     }
 
-    /// Whether every process that runs holds all others that run for alive, in their present life.
+    /// Whether every running process sees all other running processes as alive, in their current boot epoch.
     pub fn agreed(&self) -> bool {
         (0..self.nodes.len()).all(|index| !self.nodes[index].up || self.sees_all(index))
     }
@@ -308,7 +306,8 @@ impl Sim {
             .collect()
     }
 
-    /// Runs until all agree, at most so long. Steps are coarse where there are many to ask.
+    /// Runs until all nodes agree, for at most `within`. Steps are coarser in a large cluster, where the check is
+    /// costly.
     pub fn settle(&mut self, within: u64) -> bool {
         let step = 10 + self.nodes.len() as u64;
         let end = self.now + within;
@@ -321,7 +320,7 @@ impl Sim {
         self.agreed()
     }
 
-    /// Runs until `done`, at most so long; how long it took.
+    /// Runs until `done`, for at most `within`. Returns the elapsed time.
     pub fn until(&mut self, within: u64, done: impl Fn(&Self) -> bool) -> Option<u64> {
         let start = self.now;
         while !done(self) {
@@ -416,7 +415,7 @@ impl Sim {
         }
     }
 
-    /// The process runs again. Whether it looks at its clock or its socket first is chance.
+    /// Resumes a stalled process. It handles either its timers or its socket first, at random.
     fn thaw(&mut self, index: usize) {
         if !self.nodes[index].up || self.is_frozen(index) {
             return;
@@ -476,7 +475,7 @@ impl Sim {
         }
     }
 
-    /// What others see as the source of its datagrams, and can send to.
+    /// The node's address as other nodes see it.
     fn source_of(&self, index: usize) -> SocketAddr {
         let [_, _, high, low] = (index as u32).to_be_bytes();
         let node = &self.nodes[index];
@@ -484,7 +483,7 @@ impl Sim {
         SocketAddr::from((Ipv4Addr::new(network, node.moves, high, low), 7000))
     }
 
-    /// A reliable message is late where datagrams are lost: it is sent again.
+    /// On a lossy network, a reliable message is delayed by retransmissions.
     fn send_reliably(&mut self, from: usize, to: usize, bytes: Bytes) {
         self.digest(&bytes);
         self.figures.reliable += 1;
@@ -540,7 +539,7 @@ impl Sim {
         }
     }
 
-    /// The core's own probe was not answered: does its other condition hold too?
+    /// The core's own probe was not answered; checks whether its other condition holds too.
     fn check(&mut self, observer: usize, member: usize, down_at: u64) {
         let machine = &self.nodes[observer].machine;
         let heard = machine.last_heard(node_id(member)).unwrap_or(0);

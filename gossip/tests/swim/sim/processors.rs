@@ -1,4 +1,4 @@
-//! Processors that can be too slow: what comes while a node works has to wait.
+//! Simulated processors that can be too slow: input waits while a node is busy.
 
 use std::collections::VecDeque;
 
@@ -6,9 +6,8 @@ use dunlin_gossip::membership::{Effect, Input};
 
 use super::{Happening, Sim};
 
-/// Microseconds of a processor that a daemon takes for a datagram that it gets, and for one that it
-/// sends; for a message over a connection, which may have to be opened first; and for a look at its
-/// timers.
+/// A daemon's CPU time in microseconds: to receive a datagram, to send one, to send a message over a connection (which
+/// may have to be opened first), and to check its timers.
 pub(super) const GET: u64 = 80;
 const SEND: u64 = 40;
 const SEND_RELIABLY: u64 = 400;
@@ -22,7 +21,7 @@ const DROP: u64 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Processor {
-    /// Until when it works, in microseconds.
+    /// The end of its current work, in microseconds.
     busy_until: u64,
     /// Datagrams that wait, with the time at which each came.
     datagrams: VecDeque<(u64, Input)>,
@@ -30,14 +29,14 @@ pub(super) struct Processor {
     messages: VecDeque<(u64, Input)>,
     /// Whether a message comes next, if one waits.
     is_message_next: bool,
-    /// Whether the end of its work is planned.
+    /// Whether the end of its work is scheduled.
     planned: bool,
     /// Microseconds of work so far.
     pub(super) worked: u64,
 }
 
 impl Processor {
-    /// What a daemon takes next: it serves both queues in turn.
+    /// The daemon's next input. It serves both queues in turn.
     fn next(&mut self) -> Option<(u64, Input)> {
         self.is_message_next = !self.is_message_next;
         let (first, second) = match self.is_message_next {
@@ -49,12 +48,12 @@ impl Processor {
 }
 
 impl Sim {
-    /// From now on everything takes so many times as long as on an idle processor; 0 is no time.
+    /// Makes all work take `times` as long as on an idle processor. With 0, work takes no time.
     pub fn slow_down(&mut self, times: u64) {
         self.slowness = times;
     }
 
-    /// Share of a node's processor that it has used since `worked` was so much, from 0 to 1.
+    /// Average CPU use per node, from 0 to 1, since time `since`, when the total work was `worked`.
     pub fn load(&self, worked: u64, since: u64) -> f64 {
         let time = (self.now - since) * 1_000 * self.nodes.len() as u64;
         (self.worked() - worked) as f64 / time as f64
@@ -69,7 +68,7 @@ impl Sim {
         self.nodes[index].processor.busy_until > self.now * 1_000
     }
 
-    /// The input of a busy node waits, as long as there is room.
+    /// Queues the input of a busy node, or drops it if the queue is full.
     pub(super) fn let_wait(&mut self, index: usize, input: Input) {
         let processor = &mut self.nodes[index].processor;
         let queue = match input {
@@ -91,7 +90,7 @@ impl Sim {
         }
     }
 
-    /// The node has done its work and takes what waits, in turn with a look at its timers.
+    /// Once the node has finished its work, it alternates between queued input and its timers.
     pub(super) fn go_on(&mut self, index: usize) {
         self.nodes[index].processor.planned = false;
         if !self.nodes[index].up || self.is_frozen(index) {
@@ -115,7 +114,7 @@ impl Sim {
         self.plan_end(index);
     }
 
-    /// Counts what a node has done.
+    /// Charges CPU time for a node's work.
     pub(super) fn work(&mut self, index: usize, taken: u64, effects: &[Effect]) {
         let cost = |effect: &Effect| match effect {
             Effect::Send { .. } => SEND,

@@ -1,5 +1,5 @@
-//! UDP sessions that come from their clients' own addresses and ports: programs as TURN servers and
-//! WireGuard go by both.
+//! UDP sessions that keep the client's source address and port. Programs such as TURN servers and WireGuard depend on
+//! both.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,8 +21,8 @@ const CLOSED: u16 = 1;
 /// A client and its replica.
 type Ends = (SocketAddr, SocketAddr);
 
-/// The ends of sessions that have their clients' ports. The kernel would let two sessions have the same, and
-/// give all answers to one of them.
+/// The address pairs of sessions that use their client's port. The kernel would let two sessions have the same pair,
+/// and deliver all answers to one of them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Claims(Arc<Mutex<BTreeSet<Ends>>>);
 
@@ -52,7 +52,7 @@ impl Drop for Claim {
 /// A connected socket, which receives only from its replica.
 #[derive(Debug)]
 pub struct SessionSocket {
-    // Dropped in this order: the ends are free when the socket is closed.
+    // Drop order matters: the address pair is released only after the socket is closed.
     socket: UdpSocket,
     _claim: Option<Claim>,
 }
@@ -66,7 +66,7 @@ impl Deref for SessionSocket {
 }
 
 impl Transparent {
-    /// Whether answers by UDP find their way back from a container: the refusal of a closed port takes it too.
+    /// Whether the return route from a container works for UDP. The ICMP error for a closed port takes the same route.
     pub async fn works_for_udp(container: IpAddr) -> bool {
         let refused = async {
             let socket = socket_from((TEST_CLIENT, 0).into(), (container, CLOSED).into()).await?;
@@ -91,7 +91,7 @@ impl Transparent {
         let own = SocketAddr::new(source, client.port());
         if let Some(claim) = self.sessions.take((own, replica)) {
             match socket_from(own, replica).await {
-                // The port is in use: by the client itself, on its own host.
+                // The client itself, on this host, already uses the port.
                 Err(error) if is_of_address(&error) => {}
                 opened => {
                     return Ok(SessionSocket {
@@ -124,8 +124,8 @@ async fn plain(replica: SocketAddr) -> io::Result<SessionSocket> {
     })
 }
 
-/// Binds to an address that is not this host's, and lets others of this daemon have it too: the listener of a
-/// published port that is also the client's, and the client's sessions with other replicas.
+/// Binds a non-local address and shares it with this daemon's other sockets: the listener of a published port with the
+/// same number as the client's, and the client's sessions with other replicas.
 async fn socket_from(source: SocketAddr, replica: SocketAddr) -> io::Result<UdpSocket> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let fd = socket_with(AddressFamily::INET, SocketType::DGRAM, flags, None)?;

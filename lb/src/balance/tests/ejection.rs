@@ -1,4 +1,4 @@
-//! Who is offered no connections, and for how long.
+//! Which targets are ejected, and for how long.
 
 use super::*;
 
@@ -48,7 +48,7 @@ fn ejection_never_leaves_a_service_without_targets() {
     }
 }
 
-/// Connections that were on their way when their target died all fail: that is one failure.
+/// All connections in flight fail when their target dies, which counts as one failure.
 #[test]
 fn a_burst_of_failures_ejects_once() {
     let (mut balancer, none) = (balancer(Policy::RoundRobin, 2), BTreeSet::new());
@@ -67,7 +67,7 @@ fn a_burst_of_failures_ejects_once() {
     );
 }
 
-/// With nobody else left, ejected ones are offered to all who ask, and each time counts once.
+/// With no other target left, an ejected one gets every connection, and each ejection counts once.
 #[test]
 fn one_that_is_offered_for_want_of_others_does_not_fall_deeper() {
     let (mut balancer, none) = (balancer(Policy::RoundRobin, 1), BTreeSet::new());

@@ -75,7 +75,7 @@ fn the_nearest_host_and_the_longest_path_get_a_request() {
     assert_eq!(of("a.org", "/api/docs/1"), Some("a/docs".to_owned()));
     assert_eq!(of("two.b.org", "/"), Some("b/wild".to_owned()));
     assert_eq!(of("one.b.org", "/only"), Some("b/one".to_owned()));
-    // The name is one's own, also where no path of it fits.
+    // The exact host wins even if none of its paths match.
     assert_eq!(of("one.b.org", "/"), None);
     assert_eq!(of("b.org", "/"), Some("a/web".to_owned()), "any host");
     let found = router.find(&asked("a.org", "/")).unwrap().unwrap();
@@ -284,7 +284,7 @@ fn no_spelling_avoids_an_expression() {
     assert!(found.entry.route.steps.is_empty());
 }
 
-/// What programs do to a path before they look at it.
+/// Simulates the ways in which programs transform a path before they match it.
 fn read(path: &str, how: u32) -> String {
     let mut path = path.to_owned();
     for _round in 0..(how & 3) {
@@ -339,7 +339,7 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// Neither where the protected path is below an open one, nor the other way round.
+    /// Holds both for a protected path below an open one and for the reverse.
     #[test]
     fn no_spelling_avoids_a_password(
         parts in collection::vec(select(PIECES), 1..8),

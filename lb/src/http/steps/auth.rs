@@ -1,4 +1,5 @@
-//! Asks another service whether a request may pass, as Authelia, Authentik and their like expect it.
+//! Forward authentication: asks another service whether a request may pass, as Authelia, Authentik and similar services
+//! expect.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use super::super::body::{Answer, Upload};
 use super::super::{HttpProxy, headers};
 use super::ClientRequest;
 
-/// Bytes of an answer's body that are read for the sake of its connection: with more, it is closed.
+/// Most bytes of a response body to drain so that its connection can be reused. With more, the connection is closed.
 const MAX_REST: usize = 64 * 1024;
 
 #[derive(Debug)]
@@ -28,7 +29,7 @@ fn names(names: &[String]) -> Vec<HeaderName> {
 }
 
 impl ForwardAuth {
-    /// `None` if it cannot be used as it is meant.
+    /// `None` if the step cannot be applied as specified.
     pub(super) fn new(step: &HttpStep) -> Option<Self> {
         let HttpStep::ForwardAuth {
             address,
@@ -69,7 +70,7 @@ impl ForwardAuth {
         Ok(())
     }
 
-    /// The request as the other service sees it: without its body, and with what it was for.
+    /// The request for the auth service: no body, and headers that describe the original request.
     fn question<B>(&self, request: &Request<B>) -> Request<Upload> {
         let mut question = Request::new(Upload::Nothing);
         *question.method_mut() = Method::GET;
@@ -99,7 +100,7 @@ impl ForwardAuth {
         question
     }
 
-    /// Sends the service what the other one has found out. What a client says of that itself is not passed on.
+    /// Copies the auth service's result headers into the request. Drops the client's own values of those headers.
     fn copy_headers(&self, request: &mut HeaderMap, answer: &HeaderMap) {
         let is_its = |name: &HeaderName| {
             let pattern = self.pattern.as_ref();

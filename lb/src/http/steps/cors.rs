@@ -1,4 +1,4 @@
-//! Shows browsers which other sites may ask (Fetch standard, "CORS protocol").
+//! Tells browsers which origins may send requests (Fetch standard, "CORS protocol").
 
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, HeaderMap, HeaderValue, ORIGIN,
@@ -19,7 +19,7 @@ pub(super) struct Cors {
 }
 
 impl Cors {
-    /// Answers a browser that asks before it asks. What [`Self::allow`] sets comes to it as to all answers.
+    /// Answers a preflight request. [`Self::allow`] adds its headers to this response as to any other.
     pub(super) fn preflight<B>(&self, request: &Request<B>) -> Result<(), Box<Response<Answer>>> {
         let headers = request.headers();
         let asks = request.method() == Method::OPTIONS

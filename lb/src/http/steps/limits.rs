@@ -1,4 +1,4 @@
-//! How often, and how many at a time.
+//! Rate and concurrency limits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::super::body::Answer;
 use super::super::say;
 
-/// A rate over any time: the limiter's clock goes faster or slower, so that its second is the period.
+/// A rate over any period. The limiter's clock is scaled so that one of its seconds equals the period.
 #[derive(Debug)]
 pub(super) struct Rate {
     limiter: Mutex<Limiter<IpAddr>>,
@@ -57,7 +57,7 @@ pub(super) fn too_many() -> Box<Response<Answer>> {
 
 type Counts = Arc<Mutex<BTreeMap<Option<IpAddr>, u32>>>;
 
-/// Requests that are being answered, of each client or of all.
+/// Requests in flight, per client or in total.
 #[derive(Debug)]
 pub(super) struct InFlight {
     amount: u32,

@@ -78,7 +78,7 @@ async fn a_refused_client_gets_an_answer() {
         status(after(&[HttpStep::Unknown], "/").await),
         StatusCode::SERVICE_UNAVAILABLE
     );
-    // Who is asked for a permit must be there to give it.
+    // The auth service must exist for a request to pass.
     let guarded = [HttpStep::ForwardAuth {
         address: "http://nobody:80/".to_owned(),
         request_headers: Vec::new(),

@@ -1,12 +1,12 @@
-//! Clients that mean no good, and such as are only slow.
+//! Hostile and slow clients.
 
 use super::*;
 
-/// What the door answers to these bytes, until it closes the connection.
+/// Sends these bytes and returns the proxy's output until it closes the connection.
 async fn answers(house: &mut House, bytes: &[u8]) -> String {
     let mut client = house.visit().await;
     let mut read = Vec::new();
-    // The door may reset the connection, since it reads no more of it.
+    // The proxy may reset the connection, since it stops reading.
     let _reset = client.write_all(bytes).await;
     let _reset = client.read_to_end(&mut read).await;
     String::from_utf8_lossy(&read).into_owned()
@@ -17,8 +17,8 @@ async fn house() -> House {
     House::with(services, Certificates::default()).await
 }
 
-/// Where two headers say where a request ends, one of them could hide a second one from this door, and show it to
-/// the service.
+/// When two headers give a request's length, one of them could hide a second request from the proxy and show it to the
+/// service.
 // docs/security.md: request forgery, open relays
 #[tokio::test]
 async fn nothing_is_smuggled_behind_a_request() {
@@ -41,7 +41,7 @@ async fn nothing_is_smuggled_behind_a_request() {
         );
         client.write_all(text.as_bytes()).await.unwrap();
         let mut answers = String::new();
-        // The door may reset the connection, since it reads no more of it.
+        // The proxy may reset the connection, since it stops reading.
         let _reset = client.read_to_string(&mut answers).await;
         assert!(!answers.contains("200 OK"), "{lengths}: {answers}");
         assert!(
@@ -49,7 +49,7 @@ async fn nothing_is_smuggled_behind_a_request() {
             "{lengths}: {answers}"
         );
     }
-    // Of these two the first one counts, and the door says it to the service in its own words.
+    // With both headers, `Transfer-Encoding` counts, and the proxy frames the request anew for the service.
     let mut client = house.visit().await;
     let both = "POST / HTTP/1.1\r\nHost: a.lan\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET /two HTTP/1.1\r\nHost: a.lan\r\n\r\n";
     client.write_all(both.as_bytes()).await.unwrap();
@@ -61,8 +61,7 @@ async fn nothing_is_smuggled_behind_a_request() {
     );
 }
 
-/// A service behind another parser must not see in one request what this door has seen in two, or the other way
-/// round.
+/// The service's parser must not see one request where the proxy saw two, or the reverse.
 // docs/security.md: request forgery, open relays
 #[tokio::test]
 async fn requests_that_can_be_read_in_two_ways_are_refused() {
@@ -109,7 +108,7 @@ async fn heads_have_an_end() {
     assert!(said.starts_with("HTTP/1.1 431"), "{said}");
 }
 
-/// Who begins and says no more keeps a place for a while, and not for ever.
+/// A client that starts a request and stalls holds its connection only until a timeout.
 // docs/security.md: resource exhaustion
 #[tokio::test]
 async fn slow_clients_lose_their_place() {
@@ -124,7 +123,7 @@ async fn slow_clients_lose_their_place() {
         waiting.spawn(async move {
             client.write_all(begun.as_bytes()).await.unwrap();
             let mut said = Vec::new();
-            // Ends only when the door closes the connection.
+            // Ends only when the proxy closes the connection.
             let _reset = client.read_to_end(&mut said).await;
             (begun, String::from_utf8_lossy(&said).into_owned())
         });
@@ -135,10 +134,10 @@ async fn slow_clients_lose_their_place() {
     }
 }
 
-/// With HTTP/2, a client may open many streams on one connection; it gets no more at a time than others.
+/// An HTTP/2 client may open many streams on one connection, but its concurrent requests are limited too.
 #[tokio::test]
 async fn streams_of_a_connection_are_counted() {
-    // One that takes requests and never answers.
+    // A replica that accepts requests and never answers.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent = listener.local_addr().unwrap();
     let services = vec![("web", at("a.lan"), vec![silent])];

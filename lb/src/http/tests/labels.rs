@@ -1,4 +1,4 @@
-//! What labels for other proxies ask for, with services that play their parts.
+//! Features that labels for other proxies request, tested with mock services.
 
 use dunlin_model::{HttpStep, ProxyProtocol};
 use hyper::header::{COOKIE, SET_COOKIE};
@@ -9,7 +9,7 @@ use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 
 use super::*;
 
-/// A service that answers every request with these bytes, and reports how it was asked.
+/// A service that answers every request with these bytes, and reports the requests that it got.
 async fn scripted(answer: &'static str) -> (SocketAddr, tokio::sync::mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -84,7 +84,7 @@ async fn another_service_says_who_may_come_in() {
             "{led}"
         );
     }
-    // One that says no: what it answers is for the client.
+    // An auth service that refuses: its response goes to the client.
     let refused = "HTTP/1.1 302 Found\r\nLocation: https://login.lan/\r\nContent-Length: 0\r\n\r\n";
     let (auth, _asked) = scripted(refused).await;
     let services = vec![
@@ -150,7 +150,7 @@ async fn headers_of_steps_reach_the_service() {
     assert!(!led.contains("root") && !led.contains("evil"), "{led}");
 }
 
-/// Otherwise a page for errors would show what its owner protects.
+/// Otherwise an error page would expose content that its owner protects.
 #[tokio::test]
 async fn a_protected_page_of_another_namespace_is_no_error_page() {
     let networks = vec!["10.0.0.0/8".parse().unwrap()];
@@ -172,7 +172,7 @@ async fn a_protected_page_of_another_namespace_is_no_error_page() {
     }
 }
 
-/// The guard of another project is asked if both share a network, as one container could ask the other.
+/// Another project's auth service is used only if both share a network, as between containers.
 #[tokio::test]
 async fn only_near_services_are_asked() {
     let guarded = || {
@@ -276,8 +276,7 @@ async fn only_so_many_are_answered_at_a_time() {
     house.tasks.abort_all();
 }
 
-/// A replica that learns the client by the PROXY protocol would take one client for another, if they shared a
-/// connection.
+/// A replica that identifies clients by the PROXY protocol would confuse two clients that shared a connection.
 #[tokio::test]
 async fn clients_that_are_named_share_no_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -312,7 +311,7 @@ async fn clients_that_are_named_share_no_connection() {
     }
 }
 
-/// All idle connections of a replica that was restarted are closed: that costs no request.
+/// A restarted replica has closed all its idle connections, which must not fail any request.
 #[tokio::test]
 async fn closed_connections_cost_no_request() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -322,7 +321,7 @@ async fn closed_connections_cost_no_request() {
     house.tasks.spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
-            // Answers once, and says nothing of its end.
+            // Answers once, then closes without announcing it.
             tokio::spawn(async move {
                 let mut head = vec![0; 4096];
                 let _count = stream.read(&mut head).await.unwrap();
@@ -336,7 +335,7 @@ async fn closed_connections_cost_no_request() {
     }
 }
 
-/// A service may speak HTTPS alone, with a certificate that its image has made up.
+/// A service may speak only HTTPS, with a self-signed certificate from its image.
 #[tokio::test]
 async fn services_are_asked_by_https_where_they_want_it() {
     let made = rcgen::generate_simple_self_signed(vec!["whoever".to_owned()]).unwrap();

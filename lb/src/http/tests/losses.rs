@@ -1,8 +1,8 @@
-//! Replicas that are lost with requests.
+//! Replicas that fail during a request.
 
 use super::*;
 
-/// Takes requests, and breaks off once it has read this much of one.
+/// A replica that closes each connection after reading `bytes` bytes.
 async fn breaking(bytes: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -37,7 +37,7 @@ async fn a_replica_that_is_gone_costs_no_request() {
     }
 }
 
-/// What a `PUT` does is the same when it is done twice; a `POST` may order two of a thing.
+/// `PUT` is idempotent; a repeated `POST` may place an order twice.
 #[tokio::test]
 async fn an_upload_is_sent_again_if_that_does_no_harm() {
     let mut house = House::with(
@@ -67,7 +67,7 @@ async fn an_upload_is_sent_again_if_that_does_no_harm() {
     assert_eq!(house.ask(once).await.status(), 502);
 }
 
-/// A server that takes no such upload says so at once, and closes the connection with most of it unread.
+/// A server that rejects an upload answers at once and closes the connection with most of the body unread.
 #[tokio::test]
 async fn a_refusal_arrives_before_the_end_of_an_upload() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -87,7 +87,7 @@ async fn a_refusal_arrives_before_the_end_of_an_upload() {
     }
 }
 
-/// A dead node says nothing, and connections to it do not break.
+/// A dead node is silent, and connections to it do not break.
 #[tokio::test]
 async fn requests_do_not_wait_for_a_node_that_may_have_died() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -107,7 +107,7 @@ async fn requests_do_not_wait_for_a_node_that_may_have_died() {
         silent.accept().await.unwrap(),
         silent.accept().await.unwrap(),
     );
-    // Its node does not serve any more, and another one does.
+    // The replica's node stops serving, and another node takes over.
     let mut table = RouteTable::clone(&house.routes.borrow());
     let node = NodeId::from_bytes([2; 32]);
     table.nodes.clear();
@@ -122,7 +122,7 @@ async fn requests_do_not_wait_for_a_node_that_may_have_died() {
     }
 }
 
-/// Its connection is new, so that it would not ask again.
+/// The client's connection is new, so it would not retry.
 #[tokio::test]
 async fn a_client_that_has_just_connected_is_answered_when_the_proxy_stops() {
     let services = vec![("web", at("a.lan"), vec![replica("good").await])];

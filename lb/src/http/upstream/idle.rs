@@ -1,4 +1,4 @@
-//! Connections that no request uses now.
+//! The pool of idle connections.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -10,11 +10,11 @@ use tokio::time::Instant;
 use super::{Line, Way};
 use crate::balance::Target;
 
-/// How long a connection is kept that nobody uses: most servers close theirs after 60 s or more, and one
-/// that closes just when a request comes costs that request a second try.
+/// How long an idle connection is kept. Most servers close theirs after 60 s or more, and a close that races with a
+/// request costs a retry.
 const LONGEST: Duration = Duration::from_secs(20);
 
-/// Idle connections to one port of a replica, and to all together: each takes a descriptor.
+/// Most idle connections per replica port, and in total. Each takes a file descriptor.
 const EACH: usize = 128;
 const ALL: usize = 2_048;
 
@@ -47,7 +47,7 @@ impl<L> Idle<L> {
 }
 
 impl<L: Line> Idle<L> {
-    /// The newest first, so that those that are too many grow old.
+    /// Takes the newest connection, so that surplus ones expire.
     pub(super) fn take(&self, target: &Target, way: Way) -> Option<L> {
         let mut shelf = self.lock();
         let Shelf { lines, count } = &mut *shelf;
@@ -83,7 +83,7 @@ impl<L: Line> Idle<L> {
         }
     }
 
-    /// Closes those that are old or were closed by their replica.
+    /// Drops connections that have expired or that their replica has closed.
     pub(super) fn reap(&self) {
         let mut shelf = self.lock();
         shelf.lines.retain(|_, of_target| {

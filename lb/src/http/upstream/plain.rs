@@ -1,8 +1,8 @@
-//! Requests without a body over HTTP/1.1, and their answers, by the task of the request itself.
+//! A minimal HTTP/1.1 client for requests without a body, which runs in the request's own task.
 //!
-//! hyper's client has a task for each connection: to hand a request over to it, and its answer back, costs more
-//! than to write the one and read the other. Most requests have no body, and such a one can be sent again as long
-//! as its method allows it, since nothing of it is used up. Uploads, HTTP/2 and upgrades stay hyper's.
+//! hyper's client has a task per connection, and passing a request to it and the response back costs more than writing
+//! and reading them. Most requests have no body, so they can be retried whenever their method allows it. Uploads,
+//! HTTP/2 and upgrades still use hyper.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -28,35 +28,35 @@ use super::stream::Stream;
 use super::{Line, Upstreams, Way};
 use crate::proxy::TargetEnds;
 
-/// Bytes of the head of an answer, and headers in it. nginx takes 8 kB by default.
+/// Largest response head in bytes, and most headers in it. nginx accepts 8 kB by default.
 const MAX_HEAD: usize = 64 * 1024;
 const MAX_HEADERS: usize = 128;
 
-/// Bytes that are read at a time: at first, and of long answers.
+/// Read size in bytes: initially, and at most for long responses.
 const ROOM: usize = 8 * 1024;
 const MOST_ROOM: usize = 128 * 1024;
 
-/// Bytes of a chunk's length with what may follow it, and of trailers.
+/// Most bytes of a chunk-size line with its extensions, and of trailers.
 const MAX_CHUNK_LINE: usize = 4 * 1024;
 const MAX_TRAILERS: usize = 16 * 1024;
 
-/// Answers such as `103 Early Hints` that may come before the one that counts.
+/// Most interim responses, such as `103 Early Hints`, before the final one.
 const MAX_INTERIM: usize = 16;
 
 pub(super) struct Connection {
     stream: Stream,
-    /// What has been read and not been passed on.
+    /// Bytes read but not yet passed on.
     buffer: BytesMut,
     room: usize,
-    /// Keeps its memory from one request to the next.
+    /// The request buffer, reused between requests.
     request: Vec<u8>,
-    /// Comes when the replica has left and its time is over.
+    /// Completes when the replica has left and its drain time is over.
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Completes when the replica may be lost: an answer that has not begun is not awaited any longer.
+    /// Completes when the replica may be lost. That ends the wait for a response that has not begun.
     lost: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-/// What ends a wait for the replica's next bytes.
+/// The event that aborts a wait for the replica's next bytes.
 #[derive(Debug, Clone, Copy)]
 enum Until {
     Cut,
@@ -72,14 +72,14 @@ impl Line for Box<Connection> {
         Ok(Self::new(Connection::new(stream, ends)))
     }
 
-    /// It can carry another request if it says nothing and has not been closed.
+    /// A connection is reusable if it is open and has no unread data.
     fn is_usable(&mut self) -> bool {
         let mut cx = Context::from_waker(Waker::noop());
         self.buffer.is_empty() && self.poll_fill(Until::Lost, &mut cx).is_pending()
     }
 }
 
-/// What of an answer's body has not come yet.
+/// The remaining part of a response body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rest {
     Nothing,
@@ -88,7 +88,7 @@ pub(super) enum Rest {
     Chunk(u64),
     ChunkEnd,
     Trailers,
-    /// All until the replica closes the connection.
+    /// Everything until the replica closes the connection.
     UntilClosed,
 }
 
@@ -148,7 +148,7 @@ impl Connection {
         }
     }
 
-    /// Reads more. Zero bytes are the end.
+    /// Reads more data. Zero bytes means EOF.
     fn poll_fill(&mut self, until: Until, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.buffer.reserve(self.room);
         let free = self.buffer.capacity() - self.buffer.len();
@@ -200,7 +200,7 @@ impl Connection {
         }
     }
 
-    /// What the bytes that are there give.
+    /// Parses the next piece of the body from the buffer.
     fn next(&mut self, rest: &mut Rest) -> io::Result<Next> {
         loop {
             match *rest {
@@ -285,7 +285,7 @@ impl Connection {
 enum Next {
     Frame(Frame<Bytes>),
     End,
-    /// Nothing until more has been read.
+    /// More data must be read first.
     More,
 }
 
@@ -299,7 +299,8 @@ impl Rest {
     }
 }
 
-/// Writes names as Go's servers and proxies do: some programs compare letter by letter.
+/// Writes header names in title case, as Go's servers and proxies do, since some programs compare them
+/// case-sensitively.
 fn write_head(out: &mut Vec<u8>, request: &Request<Upload>) {
     let path = request
         .uri()
@@ -327,14 +328,14 @@ fn write_head(out: &mut Vec<u8>, request: &Request<Upload>) {
         out.extend_from_slice(value.as_bytes());
         out.extend_from_slice(b"\r\n");
     }
-    // There is no body, whatever a client by HTTP/2 has said of its length.
+    // There is no body, whatever length an HTTP/2 client declared.
     if says_length {
         out.extend_from_slice(b"Content-Length: 0\r\n");
     }
     out.extend_from_slice(b"\r\n");
 }
 
-/// Takes the head of an answer off the buffer, once it is there as a whole.
+/// Parses and removes the response head from the buffer, once it is complete.
 fn read_head(buffer: &mut BytesMut, of_head: bool) -> io::Result<Option<Answered>> {
     if buffer.is_empty() {
         return Ok(None);
@@ -447,7 +448,8 @@ mod tests {
         request
     }
 
-    /// The answer to a request by this method, its body piece by piece, and whether the connection lasts.
+    /// Feeds `pieces` as the response to a request with this method. Returns the status, the body, and whether the
+    /// connection is reusable.
     async fn read(method: Method, pieces: &[&str]) -> Result<(u16, String, bool), String> {
         let (mut near, mut far) = pair().await;
         let pieces: Vec<String> = pieces.iter().map(|piece| (*piece).to_owned()).collect();
@@ -468,7 +470,7 @@ mod tests {
             mut rest,
             lasts,
         } = answered.map_err(|error| error.to_string())?;
-        // Those that end with their connection.
+        // Closes the server's end for bodies that end with their connection.
         let far = served.await.unwrap();
         let _open = Some(far).filter(|_| lasts);
         let mut body = Vec::new();

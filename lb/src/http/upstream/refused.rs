@@ -1,7 +1,7 @@
-//! Uploads that a replica refuses before it has read them: it says why, and closes the connection.
+//! Uploads that a replica refuses before reading them: it sends a response and closes the connection.
 //!
-//! hyper gives up at the first write that fails, and then drops an answer that is there already, such as `413`. So
-//! writes go on to succeed here, for nothing, until the replica's side has been read to its end.
+//! hyper gives up at the first failed write and drops a response that has already arrived, such as `413`. So this
+//! wrapper discards further writes and reports success until the replica's side has been read to its end.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -24,7 +24,7 @@ impl Refusable {
         }
     }
 
-    /// What of `length` bytes has been written.
+    /// Runs a write of `length` bytes. Once a write has failed, reports all bytes as written.
     fn written(
         &mut self,
         length: usize,

@@ -56,7 +56,7 @@ impl Line for Sender {
         match way.speech {
             Speech::One => {
                 let mut builder = http1::Builder::new();
-                // As Go's servers and proxies write them: some programs compare letter by letter.
+                // Title case, as Go's servers and proxies write it, since some programs compare names case-sensitively.
                 builder.title_case_headers(true);
                 let io = TokioIo::new(Refusable::new(stream));
                 let (sender, connection) = builder.handshake(io).await.map_err(io::Error::other)?;
@@ -89,7 +89,7 @@ impl Line for Sender {
     }
 }
 
-/// Runs a connection to its end, or until its replica has left and had its time.
+/// Drives a connection until it ends, or until its replica has left and the drain time is over.
 async fn driven(connection: impl Future<Output = hyper::Result<()>>, cut: CancellationToken) {
     tokio::select! {
         ended = connection => if let Err(error) = ended {
@@ -114,7 +114,7 @@ impl Lent<Sender> {
         let upstreams = Arc::clone(&self.upstreams);
         match line {
             Sender::One(mut sender) if !sender.is_ready() => {
-                // The task of the connection has a last thing to do.
+                // The connection's task has not finished the last exchange yet.
                 self.upstreams.tasks.spawn(async move {
                     if sender.ready().await.is_ok() {
                         upstreams.others.keep(target, way, Sender::One(sender));
@@ -122,7 +122,7 @@ impl Lent<Sender> {
                 });
             }
             Sender::One(_) => upstreams.others.keep(target, way, line),
-            // It is shared, and has been there all the time.
+            // An HTTP/2 connection is shared and never left the pool.
             Sender::Two(_) => {}
         }
     }

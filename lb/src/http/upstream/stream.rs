@@ -1,4 +1,4 @@
-//! The way to a replica: on this node, or through the hop to another one; with TLS where the service wants it.
+//! A stream to a replica, on this node or over the node link, with TLS if the service needs it.
 
 use std::io;
 use std::net::IpAddr;
@@ -24,7 +24,7 @@ use crate::proxy::{Path, Wire, was_reset};
 #[derive(Debug)]
 pub(super) enum Stream {
     Tcp(TcpStream),
-    /// The link is held so that it stays as long as this is used.
+    /// Holds the link to keep it open while the stream is in use.
     NodeLink(SendStream, RecvStream, #[allow(dead_code)] Arc<Link>),
     Tls(Box<TlsStream<Stream>>),
 }
@@ -45,8 +45,8 @@ impl TryFrom<Path> for Stream {
     }
 }
 
-/// Accepts every certificate. The way to a replica leads over this host or through the encrypted hop, so that
-/// its certificate, which is mostly one that its image made up, would prove nothing more.
+/// Accepts every certificate. Traffic to a replica stays on this host or uses the encrypted node link, so its
+/// certificate, usually self-signed by its image, would prove nothing more.
 #[derive(Debug)]
 struct AnyCertificate(Arc<CryptoProvider>);
 

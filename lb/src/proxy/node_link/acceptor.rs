@@ -1,10 +1,9 @@
-//! Connections that others open: which handshakes are begun, and how many connections a node has.
+//! Limits for incoming handshakes and for connections per node.
 //!
-//! Anybody can send the first packet of a connection, and write any address on it. Until the sender
-//! has shown that packets to that address reach it, by sending back a token (RFC 9000, 8.1.2), all
-//! such handshakes together have few places; when these are taken, a token is asked for, which costs
-//! this node no memory. Places of proven addresses are counted by address, and cannot be taken by
-//! others in its name.
+//! The first packet of a connection can carry any source address. Until a sender has validated its address by returning
+//! a token (RFC 9000, 8.1.2), its handshake counts against a small shared limit. When that limit is reached, the
+//! acceptor demands a token, which costs this node no memory. Validated handshakes are counted per address, so a forger
+//! cannot use up another address's share.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -25,18 +24,18 @@ use super::{CLOSED, tls};
 /// Time for a handshake: two round trips, also on a bad path and on a slow host.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 
-/// Handshakes with those who have not proven their address. Usually all are: a proof takes a round
-/// trip more.
+/// Most concurrent handshakes with unvalidated addresses. That is the usual case, since validation takes an extra round
+/// trip.
 const MAX_UNPROVEN: usize = 32;
 
-/// Handshakes with those who have. Beyond them, only addresses of members get places.
+/// Most concurrent handshakes with validated addresses. Beyond this, only members' addresses are accepted.
 const MAX_PROVEN: usize = 256;
 
-/// Those of one address, or IPv6 network of 64 bits: several nodes may share it.
+/// Most such handshakes per address or IPv6 /64 network, which several nodes may share.
 const MAX_OF_ADDRESS: usize = 16;
 
-/// Connections that one node may have opened. It needs one, two when both sides open one at once, and
-/// more for a moment when it is started again and again.
+/// Most connections opened by one node. It needs one, two when both sides dial at once, and briefly more when it
+/// restarts repeatedly.
 const MAX_OF_NODE: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,8 +112,8 @@ impl Acceptor {
     }
 }
 
-/// What becomes of a first packet from this address, if it is proven, while these handshakes are under
-/// way.
+/// Decides how to treat a first packet, given the running handshakes. `proven` is the sender's address if it is
+/// validated.
 fn judge<'a>(
     under_way: impl Iterator<Item = &'a Option<IpAddr>> + Clone,
     proven: Option<IpAddr>,

@@ -42,7 +42,7 @@ impl Link {
         !self.is_retired() && self.connection.close_reason().is_none()
     }
 
-    /// Closes the connection and all its streams.
+    /// Stops using the connection for new streams. It closes once its open streams have ended.
     pub(super) fn retire(&self) {
         self.retired.cancel();
     }
@@ -55,8 +55,8 @@ impl Link {
         self.retired.is_cancelled()
     }
 
-    /// Sends a datagram of a session. `false` when it is too large for a packet and has to go by
-    /// the session's stream.
+    /// Sends a datagram of a session. Returns `false` if it is too large for a packet and must use the session's
+    /// stream.
     pub(crate) fn send(&self, session: u64, payload: &[u8]) -> bool {
         let mut datagram = BytesMut::with_capacity(SESSION_BYTES + payload.len());
         datagram.put_u64(session);
@@ -65,12 +65,12 @@ impl Link {
             Ok(()) => true,
             Err(SendDatagramError::TooLarge) => false,
             Err(SendDatagramError::UnsupportedByPeer | SendDatagramError::Disabled) => false,
-            // The session finds out by its stream.
+            // The session detects the loss through its stream.
             Err(SendDatagramError::ConnectionLost(_)) => true,
         }
     }
 
-    /// Passes a datagram on to its session. One that belongs to none, or finds no room, is dropped.
+    /// Passes a datagram to its session. Drops it if the session is unknown or its queue is full.
     pub(super) fn dispatch(&self, mut datagram: Bytes) {
         let Some((head, _payload)) = datagram.split_first_chunk::<SESSION_BYTES>() else {
             return;

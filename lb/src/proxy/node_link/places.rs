@@ -1,8 +1,8 @@
-//! Room for what peers bring to the replicas of this node.
+//! Limits the streams that peers open to this node's replicas.
 //!
-//! It is shared with this node's own proxies. In a cluster of two one peer brings everything, and
-//! may: it is held to a quarter of the places only when no more than a quarter of them is free. So
-//! one that opens streams without an end leaves that quarter to others and to this node itself.
+//! The limit is shared with this node's own proxies. In a cluster of two, one peer may bring all the traffic, so a peer
+//! is capped at a quarter of the places only when no more than a quarter is free. A peer that opens unlimited streams
+//! therefore leaves that quarter to other peers and to this node.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use dunlin_model::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A peer's share is one of so many parts, and so is what it leaves free beyond that.
+/// A peer's share, and the reserve that it must leave free beyond its share, are each one in this many of the places.
 const PARTS: usize = 4;
 
-/// Who has how many places. Only peers with some are in there.
+/// The number of places held by each peer. Peers without any have no entry.
 #[derive(Debug)]
 pub(super) struct Places {
     all: Arc<Semaphore>,
@@ -23,7 +23,7 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// None of the permits may be taken yet.
+    /// All permits must still be free.
     pub(super) fn new(all: Arc<Semaphore>) -> Arc<Self> {
         Arc::new(Self {
             share: all.available_permits() / PARTS,
@@ -32,7 +32,7 @@ impl Places {
         })
     }
 
-    /// A place for a stream of this peer, if there is one for it.
+    /// Takes a place for a stream of this peer, if one is available to it.
     pub(super) fn take(self: &Arc<Self>, peer: NodeId) -> Option<Place> {
         let mut taken = self.lock();
         let own = taken.get(&peer).copied().unwrap_or_default();
@@ -91,7 +91,7 @@ mod tests {
         assert_eq!(all.available_permits(), 25, "for this node's own proxies");
         let second = fill(&places, 2);
         assert_eq!(second.len(), 25);
-        // What the first gives back goes to those who have less than their share.
+        // Places that the first peer releases go to peers below their share.
         drop(first);
         assert_eq!(places.lock().len(), 1);
         assert_eq!(fill(&places, 2).len(), 50);

@@ -1,9 +1,9 @@
-//! What a daemon that was killed and started anew needs to notify its peers: that it knows nothing
-//! of their connections with the one before (RFC 9000, 10.3).
+//! Stateless reset (RFC 9000, 10.3): lets a killed and restarted daemon notify its peers that their old connections are
+//! gone.
 //!
-//! A packet of an unknown connection is answered by a token which only the node can make, from its
-//! key and the connection's id. quinn's own default makes its key anew at each start, so that peers
-//! would go on with a dead connection until it is given up for silence.
+//! A packet for an unknown connection is answered with a token that only this node can derive, from its key and the
+//! connection id. By default quinn generates a new key at each start, so peers would keep using a dead connection until
+//! its idle timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +16,16 @@ use super::MAX_MTU;
 /// Separates this use of the node's key from all others.
 const CONTEXT: &str = "dunlin 2026 hop stateless reset";
 
-/// Of a connection's id: as many as quinn's own have, which makes equal ones unlikely enough.
+/// Length of a connection id. As with quinn's default, collisions are unlikely enough.
 const ID_BYTES: usize = 8;
 
 /// The settings of an endpoint of the node with this seed: the same at each start.
 pub(super) fn endpoint(seed: &[u8; 32]) -> EndpointConfig {
     let key = ResetKey(blake3::derive_key(CONTEXT, seed));
     let mut config = EndpointConfig::new(Arc::new(key));
-    // quinn's usual ids carry a mark of the process that made them, and it is silent about others'.
+    // quinn's default ids carry a mark of the process that made them, and quinn ignores ids with another mark.
     config.cid_generator(|| Box::new(RandomIds));
-    // Peers try no packets that are larger than what this node says it takes.
+    // Peers never try packets larger than the size that this node advertises.
     if let Err(error) = config.max_udp_payload_size(MAX_MTU) {
         tracing::debug!(%error, "no jumbo frames");
     }
@@ -61,7 +61,7 @@ impl HmacKey for ResetKey {
     }
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
-        // This comparison takes the same time for all inputs.
+        // This comparison runs in constant time.
         let same = blake3::keyed_hash(&self.0, data) == *signature;
         same.then_some(()).ok_or(CryptoError)
     }

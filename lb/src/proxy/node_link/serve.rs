@@ -1,4 +1,4 @@
-//! The other side: streams of peers, carried to this node's own replicas.
+//! The receiving side: relays peers' streams to this node's own replicas.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,11 +29,10 @@ use crate::proxy::header::header;
 use crate::proxy::relay::{Carried, End, Wire, relay};
 use crate::proxy::{DEFAULT_CONNECT, DEFAULT_IDLE, udp};
 
-/// How long a peer may take to say what a stream is for: it is said in the first packet.
+/// Timeout for a stream's request header, which arrives in the first packet.
 const REQUEST_TIME: Duration = Duration::from_secs(5);
 
-/// How long an unused connection stays that is not to be used any more: what the peer has just
-/// opened on it arrives within.
+/// How long a retired, unused connection stays open, so that streams that the peer has just opened still arrive.
 const RETIREMENT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
@@ -54,8 +53,8 @@ struct Local {
 }
 
 impl Server {
-    /// Looks after one connection until it ends, or until its streams have after `stop`. It is closed
-    /// when the peer is no member any more, whichever of its connections it is.
+    /// Serves one connection until it ends or, after `stop`, until its streams have ended. Every connection of a peer
+    /// is closed when that peer is no longer a member.
     pub(super) async fn serve(self, link: Arc<Link>, stop: CancellationToken, drain: Duration) {
         let mut streams = JoinSet::new();
         let mut removed = pin!(removal(self.routes.clone(), link.node));
@@ -86,7 +85,7 @@ impl Server {
                     }
                 }
                 () = retirement(&link), if streams.is_empty() => {
-                    // Streams of this side are on it too; they keep it open.
+                    // Streams opened by this side also keep the connection open.
                     if Arc::strong_count(&link) == 1 {
                         link.connection.close(CLOSED, b"superseded");
                         return;
@@ -145,7 +144,7 @@ impl Server {
         }
         let (mut client, mut server) = (Wire::NodeLink(send, recv), Wire::Tcp(replica));
         let (carried, never) = (Carried::default(), CancellationToken::new());
-        // The other side counts, knows the service's times and ends what has to end.
+        // The peer's proxy counts traffic and enforces the service's timeouts.
         let idle = local.idle.saturating_mul(2);
         let end = relay(&mut client, &mut server, &carried, counters, idle, &never).await;
         match end {
@@ -155,7 +154,7 @@ impl Server {
         }
     }
 
-    /// The replica of this node that a request means, if it is ready.
+    /// The local replica that a request names, if it is ready.
     fn local(&self, request: &Request) -> Option<Local> {
         let table = self.routes.borrow();
         let route = table.services.get(&request.service)?;
@@ -233,7 +232,7 @@ async fn session(
 }
 
 async fn refuse(mut send: SendStream, answer: Answer) {
-    // Whoever asked may have gone.
+    // The requester may be gone.
     if send.write_all(&[answer.byte()]).await.is_ok() {
         let _gone = send.finish();
     }

@@ -17,7 +17,7 @@ pub(crate) struct FarSink {
 /// Receives datagrams that are too large for a QUIC packet.
 pub(crate) struct FarStream(RecvStream);
 
-/// A session over this stream: where its datagrams go in, and the two places where they come out.
+/// Creates a session on this stream: a sink for its datagrams, and receivers for small and for large ones.
 pub(crate) fn far(
     link: Arc<Link>,
     send: SendStream,

@@ -1,4 +1,4 @@
-//! Two nodes on loopback, each with a hop of its own.
+//! Two nodes on loopback, each with its own node link.
 
 mod outsiders;
 
@@ -183,7 +183,7 @@ async fn connections_reach_replicas_of_other_nodes_and_end_as_they_ended() {
     served.await.unwrap();
 }
 
-/// A server that is full says so and closes, before or after it has got what its client sends.
+/// A full server sends an error and closes, before or after it has received the client's data.
 #[tokio::test]
 async fn the_last_words_of_a_server_reach_its_client() {
     let (a, b) = (node(0), node(1));
@@ -285,7 +285,7 @@ async fn a_node_opens_nothing_but_its_own_ready_replicas() {
             "{refused:?}"
         );
     }
-    // The replica of a third node is nothing that the second would connect to.
+    // The second node must not connect to another node's replica.
     join(&[&a, &b], 0, at, |_| {});
     let refused = ask(&target(at), &port()).await;
     assert!(
@@ -324,12 +324,12 @@ async fn outsiders_and_impostors_are_refused_and_previous_members_cut_off() {
     let (_replica, at) = listen().await;
     let client = SocketAddr::from(([192, 0, 2, 1], 9));
     join(&[&a, &b], 1, at, |_| {});
-    // The third knows the two, who do not know it.
+    // The third node knows the other two, but they do not know it.
     let all = [(0, a.address), (1, b.address), (2, c.address)];
     c.routes.send_replace(Arc::new(table(&all, 1, at)));
     let refused = c.node_link.open(&target(at), &port(), client, client).await;
     assert!(refused.is_err());
-    // At the second's address answers the third, which cannot show the second's key.
+    // The third node answers at the second's address, but cannot prove the second's key.
     let imposed = [(0, a.address), (1, c.address)];
     a.routes.send_replace(Arc::new(table(&imposed, 1, at)));
     let refused = a.node_link.open(&target(at), &port(), client, client).await;
@@ -340,7 +340,7 @@ async fn outsiders_and_impostors_are_refused_and_previous_members_cut_off() {
         ),
         "{refused:?}"
     );
-    // A member that is none any more loses its connection.
+    // A removed member loses its connection.
     let (d, e) = (node(0), node(1));
     join(&[&d, &e], 1, at, |_| {});
     let (link, mut wire) = d
@@ -365,7 +365,7 @@ async fn a_previous_member_loses_every_connection_that_it_opened() {
     let mut opened = Vec::new();
     for _ in 0..2 {
         let connection = a.node_link.connect(id(1)).await.unwrap();
-        // Nothing that can be understood: the other side takes the stream and drops it.
+        // An invalid request: the peer accepts the stream and drops it.
         let (mut send, mut recv) = connection.open_bi().await.unwrap();
         send.write_all(&[0, 0]).await.unwrap();
         let _dropped = recv.read_to_end(1).await;
@@ -474,7 +474,7 @@ async fn datagrams_of_all_sizes_arrive_both_ways() {
     let (mut sink, mut inbox, mut stream) = far(link, send, recv);
     for size in [0, 1, 500, 1_000, 5_000, 40_000] {
         let sent = vec![3; size];
-        // Any of them may be lost; it is sent until one comes back.
+        // Any datagram may be lost, so it is resent until one comes back.
         loop {
             sink.send(&sent).await.unwrap();
             let came = async {
@@ -503,7 +503,7 @@ fn carry(front: &Arc<tokio::net::UdpSocket>, to: SocketAddr) -> JoinHandle<()> {
         let (mut there, mut here) = (vec![0; 65_535], vec![0; 65_535]);
         let mut client = None;
         loop {
-            // A packet that nobody takes is lost, as packets are.
+            // A packet that cannot be delivered is dropped.
             tokio::select! {
                 Ok((length, from)) = front.recv_from(&mut there) => {
                     client = Some(from);
@@ -537,7 +537,7 @@ async fn a_node_that_was_killed_and_is_back_reports_that_it_knows_nothing() {
         .open(&asked.0, &asked.1, client, client)
         .await
         .unwrap();
-    // From here on nothing of the first one is heard, not even that it stops.
+    // From here on no packet of the first process arrives, not even its close.
     carried.abort();
     let _aborted = carried.await;
     let back = node(1);

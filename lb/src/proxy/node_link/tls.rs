@@ -1,9 +1,8 @@
-//! Who is at the other end: TLS 1.3 in which each side proves its node key and nothing else.
+//! Peer authentication: TLS 1.3 in which each side proves only its node key.
 //!
-//! The keys are sent as they are (RFC 7250, raw public keys): a certificate would only wrap the
-//! same 32 bytes in a format that has to be parsed. Whether a key is a member's is asked of the
-//! newest route table at each handshake; connections that stand are closed by their owner when
-//! their peer ceases to be one.
+//! The keys are sent as raw public keys (RFC 7250); a certificate would only wrap the same 32 bytes in a format that
+//! must be parsed. Each handshake checks the key against the members in the newest route table. The owner of an
+//! established connection closes it when its peer stops being a member.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use tokio::sync::watch;
 
-/// The protocol's name in the handshake; another version of the streams' content has another one.
+/// The protocol's ALPN name. A new version of the stream format needs a new name.
 const ALPN: &[u8] = b"dunlin-hop/1";
 
 /// DER of an ed25519 `SubjectPublicKeyInfo` (RFC 8410) before the 32 bytes of the key.
@@ -45,7 +44,7 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// Of the node with this ed25519 seed, for peers that the table names.
+    /// Credentials of the node with this ed25519 seed, which accept the peers listed in `members`.
     pub(super) fn new(
         node: NodeId,
         seed: &[u8; 32],
@@ -96,7 +95,7 @@ impl Credentials {
     }
 }
 
-/// The node whose key the peer proved in the TLS handshake.
+/// The node that the peer authenticated as in the TLS handshake.
 pub(super) fn peer(connection: &quinn::Connection) -> Option<NodeId> {
     let identity = connection.peer_identity()?;
     let keys = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
@@ -108,7 +107,7 @@ fn node_of(key: &[u8]) -> Option<NodeId> {
     Some(NodeId::from_bytes(bytes.try_into().ok()?))
 }
 
-/// Accepts exactly the keys of members; on connections that this node opens, of the one it means.
+/// Accepts only keys of members and, on outgoing connections, only the key of the dialed node.
 struct Verifier {
     expected: Option<NodeId>,
     members: watch::Receiver<Arc<RouteTable>>,
@@ -149,7 +148,7 @@ impl Verifier {
     }
 }
 
-/// TLS 1.2 is not spoken, so nothing is signed its way.
+/// TLS 1.2 is not supported, so its signatures are always rejected.
 fn no_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::General("TLS 1.2 is not spoken here".to_owned()))
 }

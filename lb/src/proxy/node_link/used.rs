@@ -1,4 +1,4 @@
-//! How many connections peers have brought to each replica of this node.
+//! Counts the connections from peers to each replica of this node.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,4 +1,4 @@
-//! What is said at the beginning of a stream between two nodes.
+//! The request header at the start of a stream between two nodes.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -8,11 +8,11 @@
 //! | 1 + n | namespace and name of the service, as text |
 //! | 5 or 33 | slot: 0 and its number, or 1 and the node |
 //! | 8 | epoch of the claim |
-//! | 2 | the port, as the specification calls it |
+//! | 2 | the port, as in the specification |
 //! | 7 or 19 | the client's address: 4 or 6, the address, the port |
-//! | 7 or 19 | the address that it connected to |
+//! | 7 or 19 | the address that the client connected to |
 //!
-//! The answer is one byte, an [`Answer`]. After [`Answer::Ready`] come the bytes of the connection.
+//! The answer is one byte, an [`Answer`]. The connection's data follows [`Answer::Ready`].
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -142,7 +142,7 @@ impl Reader<'_> {
             _other => return None,
         };
         let length = usize::from(self.byte()?);
-        // Both parts are written out: a request has one form only, whatever people may leave out.
+        // Both parts are required, so that a request has only one encoding, although users may omit the namespace.
         let service = std::str::from_utf8(self.take(length)?).ok()?;
         let (namespace, name) = service.split_once('/')?;
         let service = ServiceKey::new(namespace, name).ok()?;

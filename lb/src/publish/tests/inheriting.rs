@@ -1,4 +1,4 @@
-//! Sockets of the daemon before.
+//! Sockets inherited from the previous daemon.
 
 use std::net::TcpListener as StdTcpListener;
 
@@ -10,7 +10,7 @@ async fn a_virtual_address_of_an_earlier_release_frees_its_port_and_loses_no_cli
     let address: SocketAddr = ([127, 44, 2, 20], free_port().await).into();
     let old = StdTcpListener::bind(address).unwrap();
     let waiting = tokio::spawn(call(address));
-    // It has connected before the next daemon begins.
+    // A client connects before the next daemon starts.
     let probe = TcpStream::connect(address).await.unwrap();
     drop(probe);
     let place = tcp(address);
@@ -27,7 +27,7 @@ async fn a_virtual_address_of_an_earlier_release_frees_its_port_and_loses_no_cli
     let task = tokio::spawn(publisher.run(receiver, stop.clone()));
     assert_eq!(waiting.await.unwrap().unwrap(), 7);
     assert_eq!(call(address).await.unwrap(), 7);
-    // Where connections can be led, a program of the host may have the port now.
+    // If steering is available, a program on the host can bind the port now.
     if Steering::start(&mut Sockets::new()).is_ok() {
         let host = StdTcpListener::bind(("0.0.0.0", address.port())).unwrap();
         assert_eq!(call(address).await.unwrap(), 7);

@@ -1,10 +1,10 @@
-//! A service that has no replica until somebody connects.
+//! A service that scales from zero on the first connection.
 
 use std::time::Duration;
 
 use super::*;
 
-/// As in the daemon, but that nobody waits for a replica who does not have to.
+/// The daemon's limits, but with almost no wait for a replica by default.
 const HASTE: Limits = Limits {
     connections: 16,
     connect: Duration::from_millis(1_500),
@@ -45,7 +45,7 @@ async fn the_first_connection_rings_and_waits_for_a_replica() {
     assert!(views.ports(None).iter().all(|port| !port.waits));
 
     routes.send_replace(Arc::new(awake));
-    // The table is followed a moment later; until then a call is turned away at once.
+    // The publisher applies the table a moment later; until then a call is refused at once.
     let waiting = loop {
         let mut waiting = tokio::spawn(call(address));
         tokio::select! {
@@ -86,7 +86,7 @@ async fn a_connection_waits_for_longer_where_a_replica_is_on_its_way() {
     let mut waiting = tokio::spawn(call(address));
     tokio::select! {
         turned_away = &mut waiting => panic!("{turned_away:?}"),
-        // Far longer than it is patient otherwise.
+        // Far longer than the usual timeout.
         () = tokio::time::sleep(HASTE.patience * 50) => {}
     }
     routes.send_replace(Arc::new(RouteTable::clone(&there)));

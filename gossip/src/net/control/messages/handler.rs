@@ -1,4 +1,4 @@
-//! The part that lives with one connection: two streams out, at most a few in.
+//! The per-connection handler: two outbound streams and at most a few inbound.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,11 +22,11 @@ use super::{Lane, queue};
 
 const PROTOCOL: StreamProtocol = StreamProtocol::new("/dunlin/control/1");
 
-/// Streams that the other side may open: its two, and two more while an old one is being forgotten.
+/// Most streams that the peer may open: its two, and two more while old ones are being cleaned up.
 const MAX_INBOUND: usize = 4;
 
-/// Silence after which a TCP connection counts as dead: three breaths, so that one late one is no
-/// verdict.
+/// Silence after which a TCP connection counts as dead: three keep-alive intervals, so that one late keep-alive is
+/// tolerated.
 const SILENCE: Duration = Duration::from_secs(9);
 
 type Open = ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Lane, FromHandler>;

@@ -44,7 +44,7 @@ pub(super) fn queue(bound: Bound) -> (Sender, Receiver) {
 }
 
 impl Sender {
-    /// False when it does not fit or nobody writes any more; it is dropped then.
+    /// Drops the message and returns false if it does not fit or the receiver is gone.
     pub(super) fn push(&self, bytes: Bytes) -> bool {
         let len = bytes.len();
         // Only the other end changes the count meanwhile, and only downwards.

@@ -13,20 +13,21 @@ use tokio::time::{sleep, timeout};
 use super::{LARGE, MAX_MESSAGE, queue};
 use crate::net::control::frames;
 
-/// Time after which an empty frame is sent when nothing else was: TCP only.
+/// Idle time after which an empty frame is sent as a keep-alive. TCP only.
 pub(super) const BREATH: Duration = Duration::from_secs(3);
 
 /// Time for one message to arrive after its length: 8 MiB at some 2 Mbit/s.
 const ARRIVAL: Duration = Duration::from_secs(30);
 
-/// Time for each [`LARGE`] bytes of it: who announces much and sends nothing soon makes room for others.
+/// Timeout for each [`LARGE`] bytes of a message, so that a peer that announces a large message and stalls soon
+/// releases its budget.
 const PROGRESS: Duration = Duration::from_secs(5);
 
-/// Messages of one connection that may wait to be used. Whoever sends more than this node can use waits by
-/// itself; others, who have their own places, do not wait behind it.
+/// Most unprocessed messages per connection. A peer that sends too fast blocks only itself, since other connections
+/// have their own places.
 const PLACES: usize = 64;
 
-/// Time lost after an empty frame, which costs its sender four bytes and nobody else a thought.
+/// Pause after an empty frame. Such a frame costs its sender only four bytes and counts against no other limit.
 const BLINK: Duration = Duration::from_millis(1);
 
 /// Kibibytes of large messages that may be arriving at once over all connections: four documents.
@@ -63,7 +64,7 @@ impl Share {
         }
     }
 
-    /// Whether this node, and not the other side, is what holds messages up.
+    /// Whether this node, not the peer, is holding up messages.
     pub(super) fn is_full(&self) -> bool {
         self.places.available_permits() == 0
     }
@@ -74,16 +75,14 @@ impl Share {
     }
 }
 
-/// The place that a message takes among those of its connection that wait to be used. Dropping it
-/// lets another one in.
+/// A permit for one unprocessed message of a connection. Dropping it admits the next message.
 #[derive(Debug)]
 pub struct Place(#[expect(dead_code, reason = "held, not read")] OwnedSemaphorePermit);
 
-/// Writes what the queue brings until it ends or the stream breaks. With `breathe`, an empty frame
-/// after every [`BREATH`] without a message.
+/// Writes queued messages until the queue ends or the stream breaks. With `breathe`, sends an empty frame after every
+/// [`BREATH`] without a message.
 ///
-/// After the queue's end it returns only when the other side has read everything: that one then
-/// drops its end of the stream.
+/// After the queue ends, returns only when the peer has read everything and dropped its end of the stream.
 pub(super) async fn write_all(
     mut stream: Stream,
     mut queue: queue::Receiver,
@@ -106,7 +105,7 @@ pub(super) async fn write_all(
                 None
             }
         };
-        // Everything that waits goes out before the flush, so that small messages share packets.
+        // Writes all queued messages before the flush, so that small messages share packets.
         while let Some(bytes) = message {
             frames::write(&mut stream, &bytes, MAX_MESSAGE).await?;
             queue.written(bytes.len());
@@ -116,7 +115,7 @@ pub(super) async fn write_all(
     }
 }
 
-/// Reads the next message. `Ok(None)` when the other side has closed the stream in good order.
+/// Reads the next message. `Ok(None)` when the peer has closed the stream cleanly.
 pub(super) async fn read_next(
     stream: &mut Stream,
     budget: &Budget,

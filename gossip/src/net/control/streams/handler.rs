@@ -1,4 +1,4 @@
-//! The part that lives with one connection.
+//! The per-connection handler of streams.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use super::{PeerStream, Reply};
 
 const PROTOCOL: StreamProtocol = StreamProtocol::new("/dunlin/stream/1");
 
-/// Streams on one connection, opened by either side: some people with a shell each. It leaves room
-/// for requests and messages below the limit of all streams.
+/// Most streams on one connection, opened by either side: enough for several users with a shell each. It leaves room
+/// for requests and messages within the overall stream limit.
 const MAX_OPEN: usize = 32;
 
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl ConnectionHandler for Handler {
 
     fn on_behaviour_event(&mut self, Open(reply): Open) {
         if self.is_full() {
-            // Whoever asked may have stopped waiting.
+            // The caller may have stopped waiting.
             let _ = reply.send(Err(RpcError::Unavailable));
         } else {
             self.to_open.push_back(reply);

@@ -1,4 +1,4 @@
-//! What expects an answer: this node's requests and probes, and other nodes' to it.
+//! Outgoing and incoming requests and probes.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -34,8 +34,8 @@ pub(in crate::net::control) enum Request {
     Probe {
         address: SocketAddr,
         reply: oneshot::Sender<bool>,
-        /// Whether this one may start over on a new connection: a peer that has restarted resets
-        /// the old one, and lives.
+        /// Whether the probe may be retried on a new connection. A restarted peer resets the old connection but is
+        /// alive.
         retry: bool,
     },
     Stream(streams::Reply),
@@ -50,7 +50,7 @@ impl Request {
     }
 
     pub(super) fn fail(self, error: RpcError) {
-        // Whoever asked may have stopped waiting.
+        // The caller may have stopped waiting.
         match self {
             Self::Rpc { reply, .. } => drop(reply.send(Err(error))),
             Self::Probe { reply, .. } => drop(reply.send(false)),
@@ -121,7 +121,7 @@ impl ControlTask {
 
     fn finish_rpc(&mut self, id: OutboundRequestId, answer: Result<Bytes, RpcError>) {
         if let Some(reply) = self.requests.rpcs.remove(&id) {
-            // Whoever asked may have stopped waiting.
+            // The caller may have stopped waiting.
             let _ = reply.send(answer);
         }
     }
@@ -148,7 +148,7 @@ impl ControlTask {
     pub(super) fn on_answer(&mut self, (channel, answer): Answer) {
         match answer {
             Some(bytes) if bytes.len() <= MAX_RESPONSE => {
-                // Fails when the asker has gone.
+                // Fails if the requester is gone.
                 let _ = self.swarm.behaviour_mut().rpc.send_response(channel, bytes);
             }
             Some(bytes) => {
@@ -165,7 +165,7 @@ impl ControlTask {
                 message: RpcMessage::Request { channel, .. },
                 ..
             } => {
-                // Fails when the asker has gone.
+                // Fails if the requester is gone.
                 let probe = &mut self.swarm.behaviour_mut().probe;
                 let _ = probe.send_response(channel, Bytes::new());
             }
@@ -194,7 +194,7 @@ impl ControlTask {
             return;
         };
         if alive || !retry || reply.is_closed() {
-            // Whoever asked may have stopped waiting.
+            // The caller may have stopped waiting.
             let _ = reply.send(alive);
             return;
         }

@@ -1,4 +1,4 @@
-//! Those who begin and never finish.
+//! Clients that start a handshake and never finish it.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::*;
 /// Exceeds the limit of concurrent handshakes.
 const FORGED: usize = 300;
 
-/// Which connection a packet of a handshake is for (RFC 8999, 5.1). Others have short headers.
+/// The destination connection id of a handshake packet (RFC 8999, 5.1). Other packets have short headers.
 fn destination(packet: &[u8]) -> Option<Vec<u8>> {
     let is_long = packet[0] & 0x80 != 0;
     is_long.then(|| packet[6..][..packet[5].into()].to_vec())
@@ -19,7 +19,7 @@ async fn unfinished_handshakes_keep_no_member_out() {
     let (a, b, outsider) = (node(0), node(1), node(2));
     let (_replica, at) = listen().await;
     join(&[&a, &b], 1, at, |_| {});
-    // What the stranger sends to the node arrives there, and nothing comes back.
+    // The unknown peer's packets reach the node, but no answers come back.
     let front = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await;
     let front = front.unwrap();
     let back = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await;
