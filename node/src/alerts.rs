@@ -1,8 +1,8 @@
-//! Delivers messages about what is wrong, and says what is wrong with this host.
+//! Delivers alert messages, and detects problems on this host.
 //!
-//! Which node sends what is decided in `dunlin_core::alerts`. Here a message becomes what its receiver's service
-//! takes ([`formats`]) and is sent ([`post`], [`mail`]), with a few tries. The engine never waits: it puts a message
-//! into a bounded queue, and hears what has become of it.
+//! `dunlin_core::alerts` decides which node sends which message. This module converts a message to the format of the
+//! receiver's service ([`formats`]) and sends it ([`post`], [`mail`]), with a few retries. The engine never blocks: it
+//! puts a message into a bounded queue and gets the result later.
 
 mod formats;
 mod mail;
@@ -29,19 +29,19 @@ use dunlin_core::io::Event;
 use formats::Letter;
 pub(crate) use problems::watch;
 
-/// Messages that may wait to be sent: the engine writes one to a receiver every few seconds.
+/// Capacity of the send queue. The engine queues one message per receiver every few seconds.
 pub(crate) const QUEUE: usize = 64;
 
-/// Messages under way at a time.
+/// Maximum concurrent deliveries.
 const AT_ONCE: usize = 16;
 
-/// How long one try may take: services answer within a second, mail servers within several.
+/// Timeout of one attempt. Web services answer within a second, mail servers within several.
 const TRY: Duration = Duration::from_secs(12);
 
-/// Pauses before further tries. After them another node has its turn; the sum is below the engine's patience.
+/// Delays before the retries. After the last retry another node takes over; the total is below the engine's timeout.
 const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
 
-/// Sends what comes until `stop` is cancelled.
+/// Sends queued messages until `stop` is cancelled.
 pub(crate) async fn send_all(
     context: Context,
     mut messages: mpsc::Receiver<Message>,
@@ -85,7 +85,7 @@ async fn answer(context: Context, message: Message) {
     }
 }
 
-/// Tries a few times.
+/// Sends a letter, and retries after transient errors.
 async fn deliver(
     context: &Context,
     receiver: &ItemKey,
@@ -104,7 +104,7 @@ async fn deliver(
     }
 }
 
-/// Opens the secret with the address.
+/// Decrypts the secret that holds the receiver's address.
 fn address(context: &Context, receiver: &ItemKey) -> Result<AlertAddress, Undelivered> {
     let value = context.vault.value(receiver);
     let value =
@@ -114,7 +114,7 @@ fn address(context: &Context, receiver: &ItemKey) -> Result<AlertAddress, Undeli
     address.map_err(|error| Undelivered::permanent(error.to_string()))
 }
 
-/// Sends a message once, to see whether it arrives.
+/// Sends a test message, without retries.
 pub(crate) async fn test(context: &Context, receiver: &ItemKey) -> Result<(), Undelivered> {
     let letter = Letter::test(&context.info.cluster.to_string(), wall_millis());
     send(&address(context, receiver)?, &letter).await

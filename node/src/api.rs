@@ -1,9 +1,8 @@
 //! The API server: HTTP with JSON on a Unix socket.
 //!
-//! Handlers are short: they turn a request into commands or a question for the engine, and the
-//! answer into the types of `dunlin-api`. What a person may do is decided by who can open the
-//! socket (its file mode, and the kernel's word on the peer), and from afar by their certificate
-//! ([`access`]).
+//! Handlers are short: they turn a request into commands or a query for the engine, and convert the result to the types
+//! of `dunlin-api`. Local callers are authorized by the socket's file mode and the kernel's peer credentials, remote
+//! callers by their certificate ([`access`]).
 
 mod access;
 mod alerts;
@@ -91,7 +90,7 @@ pub(crate) struct Context {
     pub(crate) streams: Streams,
     pub(crate) events: EventLog,
     pub(crate) traffic: Traffic,
-    /// Cancelled when the node has left its cluster and shall end.
+    /// Cancelled when the node has left its cluster and should shut down.
     pub(crate) left: CancellationToken,
     /// Cancelled when an admin has removed the node.
     pub(crate) removed: CancellationToken,
@@ -100,11 +99,11 @@ pub(crate) struct Context {
     /// Held while the role of a member is changed.
     pub(crate) roles: Arc<Mutex<()>>,
     pub(crate) deploys: projects::Deploys,
-    /// Where logs should be and do not arrive.
+    /// The log targets to which delivery is failing.
     pub(crate) unshipped: Unshipped,
 }
 
-/// Who judges people from afar; nobody when the API is not served to other hosts.
+/// The authority that authenticates remote users; `None` if the API is not served to other hosts.
 #[derive(Clone)]
 struct People(Option<Arc<dyn Authority>>);
 

@@ -1,6 +1,6 @@
-//! Places with backups: what opens them, and how a node reaches them.
+//! Backup targets: their credentials, and how a node connects to them.
 //!
-//! Each is a secret of the namespace [`BACKUP_TARGETS`], which every member may have.
+//! Each target is a secret in the namespace [`BACKUP_TARGETS`], which every member may decrypt.
 
 pub(crate) mod state;
 
@@ -24,22 +24,22 @@ use crate::https::client_config;
 use crate::streams::{BackupRequest, Destination, Opening, StreamRequest, Streams};
 use dunlin_runtime::SecretVault;
 
-/// The label of a target's secret with its address.
+/// The label on a target's secret that holds its address.
 pub(crate) const ADDRESS: &str = "address";
-/// The folder with the repositories that this node keeps for others, below its data directory.
+/// The folder in the data directory with the repositories that this node hosts for others.
 const KEPT: &str = "backups";
-/// Operations on repositories at a time that read or write much: each may take 200 MB, and hours.
+/// Maximum concurrent heavy repository operations. Each may take 200 MB and run for hours.
 const LONG: usize = 2;
-/// Those that only look at the list of backups.
+/// Maximum concurrent operations that only list backups.
 const SHORT: usize = 4;
 
-/// A target as it is sealed.
+/// The content of a target's secret.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Target {
     #[serde(skip)]
     pub(crate) name: String,
     address: String,
-    /// The member that keeps the repository, whatever its name is by now.
+    /// The member that hosts the repository. The id stays valid if the member is renamed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     node: Option<NodeId>,
     #[serde(flatten)]
@@ -67,7 +67,7 @@ impl Target {
     }
 }
 
-/// The secret that opens a target.
+/// The key of a target's secret.
 pub(crate) fn key(name: &str) -> Result<ItemKey, ErrorBody> {
     ItemKey::new(BACKUP_TARGETS, name)
         .map_err(|bad| ErrorBody::new(ErrorCode::BadRequest, bad.to_string()))
@@ -78,10 +78,10 @@ pub(crate) fn name_of(volume: &VolumeId) -> String {
     format!("/{volume}")
 }
 
-/// Begins the tag of a backup that a schedule has asked for; its time in milliseconds follows.
+/// The tag prefix of a scheduled backup. The due time follows, in milliseconds.
 const DUE: &str = "due=";
 
-/// What is noted with a backup for which a schedule has asked.
+/// The tag of a scheduled backup.
 pub(crate) fn tag(due: Option<u64>) -> Option<String> {
     due.map(|due| format!("{DUE}{due}"))
 }
@@ -90,7 +90,7 @@ pub(crate) fn due_of(tag: &Option<String>) -> Option<u64> {
     tag.as_ref()?.strip_prefix(DUE)?.parse().ok()
 }
 
-/// A backup as people see it; `None` for what is none of a volume.
+/// Converts a backup to its API form; `None` if it is not a backup of a volume.
 pub(crate) fn shown(found: Saved, target: &str) -> Option<Backup> {
     Some(Backup {
         volume: found.name.strip_prefix('/')?.parse().ok()?,
@@ -131,12 +131,12 @@ impl Backups {
         }
     }
 
-    /// Where this node keeps the repository of a target.
+    /// The path at which this node hosts a target's repository.
     pub(crate) fn kept(&self, target: &str) -> PathBuf {
         self.kept.join(target)
     }
 
-    /// What opens a target.
+    /// Decrypts a target's address and credentials.
     pub(crate) fn target(&self, name: &str) -> Result<Target, ErrorBody> {
         let key = key(name)?;
         let value = self.vault.value(&key).ok_or_else(|| {
@@ -189,13 +189,13 @@ impl Backups {
         self.run(target, false, Repository::open, list).await
     }
 
-    /// The same of a new target. It gets a repository unless there is one.
+    /// Lists the backups of a new target, and creates its repository if none exists.
     pub(crate) async fn create(&self, target: &Target) -> Result<Vec<Saved>, ErrorBody> {
         let list = |open: Repository| open.backups();
         self.run(target, false, Repository::create, list).await
     }
 
-    /// Does something with the repository of a target.
+    /// Runs `act` on a target's repository.
     pub(crate) async fn with<T: Send + 'static>(
         &self,
         target: &Target,
@@ -204,7 +204,7 @@ impl Backups {
         self.run(target, true, Repository::open, act).await
     }
 
-    /// Works on a thread that may wait. When the caller gives up, that ends.
+    /// Runs `act` on a blocking thread. The operation is cancelled if the caller drops the future.
     async fn run<T: Send + 'static>(
         &self,
         target: &Target,
@@ -244,7 +244,7 @@ impl Backups {
         }
     }
 
-    /// Opens streams to the member that keeps the repository.
+    /// Opens streams to the member that hosts the repository.
     fn member(&self, node: NodeId, target: &str) -> Connect {
         let (streams, engine, target) =
             (self.streams.clone(), self.engine.clone(), target.to_owned());
@@ -274,7 +274,7 @@ impl Drop for EndWithCaller {
     }
 }
 
-/// Where a member is, and the certificates by which this node may add targets.
+/// A member's address, and the certificate chain that allows this node to add targets.
 fn place(engine: &Engine, node: NodeId) -> (Destination, Option<String>) {
     let report = engine.register(node).map(|register| &register.report);
     let mut all = engine.credentials().iter();

@@ -1,8 +1,8 @@
-//! Which cluster this node belongs to, and what proves it.
+//! This node's cluster membership and credentials.
 //!
-//! One file in the data directory, readable by its owner, holds the certificates, the keyring that
-//! all members share, and the ticket by which the node came. A second one, on the host where the
-//! cluster was founded, holds the root key until that is moved away (`dunlin root export`).
+//! One file in the data directory, readable only by its owner, holds the certificates, the keyring that all members
+//! share, and the ticket with which the node joined. A second file, on the host where the cluster was founded, holds
+//! the root key until it is moved away (`dunlin root export`).
 
 mod file;
 #[cfg(test)]
@@ -23,8 +23,8 @@ use thiserror::Error;
 
 use crate::identity::{IdentityError, io_error, write_durably};
 
-/// Seconds, a year, by which a new keyring has to be good for longer than the one it replaces: the
-/// replacement concerns every member.
+/// A new keyring must be valid for at least this many seconds (a year) longer than the old one, because the replacement
+/// affects every member.
 const LEAST_GAIN: Seconds = 365 * 24 * 3_600;
 
 const CLUSTER_FILE: &str = "cluster";
@@ -38,8 +38,7 @@ pub(crate) struct Belonging {
     pub(crate) membership: Option<Membership>,
     pub(crate) ticket: Option<Ticket>,
     pub(crate) removed: bool,
-    /// The cluster's root key, also while a member asks to be let in anew: what is on its disk is
-    /// checked by it.
+    /// The cluster's root key. It is kept while a member asks to be admitted again, to verify the state on its disk.
     root: Option<PublicKey>,
 }
 
@@ -53,7 +52,7 @@ pub(crate) struct Membership {
     pub(crate) role: Option<Chain>,
 }
 
-/// Why the cluster of a node is unclear. Nothing has been changed on disk.
+/// Why the node's cluster cannot be determined. Nothing has been changed on disk.
 #[derive(Debug, Error)]
 pub enum ClusterError {
     #[error(transparent)]
@@ -79,9 +78,9 @@ pub enum ClusterError {
 }
 
 impl Belonging {
-    /// The place of this data directory's node: the remembered one, else the invitation's, else
-    /// that of the founder of a new cluster. An invitation to another cluster than the remembered
-    /// one is refused; one that was not used yet makes a member ask to be let in anew.
+    /// Determines the node's cluster: the saved one, else the ticket's, else a newly founded one. Refuses a ticket for
+    /// a different cluster than the saved one. An unused ticket for the same cluster makes a member ask to be admitted
+    /// again.
     pub(crate) fn settle(
         dir: &Path,
         invitation: Option<&Ticket>,
@@ -197,36 +196,37 @@ impl Belonging {
         Ok(())
     }
 
-    /// Grants the admin role anew, by the root key, where its certificate is not valid now: changes are refused then.
-    /// It begins later if the clock was ahead when the cluster was founded. True when there is a new one.
+    /// Reissues the admin certificate with the root key if it is not valid now, because changes are refused without it.
+    /// The certificate starts in the future if the clock was ahead when the cluster was founded. Returns whether a new
+    /// one was issued.
     pub(crate) fn renew_role(&mut self, dir: &Path, now: Seconds) -> bool {
         let role = |node: &Self| {
             let member = node.membership.as_ref()?;
             member.role.as_ref()?.verify(&member.root).ok()
         };
         let is_invalid = |node: &Self| role(node).is_some_and(|role| role.check_time(now).is_err());
-        // A root key that cannot be read has been reported at the start.
+        // An unreadable root key was already reported at startup.
         is_invalid(self) && self.use_root(dir, now).is_ok() && !is_invalid(self)
     }
 
-    /// Renews the node's certificate when half of its life is over, with the admission key that
-    /// every member holds; also one that was made while the clock was ahead, which others do not take
-    /// before that time. True when there is a new one.
+    /// Renews the node's certificate with the admission key that every member holds. Renews when half of its lifetime
+    /// has passed, or if it was issued while the clock was ahead, because peers reject it until its start time. Returns
+    /// whether a new one was issued.
     pub(crate) fn renew(&mut self, now: Seconds) -> bool {
         let Some(member) = &mut self.membership else {
             return false;
         };
         let verified = member.node.verify(&member.root);
         let ours = member.keyring.secret.admission_key().public();
-        // A new one would not begin earlier than the right to make it.
+        // A new certificate cannot start before the admission certificate that signs it.
         let admission = member.keyring.admission.verify(&member.root);
         let earliest = admission.map_or(now, |v| v.not_before.max(now));
         let lasting = verified.as_ref().is_ok_and(|v| {
             v.not_before <= earliest && !v.is_half_over(now) && v.issuers.last() == Some(&ours)
         });
         if !lasting {
-            // Either the clock was ahead when the last one was made, or it is behind now: the new one is good
-            // for both.
+            // Either the clock was ahead when the last certificate was issued, or it is behind now. The new one covers
+            // both cases.
             let later = verified.ok().filter(|v| v.not_before > now);
             let end = later.map_or(0, |v| v.not_after);
             let (keyring, subject) = (&member.keyring, self.key.public());
@@ -235,8 +235,8 @@ impl Belonging {
         !lasting
     }
 
-    /// Whether this node, as an admin's, should replace the keyring that it has because of its
-    /// certificate: half of that one's life is over, or it was made while an admin's clock was ahead.
+    /// Whether this node, as an admin, should replace the keyring because of the keyring's certificate: half of its
+    /// lifetime has passed, or it was issued while an admin's clock was ahead.
     pub(crate) fn outlives_keyring(&self, now: Seconds) -> bool {
         let (Some(admin), Some(member)) = (self.admin(), &self.membership) else {
             return false;
@@ -248,7 +248,7 @@ impl Belonging {
         if admin.check_time(now).is_err() {
             return false;
         }
-        // It ends with the admin's own certificate: where that is about to end nothing is gained.
+        // A new keyring expires with the admin's own certificate, so it gains nothing if that expires soon.
         let until = admin.not_after.min(now.saturating_add(ADMISSION_SECONDS));
         let gains = until >= ours.not_after.saturating_add(LEAST_GAIN);
         let early = now < ours.not_before && ours.check_time(now).is_err();
@@ -265,15 +265,14 @@ impl Belonging {
         });
     }
 
-    /// Replaces the certificate for the node's role, or takes it away.
+    /// Replaces or removes the node's role certificate.
     pub(crate) fn set_role(&mut self, role: Option<Chain>) {
         if let Some(member) = &mut self.membership {
             member.role = role;
         }
     }
 
-    /// Puts a newer keyring in the place of ours, with a certificate made by it. True when it is
-    /// newer.
+    /// Adopts a newer keyring and issues a node certificate with it. Returns whether the keyring was adopted.
     pub(crate) fn rotate(&mut self, keyring: Keyring, now: Seconds) -> bool {
         let Some(member) = &mut self.membership else {
             return false;
@@ -331,20 +330,20 @@ impl Belonging {
         Some(Admission::Invited(InviteKey::of(&ticket.secret)))
     }
 
-    /// The gate's rules at the start; `None` for who neither belongs nor is invited.
+    /// The gate's initial rules; `None` if the node is neither a member nor has a ticket.
     pub(crate) fn gatekeeper(&self) -> Option<Gatekeeper> {
         let mut gatekeeper = Gatekeeper::new(self.key.clone(), self.cluster, self.admission()?);
         gatekeeper.set_admin(self.admin());
         Some(gatekeeper)
     }
 
-    /// Writes it to disk.
+    /// Saves the cluster file.
     pub(crate) fn remember(&self, dir: &Path) -> Result<(), IdentityError> {
         write_durably(&dir.join(CLUSTER_FILE), file::encode(self).as_bytes())
     }
 
-    /// Forgets the cluster, so that the next start makes or joins another one. A root key is kept
-    /// under the name of its cluster: without it that cluster might have no admin left.
+    /// Forgets the cluster, so that the next start founds or joins another one. A root key is kept, renamed after its
+    /// cluster, because that cluster might have no admin without it.
     pub(crate) fn forget(dir: &Path) -> Result<(), IdentityError> {
         if let Ok(Some(root)) = read_root(dir) {
             let path = dir.join(ROOT_FILE);

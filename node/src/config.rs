@@ -11,29 +11,29 @@ use dunlin_state::model::{Cidr, RuntimeKind};
 
 use crate::http_proxy::HttpProxyConfig;
 
-/// Everything a person may choose for one node. All else is found out or generated.
+/// All user settings of a node. Everything else is detected or generated.
 #[derive(Debug, Clone)]
 pub struct UpConfig {
-    /// Where the node keeps its key, its state and its workloads.
+    /// The directory for the node's key, state and workloads.
     pub data_dir: PathBuf,
-    /// Its name; the host's name when absent.
+    /// The node's name; the host name when absent.
     pub name: Option<String>,
-    /// The address others reach it at; found out, and followed when it changes, when absent.
+    /// The address at which other nodes reach this one. When absent, it is detected and tracked as it changes.
     pub advertise: Option<IpAddr>,
     /// Membership listens here on UDP, the control plane on the next port on UDP and TCP, and the
     /// data plane on the one after that on UDP.
     pub port: u16,
     /// Path of the API's Unix socket; `api.sock` in the data directory when absent.
     pub api: Option<PathBuf>,
-    /// A group whose members may use that socket, besides root and the daemon's own user.
+    /// A group of users who may use that socket, besides root and the daemon's own user.
     pub api_group: Option<String>,
-    /// Where the API also listens, over TLS, for holders of certificates; nowhere when absent.
+    /// The address on which the API also listens, over TLS, for clients with a certificate; off when absent.
     pub api_listen: Option<SocketAddr>,
-    /// Where metrics are served to Prometheus over plain HTTP; nowhere when absent.
+    /// The address on which metrics are served to Prometheus over plain HTTP; off when absent.
     pub metrics: Option<SocketAddr>,
     /// Labels of services that become labels of their replicas' metrics.
     pub metrics_labels: Vec<String>,
-    /// How long the logs of replicas that are gone are kept.
+    /// How long to keep the logs of removed replicas.
     pub keep_logs: Duration,
     pub images: ImageSettings,
     /// A ticket, or the path of a file that holds one.
@@ -52,7 +52,7 @@ pub struct UpConfig {
     pub dns: DnsChoice,
     /// Domain of service names; `dunlin.internal` when absent.
     pub dns_suffix: Option<String>,
-    /// Resolvers that are asked about other names; those of the host when there are none.
+    /// Resolvers to which other queries are forwarded; the host's resolvers when empty.
     pub upstream_dns: Vec<SocketAddr>,
     /// The HTTP proxy, which routes requests by host name.
     pub http_proxy: HttpProxyConfig,
@@ -62,7 +62,7 @@ pub struct UpConfig {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DnsChoice {
-    /// At the first of the usual places that can be had.
+    /// At the first default address that can be bound.
     #[default]
     Auto,
     Off,

@@ -1,8 +1,8 @@
-//! The composition root: builds a node in the order of its dependencies, binds before it serves,
-//! and stops it in the reverse order.
+//! The composition root: builds a node in dependency order, binds before it serves, and stops the node in reverse
+//! order.
 //!
-//! Everything that can be refused is refused before anything is started, with a text that says
-//! what to do. Afterwards every task has an owner here; one that ends by itself ends the node.
+//! All checks that can fail run before anything is started, and their errors say what to do. After that, every task is
+//! owned here, and a task that exits by itself stops the node.
 
 mod asleep;
 mod call_limiter;
@@ -68,10 +68,10 @@ use measuring::Measuring;
 use setup::BuiltNode;
 use trust::CertificateWriter;
 
-/// How long the parts may take to stop. Workloads are not stopped: they are adopted again.
+/// Timeout for stopping the node's parts. Workloads keep running and are adopted at the next start.
 const SHUTDOWN: Duration = Duration::from_secs(5);
 
-/// Why a node did not start, or ended by itself.
+/// Why a node failed to start, or stopped by itself.
 #[derive(Debug, Error)]
 pub enum UpError {
     #[error(transparent)]
@@ -85,7 +85,7 @@ pub enum UpError {
     },
     #[error("this node neither belongs to a cluster nor has a ticket: join with a new ticket")]
     NoIdentity,
-    /// The word after `--join` is neither a ticket nor a file.
+    /// The argument of `--join` is neither a ticket nor a file.
     #[error(
         "--join: there is no file {0}, and it is no ticket either: a ticket starts with 'dunlin2-'; `dunlin ticket` on a member prints one"
     )]
@@ -145,9 +145,8 @@ pub enum UpError {
     Signals(#[source] std::io::Error),
 }
 
-/// Runs a node until it is stopped by SIGTERM or SIGINT, or has left its cluster. Workloads
-/// go on running and are adopted at the next start, except after leaving. A node that goes over to
-/// another cluster lives once more.
+/// Runs a node until SIGTERM or SIGINT, or until it has left its cluster. Workloads keep running and are adopted at the
+/// next start, except after leaving. A node that switches to another cluster restarts in-process.
 pub async fn run(config: UpConfig) -> Result<(), UpError> {
     loop {
         let mut config = config.clone();
@@ -190,13 +189,13 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
     };
     match &result {
         Ok(reason) => tracing::info!("stopping: {reason}"),
-        // The command says it.
+        // The CLI prints this error.
         Err(UpError::NotLetIn(_)) => {}
         Err(error) => tracing::error!(%error, "stopping"),
     }
     node.shutdown().await;
     let has_left = left.is_cancelled();
-    // What it goes back to, if another cluster does not let it in, is kept.
+    // When switching clusters, keep the old state in case the new cluster refuses the node.
     if has_left && !rejoin::is_planned(&data_dir) {
         // Nothing of this cluster may leak into the next one that this node joins.
         Store::forget(&data_dir)?;
@@ -211,24 +210,24 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
     result.map(|_reason| if has_left { End::Left } else { End::Asked })
 }
 
-/// Waits until it is certain that this node is not let in with its ticket.
+/// Waits until this node's ticket has been definitively refused.
 async fn refused(mut refusal: watch::Receiver<Option<String>>) -> String {
     let known = refusal.wait_for(Option::is_some).await;
     match known.ok().and_then(|known| known.clone()) {
         Some(reason) => reason,
-        // The sender is gone: this node stops.
+        // The sender is gone, so the node is already stopping.
         None => std::future::pending().await,
     }
 }
 
-/// A part's name, or why it ended.
+/// The result of a task: its name, or the error that ended it.
 type Part = Result<&'static str, UpError>;
 
 struct Node {
     context: Context,
-    /// What serves people, applications and other nodes.
+    /// The tasks that serve users, applications and other nodes.
     tasks: JoinSet<Part>,
-    /// The engine and what it runs workloads with.
+    /// The tasks of the engine and the runtimes.
     engine: JoinSet<Part>,
     net: NetTasks,
     stop_api: CancellationToken,
@@ -271,7 +270,7 @@ fn spawn_engine(
 ) -> JoinSet<Part> {
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
-        // Held here so that the table outlives a moment with no reader.
+        // Keep a receiver, so that the channel stays open while the table has no other reader.
         let _routes = routes;
         driver.run(first, stop).await?;
         Ok("the engine")
@@ -306,7 +305,7 @@ fn spawn_proxies(
     });
 }
 
-/// Gives the driver the ports at which services were asleep, and keeps that on disk.
+/// Gives the driver the saved ports of sleeping services, and returns the task that keeps them on disk.
 fn keep_ports(
     data_dir: &Path,
     driver: &mut Driver,
@@ -318,7 +317,7 @@ fn keep_ports(
     sleepers.run(routes.clone(), stop.clone())
 }
 
-/// Keeps what happened and what was used, and notifies people of what is wrong.
+/// Returns the background work that records events and resource usage, and sends alerts.
 fn notify(
     context: &Context,
     driver: &mut Driver,
@@ -446,28 +445,27 @@ impl Node {
         }
     }
 
-    /// Stops in order: no new requests, then the engine with everything on disk, then what it
-    /// spoke through.
+    /// Stops in order: first new requests, then the engine once everything is on disk, then the network.
     async fn shutdown(mut self) {
         self.identity.end();
         self.stop_api.cancel();
         if self.context.left.is_cancelled() {
-            // The goodbye travels in a few datagrams; without it peers would wait for silence.
+            // Give the leave datagrams time to go out. Otherwise peers would have to detect the failure by timeout.
             tokio::time::sleep(setup::GOODBYE).await;
             self.stop_driver.cancel();
         }
         self.stop_rest.cancel();
         end("connections or background tasks", &mut self.tasks).await;
-        // Peers start the replicas of a silent node elsewhere: the engine speaks until connections have ended.
+        // Peers reschedule the replicas of a silent node, so the engine keeps running until connections have drained.
         self.stop_driver.cancel();
         end("the engine or the runtimes", &mut self.engine).await;
         self.context.events.flush().await;
         if !self.net.shutdown().await {
             tracing::warn!("the network did not stop in time and was cut off");
         }
-        // Else the holder does it, when nobody comes.
+        // After a handover the holder cleans up instead, if no new daemon takes over.
         if !self.handover.is_done() {
-            // Only one daemon of a host has routes, and rules beside them.
+            // Only one daemon per host owns the routes and the rules that go with them.
             if self.vips.has_routes() {
                 dunlin_runtime::forget_rules().await;
             }

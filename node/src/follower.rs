@@ -1,7 +1,7 @@
-//! Reads what the replicas of this node write, each line once, also over a restart of the daemon.
+//! Reads each log line of this node's replicas once, even across daemon restarts.
 //!
-//! The logs on disk are the buffer: who cannot go on keeps its places, and reads on from there later. What a replica
-//! has written last before it was removed comes from the logs of replicas that are gone.
+//! The logs on disk are the buffer: a consumer that cannot continue keeps its positions and resumes from them later.
+//! The last lines of a removed replica come from the retained logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,16 +20,16 @@ use crate::api::Context;
 
 const FOLDER: &str = "followed-logs";
 
-/// Replicas that are read at a time.
+/// Replicas read concurrently.
 const AT_ONCE: usize = 8;
 
-/// Bytes of text after which the others wait for the next turn.
+/// Bytes of text after which a batch is full. The remaining replicas wait for the next batch.
 const MAX_BATCH: usize = 1024 * 1024;
 
-/// A replica that is quiet is read less and less often, up to this.
+/// Minimum and maximum poll interval. The interval grows while a replica is quiet.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(4)];
 
-/// Time between two writes of the places: after a crash of the daemon that much is read again.
+/// Interval between saves of the positions. After a crash, the lines since the last save are read again.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -37,13 +37,13 @@ pub(crate) struct Follower {
     path: PathBuf,
     places: BTreeMap<SlotId, Place>,
     turns: BTreeMap<SlotId, (Instant, Duration)>,
-    /// Whether nobody has read anything yet: what was written before is no news.
+    /// Whether there are no saved positions. Existing lines are then skipped.
     is_new: bool,
     saved: Instant,
     is_saved: bool,
 }
 
-/// How far a replica was read.
+/// The read position in a replica's log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Place {
     attempt: Option<(u64, u32)>,
@@ -51,7 +51,7 @@ struct Place {
     last_at: u64,
 }
 
-/// What was read. It counts when [`Follower::accept`] gets it.
+/// Lines that were read. The positions advance only when [`Follower::accept`] gets the batch.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) lines: Vec<(SlotId, LogLine)>,
@@ -59,7 +59,7 @@ pub(crate) struct Batch {
 }
 
 impl Follower {
-    /// Goes on where the one of this name has ended in an earlier life.
+    /// Resumes from the positions that an earlier run saved under this name.
     pub(crate) fn open(data_dir: &Path, name: &str) -> Self {
         let path = data_dir.join(FOLDER).join(name);
         let text = fs::read(&path).ok();
@@ -74,18 +74,18 @@ impl Follower {
         }
     }
 
-    /// Deletes the places of all: the node has left its cluster.
+    /// Deletes the positions of all followers when the node has left its cluster.
     pub(crate) fn forget(data_dir: &Path) {
-        // There are none where nobody follows logs.
+        // The folder does not exist if no logs are followed.
         let _none = fs::remove_dir_all(data_dir.join(FOLDER));
     }
 
-    /// Deletes its places: nobody wants more.
+    /// Deletes this follower's positions when it is no longer needed.
     pub(crate) fn end(self) {
         let _none = fs::remove_file(&self.path);
     }
 
-    /// What is new since the last batch that was accepted.
+    /// Reads the lines since the last accepted batch.
     pub(crate) async fn read(
         &mut self,
         context: &Context,
@@ -102,7 +102,7 @@ impl Follower {
             .filter(is_due)
             .cloned()
             .collect();
-        // Who has waited longest comes first.
+        // The replica that has waited longest goes first.
         let mut due: Vec<SlotId> = due.into_iter().collect();
         due.sort_by_key(|slot| self.turns.get(slot).map(|(at, _)| *at));
         let (mut batch, mut bytes) = (Batch::default(), 0);
@@ -134,7 +134,7 @@ impl Follower {
         batch
     }
 
-    /// The lines of this batch are where they should be.
+    /// Advances the positions once the batch has been delivered.
     pub(crate) async fn accept(&mut self, batch: Batch) {
         for (slot, place) in batch.places {
             let before = match place {
@@ -151,7 +151,7 @@ impl Follower {
         }
     }
 
-    /// Writes the places.
+    /// Saves the positions.
     pub(crate) async fn save(&mut self) {
         let (path, places) = (self.path.clone(), self.places.clone());
         let written = tokio::task::spawn_blocking(move || write(&path, &places));
@@ -177,7 +177,7 @@ fn slots(engine: &Engine) -> BTreeSet<SlotId> {
     report.claims.into_iter().map(|claim| claim.slot).collect()
 }
 
-/// Reads on at a place. Returns the next one; `None` when nothing is known of the replica.
+/// Reads from a position and returns the next position; `None` if the replica is unknown.
 async fn step(
     runtimes: &RuntimesHandle,
     slot: &SlotId,
@@ -216,7 +216,7 @@ async fn step(
     }
 }
 
-/// What attempts have written since that are gone.
+/// The lines after this position from attempts that no longer exist.
 async fn gone(runtimes: &RuntimesHandle, slot: &SlotId, place: Place) -> (Vec<LogLine>, Place) {
     let filter = LogFilter {
         since: place.last_at + 1,
@@ -238,7 +238,7 @@ fn attempt(chunk: &LogChunk) -> (u64, u32) {
     (chunk.id.epoch, chunk.id.attempt)
 }
 
-/// A container serves several attempts, and its log goes on: lines of the one before do not count again.
+/// A container's log continues across attempts, so this drops the lines that were already read.
 fn after(chunk: LogChunk, before: Place) -> (Vec<LogLine>, Option<Place>) {
     let attempt = attempt(&chunk);
     let mut lines = chunk.lines;

@@ -1,14 +1,13 @@
-//! Listening sockets handed from a daemon that stops to the one that is started after it.
+//! Hands listening sockets from a stopping daemon to its successor.
 //!
-//! Between two daemons, an upgrade for instance, connects would be refused. So a daemon that is
-//! asked to stop gives its listening sockets to a small process, the *holder*, which executes this
-//! same program, accepts nothing, and keeps them open: the kernel completes connects and queues
-//! them. The next daemon of the same data directory takes the sockets from the holder and serves
-//! what has queued. When none comes in time, the holder closes everything and ends, and whoever
-//! has queued is reset.
+//! Between two daemons, for example during an upgrade, connections would be refused. So a stopping daemon passes its
+//! listening sockets to a small process, the *holder*. The holder runs this same executable and keeps the sockets open
+//! without accepting, so the kernel completes and queues incoming connections. The next daemon with the same data
+//! directory takes the sockets from the holder and serves the queued connections. If no daemon comes in time, the
+//! holder closes the sockets and exits, which resets the queued connections.
 //!
-//! Sockets travel with their names in packets over Unix sockets (`SCM_RIGHTS`, unix(7)). The socket
-//! that the holder is asked at is in the data directory and is for the daemon's user alone.
+//! The sockets are sent with their names in packets over Unix sockets (`SCM_RIGHTS`, unix(7)). The holder listens on a
+//! socket in the data directory that only the daemon's user can access.
 
 mod holder;
 mod packets;
@@ -35,15 +34,14 @@ use packets::{Head, patient, receive, receive_all, send_all};
 /// The hidden subcommand that the executable must route to [`main`].
 pub const SUBCOMMAND: &str = "__hold";
 
-/// How long sockets are held after the daemon has ended, unless people say otherwise. A start takes
-/// a tenth of a second, and systemd's `RestartSec=1` comes before it; clients that nobody will
-/// serve should not wait much longer.
+/// Default time for which sockets are held after the daemon exits. A start takes a tenth of a second, after systemd's
+/// `RestartSec=1`. If no daemon comes, clients should not wait much longer than that.
 pub const HOLD: Duration = Duration::from_secs(5);
 
-/// The longest that people may ask for: clients would rather get an error after that.
+/// Maximum configurable hold time. After this long, clients are better off with an error.
 pub const MAX_HOLD: Duration = Duration::from_secs(60);
 
-/// How long the holder may take to say that it has everything.
+/// Timeout for the holder to confirm that it has all sockets.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 const SOCKET: &str = "listeners.sock";
@@ -54,18 +52,18 @@ pub(crate) struct Handover {
     data_dir: PathBuf,
     hold: Duration,
     head: Head,
-    /// The claim to a range of virtual addresses, which goes with whatever is handed over.
+    /// The reservation of the virtual address range, which is included in every handover.
     claim: Mutex<Sockets>,
-    /// Sockets of parts that stop by themselves. Open here too, so that nobody is refused meanwhile.
+    /// Duplicates of the sockets of parts that stop on their own, so that no client is refused in the meantime.
     kept: Mutex<Sockets>,
-    /// Set when this node leaves its cluster: then nobody comes after it.
+    /// Cancelled when this node leaves its cluster, in which case there is no successor.
     left: CancellationToken,
     /// Closing it notifies the holder that this process has ended.
     link: Mutex<Option<OwnedFd>>,
 }
 
 impl Handover {
-    /// Hands over the range of virtual addresses too.
+    /// The handover includes the virtual address range.
     pub(crate) fn new(data_dir: &Path, hold: Duration, vips: &Vips) -> Self {
         Self {
             data_dir: data_dir.to_owned(),
@@ -85,7 +83,7 @@ impl Handover {
         }
     }
 
-    /// Closes one of them here: nobody shall be held for it any more.
+    /// Closes the duplicate of a socket, so that it no longer queues connections.
     pub(crate) fn release(&self, name: &str) {
         lock(&self.kept).remove(name);
     }
@@ -95,7 +93,7 @@ impl Handover {
         self.left.clone()
     }
 
-    /// Gives the sockets to a holder, unless nobody is to come. Blocks for some milliseconds.
+    /// Passes the sockets to a holder, unless no successor is expected. Blocks for a few milliseconds.
     pub(crate) fn pass(&self, mut sockets: Sockets) {
         sockets.append(&mut lock(&self.kept));
         if self.hold.is_zero() || self.left.is_cancelled() || sockets.is_empty() {
@@ -112,7 +110,7 @@ impl Handover {
         }
     }
 
-    /// Whether a holder has the sockets, and looks after the routes.
+    /// Whether a holder has the sockets and is now responsible for the routes.
     pub(crate) fn is_done(&self) -> bool {
         lock(&self.link).is_some()
     }
@@ -120,7 +118,7 @@ impl Handover {
     fn start_holder(&self, sockets: &Sockets) -> io::Result<OwnedFd> {
         let kind = (AddressFamily::UNIX, SocketType::SEQPACKET);
         let (own, its) = socketpair(kind.0, kind.1, SocketFlags::CLOEXEC, None)?;
-        // The file may have been replaced by the next version, and this one is still there.
+        // `/proc/self/exe` is still this version even if an upgrade has replaced the file.
         let mut child = Command::new("/proc/self/exe")
             .arg(SUBCOMMAND)
             .arg(&self.data_dir)
@@ -132,7 +130,7 @@ impl Handover {
         patient(&own, PATIENCE)?;
         let sent = send_all(&own, &self.head, sockets).and_then(|()| receive(&own));
         if let Err(error) = sent {
-            // It goes with its end of the link, but not before this process.
+            // The holder would exit when the link closes, but not before this process does, so kill it.
             let _gone = child.kill();
             let _reaped = child.wait();
             return Err(error);
@@ -141,7 +139,7 @@ impl Handover {
     }
 }
 
-/// Takes what the daemon before this one has left with a holder; nothing where there is none.
+/// Takes the previous daemon's sockets from the holder. Returns none if there is no holder.
 pub(crate) fn take(data_dir: &Path) -> Sockets {
     let asked = ask(&data_dir.join(SOCKET));
     match asked {
@@ -167,7 +165,7 @@ fn ask(path: &Path) -> io::Result<Sockets> {
     let socket = socket_with(kind.0, kind.1, SocketFlags::CLOEXEC, None)?;
     match connect(&socket, &SocketAddrUnix::new(path)?) {
         Ok(()) => {}
-        // None has been there, or it has ended, or been killed.
+        // There was no holder, or it has exited or been killed.
         Err(rustix::io::Errno::NOENT | rustix::io::Errno::CONNREFUSED) => {
             return Ok(BTreeMap::new());
         }

@@ -1,7 +1,7 @@
-//! What this host and its replicas have used: by the minute for a day, by the hour for a month.
+//! Resource usage history of this host and its replicas: per minute for a day, per hour for a month.
 //!
-//! The present hour is in memory, 1 KB for each replica, and written when it is over or the daemon stops. Both files
-//! have a fixed size, so what many replicas have used is kept for less long.
+//! The current hour is in memory, 1 KB per replica, and is written when it ends or the daemon stops. Both journals have
+//! a fixed size, so more replicas mean a shorter history.
 
 mod hour;
 mod line;
@@ -25,21 +25,21 @@ use sum::Sum;
 const MINUTES: &str = "usage-minutes.log";
 const HOURS: &str = "usage-hours.log";
 
-/// Bytes of each of the two files by the minute: a day of a hundred replicas takes one.
+/// Size of each of the two per-minute files. A day of a hundred replicas fills one.
 const MINUTES_BYTES: u64 = 1024 * 1024;
 
-/// Bytes of each of the two files by the hour: a month of a hundred replicas takes one.
+/// Size of each of the two per-hour files. A month of a hundred replicas fills one.
 const HOURS_BYTES: u64 = 2 * 1024 * 1024;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Milliseconds back for which the minutes are looked at.
+/// Queries that reach back at most this many milliseconds use the per-minute data.
 const BY_MINUTE_MS: u64 = 26 * HOUR_MS;
 
-/// Hours that say how fast a disk fills up.
+/// Hours of history used to estimate how fast the disk fills.
 const TREND_HOURS: u64 = 72;
 
-/// Hours that have to be known before anybody is woken by that.
+/// Minimum hours of history before the estimate may raise an alert.
 const CERTAIN_HOURS: usize = 24;
 
 #[derive(Debug, Clone)]
@@ -50,7 +50,7 @@ struct Inner {
     open: Mutex<Hour>,
     minutes: Journal,
     hours: Journal,
-    /// For which hour it is known when the disk is full, and when.
+    /// The cached forecast: the hour in which it was computed, and the time until the disk is full.
     forecast: Mutex<(u64, Option<u64>)>,
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct PastQuery {
     pub(crate) service: Option<ServiceKey>,
 }
 
-/// What was used in a span of time.
+/// Resource usage over a period.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PastUsage {
@@ -78,21 +78,21 @@ pub(crate) struct PastUsage {
 #[serde(default)]
 pub(crate) struct Used {
     pub(crate) totals: Totals,
-    /// Thousandths of a core in equal parts of the time, the first one first.
+    /// Millicores in equal time intervals, oldest first.
     pub(crate) trend: Vec<u64>,
 }
 
-/// In bytes.
+/// Disk usage, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Disk {
     pub(crate) size: u64,
     pub(crate) used: u64,
-    /// Milliseconds until it is full, if it goes on as in the last days.
+    /// Milliseconds until the disk is full at the rate of the last days.
     pub(crate) full_in: Option<u64>,
 }
 
-/// What a host uses now.
+/// A host's current resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct InUse {
@@ -120,12 +120,12 @@ impl History {
         self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last minute; nothing in the first one.
+    /// Usage in the last minute; `None` during the first minute.
     pub(crate) fn in_use(&self) -> Option<InUse> {
         self.hour().last()
     }
 
-    /// Puts a closed hour into the files.
+    /// Appends a finished hour to the journals.
     fn write(&self, hour: &Hour) -> std::io::Result<()> {
         if hour.is_empty() {
             return Ok(());
@@ -134,7 +134,7 @@ impl History {
         self.0.hours.append(&line(&hour.summary()))
     }
 
-    /// What was used since then. Reads the disk.
+    /// Resource usage since `query.since`. Reads from disk.
     pub(crate) fn look_back(&self, query: &PastQuery, now: u64) -> PastUsage {
         let first = query.since / HOUR_MS;
         let open = self.hour().clone();
@@ -155,7 +155,7 @@ impl History {
         sum.finish(disk(&hours, now))
     }
 
-    /// Milliseconds until the disk is full, where a day or more says so. Reads the disk once an hour.
+    /// Milliseconds until the disk is full, if there is at least a day of history. Reads from disk once an hour.
     pub(crate) fn disk_full_in(&self, now: u64) -> Option<u64> {
         let number = now / HOUR_MS;
         let forecast = self.0.forecast.lock();
@@ -179,7 +179,7 @@ impl History {
     }
 }
 
-/// The disk now, and when it is full: a straight line through the last days.
+/// Current disk usage, and when the disk will be full by linear extrapolation of the last days.
 fn disk(hours: &[Summary], now: u64) -> Disk {
     let Some(last) = hours.last() else {
         return Disk::default();
@@ -197,14 +197,14 @@ fn disk(hours: &[Summary], now: u64) -> Disk {
     Disk {
         size: last.disk_size << 20,
         used: last.disk << 20,
-        // Beyond a year nobody knows.
+        // A forecast beyond a year is meaningless.
         full_in: hours
             .filter(|hours| *hours < 8_760.0)
             .map(|hours| (hours * HOUR_MS as f64) as u64),
     }
 }
 
-/// Of the line with the least squares; a few hours say nothing.
+/// The slope of the least-squares line; `None` if there are too few points.
 fn slope(points: &[(f64, f64)]) -> Option<f64> {
     const LEAST: usize = 6;
     if points.len() < LEAST {

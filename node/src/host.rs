@@ -1,4 +1,4 @@
-//! What this host is: its fingerprint and what replicas may use of it.
+//! Facts about this host, and the resources that it offers to replicas.
 
 pub(crate) mod addresses;
 mod devices;
@@ -14,7 +14,7 @@ use dunlin_state::model::{ContainerOptions, Facts, ImageRef, Resources};
 use rustix::fs::StatVfsMountFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Reads the host's facts. What cannot be read stays empty: a fact is never guessed.
+/// Reads the host's facts. A fact that cannot be read stays empty and is never guessed.
 pub(crate) fn facts(data_dir: &Path) -> Facts {
     let uname = rustix::system::uname();
     Facts {
@@ -30,7 +30,7 @@ pub(crate) fn facts(data_dir: &Path) -> Facts {
     }
 }
 
-/// The devices of this host, and features of this release. `asked` are paths that some service names.
+/// The devices of this host, and the features of this release. `asked` are the device paths that services refer to.
 pub(crate) fn devices<'a>(asked: impl Iterator<Item = &'a str>) -> BTreeMap<String, u32> {
     with_options(devices::all(Path::new("/dev"), Path::new("/sys"), asked))
 }
@@ -45,25 +45,25 @@ fn with_options(mut devices: BTreeMap<String, u32>) -> BTreeMap<String, u32> {
     devices
 }
 
-/// What may still be written there; `None` when the system does not say.
+/// Free bytes on the data directory's disk; `None` if unknown.
 pub(crate) fn free_bytes(data_dir: &Path) -> Option<u64> {
     let space = rustix::fs::statvfs(data_dir).ok()?;
     Some(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
-/// Size of the disk, and what may still be written there.
+/// The disk's size and free bytes.
 pub(crate) fn disk(data_dir: &Path) -> Option<(u64, u64)> {
     let space = rustix::fs::statvfs(data_dir).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
     Some((bytes(space.f_blocks), bytes(space.f_bavail)))
 }
 
-/// Bytes below which a disk is full: an image, or the state of a large cluster, no longer fits. Of a small disk
-/// it is a tenth.
+/// A disk with fewer free bytes counts as full: an image, or the state of a large cluster, no longer fits. For a small
+/// disk the limit is a tenth of its size.
 const FULL: u64 = 32 << 20;
 
-/// Whether there is room for more, if there was some before. None is on a disk that has become read-only, as after
-/// an error.
+/// Whether the disk has room; `before` is the previous result. A disk that has become read-only, for example after an
+/// error, has none.
 pub(crate) fn has_room(data_dir: &Path, before: bool) -> bool {
     let space = rustix::fs::statvfs(data_dir).ok();
     space.is_none_or(|space| {
@@ -73,15 +73,14 @@ pub(crate) fn has_room(data_dir: &Path, before: bool) -> bool {
     })
 }
 
-/// More is asked of a disk that was full, so that one at the limit does not change its mind all the time.
+/// Applies hysteresis: a disk that was full needs more free space, so that a disk near the limit does not flap.
 fn is_enough(size: u64, free: u64, before: bool) -> bool {
     let least = FULL.min(size / 10);
     let least = if before { least } else { least + least / 2 };
     free >= least
 }
 
-/// What replicas may reserve in total: all of the host. The daemon's own 30 MB are not worth a
-/// knob.
+/// The total that replicas may reserve: the whole host. The daemon's own 30 MB are not worth a setting.
 pub(crate) fn capacity(facts: &Facts) -> Resources {
     Resources {
         cpu_millis: u64::from(facts.cpus) * 1000,
@@ -90,8 +89,8 @@ pub(crate) fn capacity(facts: &Facts) -> Resources {
     }
 }
 
-/// Descriptors that the daemon asks for, if it may have them: two for each connection through its
-/// proxies. Workloads inherit the limit, and some programs get slow above this.
+/// The file descriptor limit that the daemon requests. Each proxied connection needs two. Workloads inherit the limit,
+/// and some programs get slow with a higher one.
 const DESCRIPTORS: u64 = 65_536;
 
 /// Raises the limit of open descriptors, which is 1,024 on many hosts.
@@ -104,12 +103,12 @@ pub(crate) fn raise_descriptors() {
             current: Some(wanted),
             maximum: limit.maximum,
         };
-        // With the old limit there is room for fewer connections, and nothing else.
+        // If this fails, the only effect is that fewer connections are possible.
         let _refused = setrlimit(Resource::Nofile, raised);
     }
 }
 
-/// The host's name as a DNS label, or `node` when it has none that can be made one.
+/// The host name as a DNS label, or `node` if it cannot be converted to one.
 pub(crate) fn name() -> String {
     let raw = rustix::system::uname()
         .nodename()
@@ -140,7 +139,7 @@ pub(crate) fn default_address() -> IpAddr {
     ask().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
-/// Processor time of the whole host, in ticks of its clock.
+/// CPU time of the whole host, in clock ticks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CpuTicks {
     busy: u64,
@@ -148,7 +147,7 @@ pub(crate) struct CpuTicks {
 }
 
 impl CpuTicks {
-    /// Thousandths of a core in use since then.
+    /// Average millicores in use since `before`.
     pub(crate) fn millis_since(&self, before: &Self) -> u64 {
         let busy = self.busy.saturating_sub(before.busy);
         let all = self.all.saturating_sub(before.all).max(1);
@@ -156,14 +155,14 @@ impl CpuTicks {
         busy.saturating_mul(1_000 * cores) / all
     }
 
-    /// Since the host has started.
+    /// Busy CPU seconds since the host booted.
     pub(crate) fn busy_seconds(&self) -> f64 {
         self.busy as f64 / rustix::param::clock_ticks_per_second() as f64
     }
 
     fn read(stat: &str) -> Option<Self> {
         let line = stat.lines().find_map(|line| line.strip_prefix("cpu "))?;
-        // User, nice, system, idle, waiting for disks, interrupts, stolen; guests are counted as users.
+        // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in user.
         let ticks: Vec<u64> = line
             .split_whitespace()
             .take(8)
@@ -182,7 +181,7 @@ pub(crate) fn cpu_ticks() -> Option<CpuTicks> {
     CpuTicks::read(&fs::read_to_string("/proc/stat").ok()?)
 }
 
-/// Bytes of memory that there are, and that programs have, without what the kernel could drop at once.
+/// Total and used memory in bytes. Memory that the kernel can reclaim at once does not count as used.
 pub(crate) fn memory_size_and_use() -> (u64, u64) {
     let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let size = memory(&meminfo);
@@ -198,13 +197,13 @@ pub(crate) fn resident_bytes() -> u64 {
     pages.saturating_mul(rustix::param::page_size() as u64)
 }
 
-/// Descriptors that the daemon has open; 0 when the system does not say.
+/// The daemon's open file descriptors; 0 if unknown.
 pub(crate) fn open_descriptors() -> usize {
-    // The listing itself has one.
+    // Reading the directory uses one itself.
     fs::read_dir("/proc/self/fd").map_or(0, |open| open.count().saturating_sub(1))
 }
 
-/// How many it may have open.
+/// The daemon's file descriptor limit.
 pub(crate) fn most_descriptors() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }

@@ -1,8 +1,8 @@
-//! The HTTP proxy of this node: where it listens for HTTP and HTTPS, and the certificates that it shows.
+//! This node's HTTP proxy: its HTTP and HTTPS listeners and its certificates.
 //!
-//! [`dunlin_lb::http`] leads requests to services. Here are the sockets, opened when the first service names a
-//! host and never before, and given up where a service publishes the same port; and the certificates
-//! ([`certificates`]), which every node has, whoever made them.
+//! [`dunlin_lb::http`] routes requests to services. This module manages the sockets, which are opened only when the
+//! first service names a host, and are released if a service publishes the same port. It also manages the certificates
+//! ([`certificates`]), which every node has, no matter which node obtained them.
 
 mod announced;
 mod certificates;
@@ -37,7 +37,7 @@ use crate::api::EventLog;
 use crate::daemon::clock::wall_millis;
 use crate::handover::Handover;
 
-/// How often ports that could not be opened are tried again, and idle connections are looked at.
+/// Interval for retrying ports that could not be opened, and for checking idle connections.
 const TICK: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Under which name its socket is handed to the next daemon.
+    /// The name under which the socket is handed to the next daemon.
     fn name(self) -> &'static str {
         match self {
             Self::Http => "front door: http",
@@ -63,14 +63,14 @@ impl Kind {
     }
 }
 
-/// A port of the HTTP proxy, as it is shown to people.
+/// The state of an HTTP proxy port, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PortState {
     pub(crate) kind: Kind,
     pub(crate) address: SocketAddr,
     /// Why the port is closed although services need it.
     pub(crate) failure: Option<String>,
-    /// Whether that is meant to be so: a service publishes the port.
+    /// Whether the port is closed on purpose, because a service publishes it.
     pub(crate) left: bool,
     pub(crate) open: bool,
 }
@@ -86,7 +86,7 @@ pub(crate) struct HttpProxyTask {
 }
 
 impl HttpProxyTask {
-    /// The door of a node, which leads where this publisher does. Nothing is opened yet.
+    /// Creates a node's HTTP proxy, which shares this publisher's backends. No port is opened yet.
     pub(crate) fn new(
         (config, publish_ip): (&HttpProxyConfig, IpAddr),
         (publisher, successions): (&Publisher, [Succession; 2]),
@@ -230,7 +230,7 @@ fn wants(router: &Router, kind: Kind) -> bool {
     }
 }
 
-/// The service that publishes this port: a file that brings its own web server means that one.
+/// The service that publishes this port. A Compose file with its own web server takes precedence over the HTTP proxy.
 fn holder(table: &RouteTable, (address, protocol): (SocketAddr, Protocol)) -> Option<String> {
     let publishes = |port: &dunlin_state::model::PortSpec| {
         port.protocol == protocol

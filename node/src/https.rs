@@ -1,4 +1,4 @@
-//! Asks web servers, and says which this host trusts.
+//! A minimal HTTPS client, and the root certificates that this host trusts.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Where systems keep the authorities that they trust: Debian, Fedora, openSUSE, Alpine.
+/// Paths of the system's CA bundle on Debian, Fedora, openSUSE and Alpine.
 const BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -29,7 +29,7 @@ const BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// For clients that trust the certificates in this file, or those that the system trusts.
+/// A TLS client configuration that trusts the certificates in `root`, or else the system's.
 pub(crate) fn client_config(root: Option<&Path>) -> Result<ClientConfig, String> {
     let path = match root {
         Some(root) => root.to_owned(),
@@ -58,8 +58,7 @@ type Fault = Box<dyn Error + Send + Sync>;
 trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Sends a request to the server that its URI names, over a connection of its own, and reads up to `limit` bytes of the
-/// answer.
+/// Sends a request over a new connection to the server in its URI, and reads up to `limit` bytes of the response.
 pub(crate) async fn ask<B>(
     config: Arc<ClientConfig>,
     mut request: Request<B>,
@@ -92,7 +91,7 @@ where
     let path = uri.path_and_query().cloned();
     *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The answer is read here, so that the connection needs no task of its own.
+    // Read the response here, so that the connection needs no task of its own.
     let asked = async {
         let (parts, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, limit).collect().await?.to_bytes();

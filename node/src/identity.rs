@@ -1,9 +1,9 @@
-//! Who this node is, and how often it has lived.
+//! This node's key and boot epoch.
 //!
-//! The key is made once and never leaves its file. The boot count must never repeat for a key: a
-//! reused (actor, sequence) pair would split the document for ever. It is therefore kept apart
-//! from the state file, synced before anything is sent, and taken from the wall clock when that
-//! is higher, so that even a lost file does not bring an old count back.
+//! The key is generated once and never leaves its file. The boot epoch must never repeat for a key, because a reused
+//! (actor, sequence) pair would make the document diverge permanently. It is therefore stored apart from the state file
+//! and synced before anything is sent. It is also raised to the wall clock if that is higher, so that even a lost file
+//! does not bring back an old epoch.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -21,15 +21,15 @@ const KEY_FILE: &str = "node.key";
 const BOOT_FILE: &str = "boot";
 const LOCK_FILE: &str = "lock";
 
-/// What the file of the lock says once its daemon is told to end.
+/// The content of the lock file once its daemon is shutting down.
 const ENDS: &[u8] = b"ends";
 
-/// How long a daemon waits for the one before it: as long as open connections may hold that up.
+/// How long a daemon waits for its predecessor to exit. Open connections can delay the exit for this long.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Why a node cannot find out who it is. Nothing has been changed on disk.
+/// Why a node cannot load its identity. Nothing has been changed on disk.
 #[derive(Debug, Error)]
 pub enum IdentityError {
     #[error(transparent)]
@@ -42,18 +42,18 @@ pub enum IdentityError {
     Locked(PathBuf),
 }
 
-/// A node's key, the count of this life, and the lock that keeps others out of its directory.
+/// A node's key, its boot epoch, and the lock on its data directory.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub key: SigningKey,
     /// Boot epoch; greater than at every earlier start.
     pub boot: u64,
-    /// Held for as long as the daemon lives.
+    /// Held while the daemon runs.
     lock: File,
 }
 
 impl Identity {
-    /// Opens the data directory: locks it, reads or makes the key, and counts this start.
+    /// Opens the data directory: locks it, reads or generates the key, and advances the boot epoch.
     pub(crate) fn open(dir: &Path, wall_seconds: u64) -> Result<Self, IdentityError> {
         fs::create_dir_all(dir).map_err(io_error("create", dir))?;
         restrict(dir)?;
@@ -63,7 +63,7 @@ impl Identity {
         Ok(Self { key, boot, lock })
     }
 
-    /// Says that this daemon is about to end: the next one waits for that.
+    /// Marks this daemon as shutting down, so that the next one waits for it.
     pub(crate) fn end(&self) {
         if let Err(error) = (&self.lock).write_all(ENDS) {
             tracing::debug!(%error, "the next daemon will not know that this one ends");
@@ -130,7 +130,7 @@ fn load_or_make_key(path: &Path) -> Result<SigningKey, IdentityError> {
 
 fn next_boot(path: &Path, wall_seconds: u64) -> Result<u64, IdentityError> {
     let last = match fs::read_to_string(path) {
-        // A damaged count is replaced by the clock: refusing to start would be worse.
+        // A damaged boot epoch is replaced by the clock. Refusing to start would be worse.
         Ok(text) => text.trim().parse::<u64>().unwrap_or(0),
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         Err(source) => return Err(io_error("read", path)(source)),
@@ -198,7 +198,7 @@ mod tests {
         assert!(!second.is_finished());
         drop(first);
         let second = second.join().unwrap().unwrap();
-        // That says nothing of the present one.
+        // The first daemon's shutdown mark does not apply to the second.
         let third = Identity::open(dir.path(), 1);
         assert!(matches!(third, Err(IdentityError::Locked(_))), "{third:?}");
         drop(second);

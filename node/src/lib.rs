@@ -1,8 +1,8 @@
-//! The daemon: builds, wires, supervises and stops everything a node is made of.
+//! The daemon: builds, wires, supervises and stops all parts of a node.
 //!
-//! [`daemon::run`] is the composition root. It alone reads the environment, files and signals;
-//! it binds every socket before it starts anything, then hands listeners and stores to the parts.
-//! The decisions are made by [`dunlin_core::engine::Engine`]; what stands here performs them.
+//! [`daemon::run`] is the composition root. It alone reads the environment, files and signals. It binds every socket
+//! before it starts anything, then hands listeners and stores to the parts. [`dunlin_core::engine::Engine`] makes the
+//! decisions, and this crate carries them out.
 
 mod alerts;
 pub mod api;

@@ -1,4 +1,4 @@
-//! Sends to services outside of the cluster, over a connection for each request: there are few.
+//! Sends requests to services outside the cluster. Requests are rare, so each uses a new connection.
 
 use std::sync::Arc;
 
@@ -17,17 +17,17 @@ use tokio_rustls::TlsConnector;
 
 use crate::https;
 
-/// Bytes of an answer that are read, to say why something was refused.
+/// Maximum bytes read of a response, to report why a request was refused.
 const MAX_ANSWER: usize = 4_096;
 
-/// Characters of that which people see.
+/// Maximum characters of the response that are shown to users.
 const SHOWN: usize = 200;
 
-/// Why something was not taken.
+/// Why a delivery failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Undelivered {
     pub(crate) reason: String,
-    /// Whether trying the same again is pointless.
+    /// Whether a retry is pointless.
     pub(crate) permanent: bool,
 }
 
@@ -51,7 +51,7 @@ impl Undelivered {
 pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Posts JSON to a path of a server, with these headers besides.
+/// Posts JSON to a path on a server, with additional headers.
 pub(crate) async fn json(
     url: &Url,
     path: &str,
@@ -91,7 +91,7 @@ async fn exchange(
     let asked = async {
         let response = sender.send_request(request).await.map_err(lost)?;
         let status = response.status();
-        // Only for the reason: what is longer than a reason is none.
+        // The body is only used as the reason for a refusal. A longer body is ignored.
         let answer = Limited::new(response.into_body(), MAX_ANSWER)
             .collect()
             .await;
@@ -160,7 +160,7 @@ pub(crate) fn host_and_port(host: &str, default: u16) -> Result<(String, u16), U
             .to_owned()
     };
     match host.rsplit_once(':') {
-        // The colons of an address of version 6 are inside its brackets.
+        // The colons of an IPv6 address are inside its brackets.
         Some((name, port)) if !port.ends_with(']') => {
             let port = port.parse::<u16>();
             let port =

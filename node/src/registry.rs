@@ -1,6 +1,7 @@
-//! Asks registries which tags a repository has: container engines have no question for it.
+//! Lists a repository's tags at its registry. Container engines have no API for that.
 //!
-//! A registry that wants a login answers first with where to get a token, as the distribution specification has it.
+//! A registry that requires a login first responds with the URL of its token service, as in the distribution
+//! specification.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,27 +21,27 @@ use tokio::time::timeout;
 
 use crate::https;
 
-/// The host behind the name of Docker's own registry.
+/// The real host of Docker Hub's registry.
 const DEFAULT_HOST: &str = "registry-1.docker.io";
 
-/// Where engines have the authorities of single registries.
+/// The directory in which container engines keep the CA certificates of individual registries.
 const AUTHORITIES: &str = "/etc/docker/certs.d";
 
-/// Tags in one answer, bytes of it, and answers that are read.
+/// Tags per page, maximum bytes per page, and maximum pages read.
 const PAGE: usize = 1_000;
 const MAX_ANSWER: usize = 4 * 1024 * 1024;
 const MAX_PAGES: usize = 50;
 
-/// Time for all of them.
+/// Timeout for all pages together.
 const DEADLINE: Duration = Duration::from_secs(12);
 
 #[derive(Deserialize)]
 struct Tags {
-    /// Absent where a repository has none.
+    /// Absent if the repository has no tags.
     tags: Option<Vec<String>>,
 }
 
-/// Some servers name it in one way, some in the other, and some in both.
+/// Servers send the token as `token`, as `access_token`, or as both.
 #[derive(Deserialize)]
 struct Token {
     token: Option<String>,
@@ -54,7 +55,7 @@ struct Registry {
     login: Option<RegistryLogin>,
 }
 
-/// The tags of an image's repository, with the login of a namespace if it has one.
+/// The tags of an image's repository. Uses the namespace's registry credentials if it has any.
 pub(crate) async fn tags(
     runtimes: &RuntimesHandle,
     image: &str,
@@ -123,7 +124,7 @@ impl Registry {
         answer.map_err(|error| error.to_string())
     }
 
-    /// What to send along, since the registry has refused a question without it.
+    /// Builds the `Authorization` header after the registry has refused a request without one.
     async fn authorize(&self, refusal: &Response<Bytes>) -> Result<String, String> {
         let wanted = refusal.headers().get(WWW_AUTHENTICATE);
         let wanted = wanted.and_then(|wanted| wanted.to_str().ok());
@@ -138,7 +139,7 @@ impl Registry {
         let Some(realm) = parameter(wanted, "realm").filter(|_| is_bearer(wanted)) else {
             return basic.ok_or_else(|| "it wants a login".to_owned());
         };
-        // What the registry itself is not told in the clear, no other server is.
+        // If the registry uses TLS, do not send the credentials to a token server without it.
         if self.origin.starts_with("https:") && !realm.starts_with("https:") {
             return Err(format!("it gives tokens at {realm}, which is not secure"));
         }
@@ -160,7 +161,7 @@ impl Registry {
                 let joint = if realm.contains('?') { '&' } else { '?' };
                 let url = format!("{realm}{joint}{query}");
                 let answer = self.get(&url, basic.as_deref()).await?;
-                // Registries refuse an expired login for public images too; without a login they give them.
+                // Registries reject expired credentials even for public images, so retry anonymously.
                 match answer.status().is_client_error() && basic.is_some() {
                     true => self.get(&url, None).await?,
                     false => answer,
@@ -201,7 +202,7 @@ fn parameter<'a>(challenge: &'a str, name: &str) -> Option<&'a str> {
     None
 }
 
-/// Path and query of the next part of a list: `</v2/a/tags/list?last=1.4&n=1000>; rel="next"`.
+/// Path and query of the next page: `</v2/a/tags/list?last=1.4&n=1000>; rel="next"`.
 fn next_page(answer: &Response<Bytes>) -> Option<String> {
     let link = answer.headers().get(LINK)?.to_str().ok()?;
     let (url, rest) = link.strip_prefix('<')?.split_once('>')?;

@@ -1,11 +1,11 @@
-//! The seal of a real node: ed25519. A node's identity is its public key, so its register needs
-//! no certificate to be believed.
+//! Signs a real node's register with ed25519. A node's id is its public key, so its register can be verified without a
+//! certificate.
 
 use dunlin_state::model::NodeId;
 use dunlin_state::observed::{Proof, Seal};
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 
-/// What is signed besides the digest, so that no other signature of this key can stand in for it.
+/// Domain separator that is signed with the digest, so that no other signature by this key can be substituted.
 const CONTEXT: &[u8] = b"dunlin observed register";
 
 /// Signs with this node's key.
@@ -30,7 +30,7 @@ impl Seal for NodeSeal {
     }
 
     fn verify(&self, node: NodeId, digest: &[u8; 32], proof: &Proof) -> bool {
-        // Strict: a key of small order would make one signature fit many registers.
+        // Verify strictly: with a key of small order, one signature would match many registers.
         let signature = Signature::from_bytes(&proof.0);
         VerifyingKey::from_bytes(node.as_bytes())
             .is_ok_and(|key| key.verify_strict(&signed(digest), &signature).is_ok())
@@ -59,7 +59,7 @@ mod tests {
         );
         let no_key = NodeId::from_bytes([0xff; 32]);
         assert!(!b.verify(no_key, &digest, &proof));
-        // The identity element as a key accepts a signature of zeros unless one looks.
+        // Without strict verification, the identity element as a key accepts a signature of zeros.
         let mut small = [0; 32];
         small[0] = 1;
         let mut zeros = [0; 64];

@@ -1,6 +1,6 @@
-//! Sends the logs of this node's replicas to where people keep logs: syslog, Loki, or OpenTelemetry.
+//! Ships the logs of this node's replicas to syslog, Loki or OpenTelemetry.
 //!
-//! Each node sends its own. Lines count as sent when the other side has taken them; until then the node tries again,
+//! Each node ships its own logs. Lines count as sent once the target has accepted them. Until then the node retries,
 //! and the logs on disk are the buffer ([`crate::follower`]).
 
 mod formats;
@@ -26,22 +26,22 @@ use crate::daemon::record_event;
 use crate::follower::Follower;
 use crate::post::{self, Undelivered};
 
-/// Time between two looks at desired state, and at logs.
+/// Poll intervals for the desired state and for the logs.
 const LOOK: Duration = Duration::from_secs(5);
 const READ: Duration = Duration::from_secs(1);
 
-/// How long a batch may take.
+/// Timeout for sending a batch.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Pauses after a batch that was not taken.
+/// Minimum and maximum backoff after a failed batch.
 const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 
-/// Targets that do not take the lines of this node: since when, and why not.
+/// The targets to which this node cannot deliver, each with the time of the first failure and the reason.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Unshipped(Arc<Mutex<BTreeMap<ItemKey, (Instant, String)>>>);
 
 impl Unshipped {
-    /// Those that have failed for so long, with the reason.
+    /// The targets that have been failing for at least `time`, with the reason.
     pub(crate) fn for_long(&self, time: Duration) -> Vec<(ItemKey, String)> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let long = all.iter().filter(|(_, (since, _))| since.elapsed() >= time);
@@ -49,7 +49,7 @@ impl Unshipped {
             .collect()
     }
 
-    /// Whether that is new.
+    /// Records a target's status. Returns whether it changed between failing and working.
     fn note(&self, target: &ItemKey, problem: Option<&str>) -> bool {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match problem {
@@ -131,7 +131,8 @@ fn takes(target: &ItemKey, service: &dunlin_state::model::ServiceKey) -> bool {
     LogTarget::takes(target, service.namespace())
 }
 
-/// Tries until the lines are taken, or refused for good: then they are given up, since those after them wait.
+/// Retries until the lines are accepted or permanently refused. Refused lines are dropped, so that they do not block
+/// later ones.
 async fn deliver(context: &Context, target: &ItemKey, lines: &[(SlotId, LogLine)]) {
     let name = LogTarget::name(target).unwrap_or_default();
     let report = |warning, text: String| {
@@ -156,7 +157,7 @@ async fn deliver(context: &Context, target: &ItemKey, lines: &[(SlotId, LogLine)
         };
         let wanted = context.engine.ask(targets).await;
         if wanted.is_ok_and(|wanted| !wanted.contains_key(target)) {
-            // It was removed meanwhile.
+            // The target was removed in the meantime.
             return;
         }
         let is_new = context.unshipped.note(target, Some(&problem.reason));
@@ -179,13 +180,13 @@ async fn deliver(context: &Context, target: &ItemKey, lines: &[(SlotId, LogLine)
     }
 }
 
-/// Sends lines once.
+/// Sends lines once, without retries.
 pub(crate) async fn send(
     context: &Context,
     target: &ItemKey,
     lines: &[(SlotId, LogLine)],
 ) -> Result<(), Undelivered> {
-    // Its key may still be on its way.
+    // The key of the target's secret may not have arrived yet.
     let value = context.vault.value(target);
     let value =
         value.ok_or_else(|| Undelivered::transient("this node has no key of its address"))?;

@@ -1,9 +1,8 @@
-//! The node's disk: desired state and the claims it holds, in one crash-safe file.
+//! The node's store: the desired state and the node's claims, in one crash-safe file.
 //!
-//! A single thread owns the database. It takes what waits in its queue, writes all of it in one
-//! transaction, syncs once, and answers each request: a burst of changes costs one sync. Every
-//! value carries a checksum of its own, so that damage is noticed when it is read and named, and
-//! is never mistaken for an empty cluster.
+//! A single thread owns the database. It drains its queue, writes all requests in one transaction, syncs once and
+//! answers each request, so a burst of changes costs one fsync. Every value has its own checksum, so that damage is
+//! detected and reported on read and is never mistaken for an empty cluster.
 
 mod database;
 mod journal;
@@ -24,8 +23,8 @@ use tokio::sync::mpsc;
 use database::Database;
 pub(crate) use journal::Journal;
 
-/// Requests that may wait for the disk. The engine sends one per accepted change and bounds those
-/// itself; beyond this the disk is not working.
+/// Capacity of the write queue. The engine sends one request per accepted change and limits those itself, so a full
+/// queue means that the disk is not working.
 const QUEUE: usize = 1024;
 
 /// Why the state cannot be read. Nothing has been changed on disk.
@@ -33,7 +32,7 @@ const QUEUE: usize = 1024;
 pub enum StoreError {
     #[error("cannot open {path}: {reason}")]
     Open { path: PathBuf, reason: String },
-    /// The file is there and its content is not what was written.
+    /// The file exists but is corrupt.
     #[error("{path} is damaged ({what})")]
     Damaged { path: PathBuf, what: String },
 }
@@ -41,7 +40,7 @@ pub enum StoreError {
 #[derive(Debug)]
 pub(crate) struct Written {
     pub id: PersistId,
-    /// Whether it is on disk now, or why not.
+    /// `Ok` if the write is durable, otherwise the reason.
     pub result: Result<(), String>,
 }
 
@@ -59,8 +58,7 @@ struct Job {
 }
 
 impl Store {
-    /// Opens the file, reads what an earlier life left, and starts the thread. Answers come on
-    /// `written`.
+    /// Opens the file, reads the saved state and starts the thread. Write results arrive on `written`.
     pub(crate) fn open(
         dir: &Path,
         written: mpsc::Sender<Written>,
@@ -83,8 +81,8 @@ impl Store {
         ))
     }
 
-    /// Moves a damaged file out of the way, so that the next [`Store::open`] starts without desired state,
-    /// and with what else is whole in that file. Returns its new path.
+    /// Moves a damaged file aside, so that the next [`Store::open`] starts without desired state but with the file's
+    /// other intact values. Returns the file's new path.
     pub(crate) fn set_aside(dir: &Path, wall_seconds: u64) -> std::io::Result<PathBuf> {
         let path = dir.join(database::FILE);
         let aside = dir.join(format!("{}.damaged-{wall_seconds}", database::FILE));
@@ -108,8 +106,7 @@ impl Store {
         })
     }
 
-    /// Queues a request. When the queue is full, or the thread has ended, the reason is returned
-    /// and nothing will be written.
+    /// Queues a write. If the queue is full or the thread has ended, returns the reason and writes nothing.
     pub(crate) fn persist(&self, id: PersistId, writes: Vec<Write>) -> Result<(), String> {
         let Some(jobs) = &self.jobs else {
             return Err("the store is closed".to_owned());
@@ -123,7 +120,7 @@ impl Store {
             })
     }
 
-    /// Writes what is queued and ends the thread.
+    /// Flushes the queue and stops the thread.
     pub(crate) fn close(&mut self) {
         self.jobs = None;
         if let Some(thread) = self.thread.take()
@@ -140,8 +137,8 @@ impl Drop for Store {
     }
 }
 
-/// The database library panics over some kinds of damage. That is damage like any other, and no
-/// reason to show a stack.
+/// Catches a panic without printing it. The database library panics on some kinds of corruption, which should be
+/// reported like any other damage and not with a backtrace.
 fn quietly<T>(attempt: impl FnOnce() -> T + std::panic::UnwindSafe) -> Option<T> {
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));

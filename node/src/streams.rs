@@ -1,12 +1,13 @@
-//! Streams to a replica's node, through any node: for commands that people run beside replicas.
+//! Streams from any node to the node that has a replica, volume or image, for example to run a command in a replica.
 //!
-//! A stream begins with an [`Opening`]: what is wanted, for whom, and by which right. The node that
-//! was asked opens it to the one that it is about, over the control plane's connection, or to
-//! itself through memory; [`StreamServerTask`] serves both alike. A node serves another one only what
-//! that one could have got by changing desired state: its certificate must allow it to write in the
-//! namespace, or for an image, it must have a replica of it.
-//! Certificates of the HTTP proxy are for all members, and the node with the data of a
-//! volume may keep copies of it on others. Dropping either end ends what is done at the other.
+//! A stream begins with an [`Opening`]: the request, its author and the credentials that authorize it. The node that
+//! got the API request opens the stream to the target node over the control plane's connection, or to itself in memory.
+//! [`StreamServerTask`] serves both alike.
+//!
+//! A node serves a peer only what the peer could also get by changing the desired state. The peer's certificate must
+//! allow it to write in the namespace or, for an image, the peer must have a replica that uses it. All members may
+//! fetch the HTTP proxy's certificates, and the node with a volume's data may keep copies of it on other nodes.
+//! Dropping either end of a stream cancels the work at the other end.
 
 mod backup;
 mod copies;
@@ -44,14 +45,14 @@ use standby::CopyAct;
 pub(crate) use standby::Sender as CopySender;
 pub(crate) use stored::{StoredAct, ask as ask_for_stored};
 
-/// Bytes of an opening: the largest frame of a command, and certificates.
+/// Maximum size of an opening: the largest command frame plus certificates.
 const MAX_OPENING: usize = 128 * 1024;
 
-/// Bytes on the way between two parts of this node, in each direction. On a busy host each wait for the other part takes
-/// tens of milliseconds, so there are few of them.
+/// Buffer size of an in-memory stream, in each direction. It is large because on a busy host each wait for the other
+/// end takes tens of milliseconds.
 const IN_MEMORY: usize = 1024 * 1024;
 
-/// What a node says when it has read an opening, and is about to act on it.
+/// The acknowledgement that a node sends after reading an opening, before it acts on it.
 const TAKEN: u8 = 1;
 
 /// Time to open a stream to another node.
@@ -71,7 +72,8 @@ pub(crate) enum StreamRequest {
     Exec {
         slot: SlotId,
         start: Box<ExecStart>,
-        /// Whether the person is limited to namespaces. The replica's node knows what it runs.
+        /// Whether the user is confined to namespaces. The replica's node does the check, because it knows the running
+        /// specification.
         #[serde(default)]
         confined: bool,
     },
@@ -81,50 +83,50 @@ pub(crate) enum StreamRequest {
     },
     /// Load an image into the engine; its archive follows.
     LoadImage {
-        /// Namespace whose services may use the image.
+        /// The namespace in which services may use the image.
         namespace: String,
     },
-    /// Send an image for a replica of the asking node.
+    /// Send an image for a replica of the requesting node.
     Image {
         image: String,
         slot: SlotId,
-        /// The layers that need not be sent, each with those below it. Earlier releases send them all.
+        /// The layers that need not be sent, each with those below it. Older releases send all layers.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         there: String,
-        /// The bytes of its archive that have arrived before the connection broke. Earlier releases begin anew, and do
-        /// not say that they go on.
+        /// The bytes of the archive that arrived before the connection broke. Older releases restart from the
+        /// beginning, and do not mark their reply as resumed.
         #[serde(default, skip_serializing_if = "is_zero")]
         after: u64,
     },
-    /// Say what an image holds, for a replica of the asking node. Earlier releases close the stream.
+    /// Describe an image, for a replica of the requesting node. Older releases close the stream.
     DescribeImage {
         image: String,
         slot: SlotId,
     },
-    /// Say whether the engine has an image under this name. Earlier releases close the stream.
+    /// Report whether the container engine has an image with this name. Older releases close the stream.
     HasImage {
         image: String,
     },
-    /// List or prune the images of the node. Earlier releases close the stream.
+    /// List or prune the node's images. Older releases close the stream.
     StoredImages {
         act: StoredAct,
     },
-    /// Ask the registry what the tag of a service means, and update it. Earlier releases close the stream.
+    /// Resolve a service's tag at its registry and update the service. Older releases close the stream.
     LookAtTag {
         service: ServiceKey,
     },
     Certificate(CertificateAsked),
-    /// Earlier releases close the stream.
+    /// Older releases close the stream.
     Backup(BackupRequest),
-    /// Bring the data of a volume to another node, with what uses it.
+    /// Move a volume to another node, together with the replicas that use it.
     Move {
         volume: VolumeId,
         to: NodeId,
-        /// Bytes a second while services run.
+        /// Rate limit in bytes per second while the services are running.
         #[serde(default)]
         limit: Option<u64>,
     },
-    /// Keep a copy of a volume whose data the asking node has.
+    /// Keep a standby copy of a volume that is active on the requesting node.
     Copy {
         volume: VolumeId,
         act: CopyAct,
@@ -143,7 +145,7 @@ pub(crate) enum VolumeAct {
     Remove,
     /// Create an empty volume if none exists.
     Create,
-    /// Let the copy of this node take the place of data whose node is lost.
+    /// Promote this node's standby copy to replace the data on a lost node.
     Promote,
 }
 
@@ -163,7 +165,7 @@ impl StreamRequest {
             }
             Self::LoadImage { namespace } => namespace,
             Self::Backup(request) => request.namespace(),
-            // Any member may ask for it.
+            // Any member may make these requests.
             Self::HasImage { .. }
             | Self::StoredImages { .. }
             | Self::LookAtTag { .. }
@@ -178,7 +180,7 @@ pub(crate) struct Opening {
     #[serde(rename = "wish")]
     pub(crate) purpose: StreamRequest,
     pub(crate) author: String,
-    /// The certificates by which the asking node may, in base64; not needed within a node.
+    /// The certificate chain that authorizes the requesting node, in base64. Not needed within a node.
     pub(crate) chain: Option<String>,
 }
 
@@ -203,11 +205,11 @@ pub(crate) struct Destination {
 }
 
 impl Streams {
-    /// Opens a stream to a node, and says what is wanted, until that was taken.
+    /// Opens a stream to a node, sends the opening and waits for its acknowledgement.
     ///
-    /// The connection may turn out to be one with the node's life before, or the one of two that is
-    /// given up. So what was lost before the node took it is tried once more; should only its word
-    /// have been lost, then what it has begun ends with the first stream.
+    /// The connection may be a stale one from before the node restarted, or the one of two duplicates that gets closed.
+    /// So an opening that is lost before the acknowledgement is retried once. If only the acknowledgement was lost, the
+    /// work that the node has started ends with the first stream.
     pub(crate) async fn open(
         &self,
         to: &Destination,
@@ -260,7 +262,7 @@ impl Streams {
         match self.control.open_stream(to.node, address, OPEN).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error @ RpcError::Disconnected) => Err(NotOpened::Lost(unreachable(to, &error))),
-            // Also when the connection goes while it is asked for a stream.
+            // This also happens if the connection closes while the stream is being opened.
             Err(error @ RpcError::Unavailable) => {
                 let failure = Failure::new(ErrorCode::Busy, error.to_string());
                 Err(NotOpened::Lost(failure))

@@ -1,7 +1,8 @@
-//! Updates services that follow the tag of their image, when that was pushed again, or a newer version of it.
+//! Updates services that follow their image's tag, when the tag is pushed again or a newer version appears.
 //!
-//! Of the nodes that may change a service, one asks for all: the first by rendezvous hashing that lives and has a
-//! container engine. What follows is an ordinary rollout. An image whose rollout was undone is not tried again.
+//! Among the nodes that may change a service, one polls the registry for all: the first by rendezvous hashing that is
+//! alive and has a container engine. The update is an ordinary rollout. An image that was rolled back is not tried
+//! again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,16 +28,16 @@ use crate::streams::{Destination, Opening, StreamRequest};
 
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Time until the first question about a tag: a deploy has just asked, and waits for what comes of it.
+/// Delay before the first poll of a tag. The deploy has just resolved it and is waiting for its own rollout.
 const FIRST: Duration = Duration::from_secs(60);
 
-/// Time for a node to ask a registry and change a service.
+/// Timeout for a node to query a registry and update a service.
 const ANSWER: Duration = Duration::from_secs(15);
 
-/// The longest pause after a registry has said that it is asked too often.
+/// Maximum backoff after a registry reports a rate limit.
 const MAX_PAUSE: Duration = Duration::from_secs(6 * 3_600);
 
-/// How registries say that.
+/// Phrases with which registries report a rate limit.
 const TOO_OFTEN: [&str; 3] = ["toomanyrequests", "too many requests", "rate limit"];
 
 /// A service that follows the tag of its image.
@@ -45,23 +46,23 @@ struct Follower {
     service: ServiceKey,
     revision: String,
     spec: Arc<ServiceSpec>,
-    /// What the tag means if it was pushed to the cluster.
+    /// The tag's digest, if the image was pushed to the cluster.
     pushed: Option<String>,
-    /// An image that the service had and gave up.
+    /// An image from which the service was rolled back.
     given_up: Option<String>,
 }
 
-/// What is asked of a registry for services of one namespace, whose login opens it.
+/// A registry query for the services of one namespace, made with that namespace's credentials.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Question {
     namespace: String,
-    /// With the tag that the services have.
+    /// The image, with the services' current tag.
     image: String,
-    /// The versions of which the newest is wanted, if it is not that tag alone.
+    /// The version range in which to find the newest tag; `None` to follow only the current tag.
     range: Option<String>,
 }
 
-/// An image by its tag, and what that means now.
+/// A tagged image and its current digest.
 #[derive(Debug)]
 struct Newest {
     image: String,
@@ -71,13 +72,13 @@ struct Newest {
 #[derive(Debug, Clone, Copy)]
 struct Asked {
     at: Instant,
-    /// Whether nothing was asked yet.
+    /// Whether the registry has not been queried yet.
     is_new: bool,
-    /// Beyond the time that services name.
+    /// The backoff, which applies if it is longer than the services' poll interval.
     pause: Duration,
 }
 
-/// Asks registries until `stop` is cancelled.
+/// Polls registries until `stop` is cancelled.
 pub(crate) async fn follow(context: Context, stop: CancellationToken) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -112,13 +113,13 @@ async fn look(context: &Context, asked: &mut BTreeMap<Question, Asked>) {
         };
         for (_, follower) in &followers {
             let author = format!("push of {}", newest.image);
-            // The next look sees what has changed meanwhile.
+            // If the service has changed in the meantime, the next poll handles it.
             let _updated = update(&context.engine, follower, &newest, author).await;
         }
     }
 }
 
-/// What a tag means in its registry, if it is time to ask.
+/// Resolves a tag at its registry, if a poll is due.
 async fn ask(
     context: &Context,
     question: &Question,
@@ -190,7 +191,7 @@ impl Question {
 }
 
 impl Newest {
-    /// Of an image that was pushed to the cluster.
+    /// For an image that was pushed to the cluster.
     fn pushed(image: &str, content: &str) -> Self {
         Self {
             image: image.to_owned(),
@@ -202,7 +203,7 @@ impl Newest {
     }
 }
 
-/// Deploys the newest image of a tag. Returns whether that is another image than the service has.
+/// Deploys the newest image of a tag. Returns whether it differs from the service's current image.
 async fn update(
     engine: &EngineHandle,
     follower: &Follower,
@@ -228,25 +229,25 @@ async fn update(
     proposed.map_err(|error| error.to_string())
 }
 
-/// What stands between the name of a caller and that of its call, in the author of a change.
+/// The separator between the caller's name and the call's id in the author of a change.
 pub(crate) const CALL: &str = ", call ";
 
 /// The result of a requested check for a newer image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Looked {
-    /// It has the newest image.
+    /// The service already has the newest image.
     Newest,
     Updated,
-    /// It is a job, which runs now.
+    /// The service is a job, and a run has started.
     Runs,
-    /// It is a job, which has run for this call.
+    /// The service is a job that has already run for this call.
     Repeated,
 }
 
 impl Looked {
     const ALL: [Self; 4] = [Self::Newest, Self::Updated, Self::Runs, Self::Repeated];
 
-    /// The number that stands for it in messages between nodes.
+    /// The result's code in messages between nodes.
     pub(crate) fn code(self) -> i32 {
         self as i32
     }
@@ -256,7 +257,7 @@ impl Looked {
     }
 }
 
-/// Has the node that asks for the tag of a service look at it at once. A job runs then.
+/// Asks the node that polls a service's tag to check it now. For a job, this also starts a run.
 pub(crate) async fn look_now(
     context: &Context,
     service: &ServiceKey,
@@ -293,7 +294,7 @@ pub(crate) async fn look_now(
     }
 }
 
-/// Looks at the tag of a service for another node, and runs a job.
+/// Checks a service's tag on behalf of another node. For a job, also starts a run.
 pub(crate) async fn look_here(
     (engine, runtimes): (&EngineHandle, &RuntimesHandle),
     service: ServiceKey,
@@ -346,7 +347,7 @@ async fn renew(
     update(engine, follower, &newest, author).await
 }
 
-/// Whether a job has a run for which this author is the cause. Only those count who name their call.
+/// Whether this author has already caused a run of the job. Only authors with a call id count.
 fn has_run_for(engine: &Engine, job: &ServiceKey, spec: &ServiceSpec, author: &str) -> bool {
     let (asked, deployed) = (format!("job/{job}/"), format!("svc/{job}/"));
     let begins =
@@ -360,7 +361,7 @@ fn runs_by_itself(spec: &ServiceSpec) -> bool {
     job.is_some_and(|job| job.schedule.is_none() && !job.manual)
 }
 
-/// Whether the image of a service has a tag beside its content: without it nothing can be newer.
+/// Whether a service's image has a tag besides its digest. Without a tag there can be no newer image.
 fn has_tag(spec: &ServiceSpec) -> bool {
     let image = ImageRef::shown(&spec.image);
     ImageRef::new(image).digest.is_none() && image != spec.image
@@ -381,7 +382,7 @@ impl Follower {
     }
 }
 
-/// The services that follow tags for which this node asks.
+/// The services that follow a tag which this node polls.
 fn followers(engine: &Engine) -> BTreeMap<Question, Vec<(Duration, Follower)>> {
     let me = engine.me().node;
     let mut questions: BTreeMap<Question, Vec<(Duration, Follower)>> = BTreeMap::new();
@@ -402,12 +403,12 @@ fn followers(engine: &Engine) -> BTreeMap<Question, Vec<(Duration, Follower)>> {
     questions
 }
 
-/// Whether people have not stopped a service or its rollout.
+/// Whether a service is running, and its rollout is neither paused nor a canary.
 fn is_steady(service: &Service) -> bool {
     service.running && !service.rollout.paused && service.rollout.canary.is_none()
 }
 
-/// The node that asks for a tag: the first of those that can, and may update services of the namespace.
+/// The node that polls a tag: the first that is able to and may update the namespace's services.
 fn first(engine: &Engine, namespace: &str, image: &str) -> Option<NodeId> {
     let me = engine.me().node;
     let weight = |node: NodeId| {

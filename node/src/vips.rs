@@ -1,14 +1,12 @@
-//! The ranges of virtual addresses of this node, and how they become addresses of this host.
+//! This node's virtual address ranges, and the routes that make them local.
 //!
-//! With the right to have routes (`CAP_NET_ADMIN`), one route of type `local` to the loopback
-//! device makes a whole range the host's own ("AnyIP"): any address in it can be listened on, and
-//! containers reach it by their default route. Nothing leaves the host. Without that right, and for
-//! daemons of one host among themselves, the range is one of `127.0.0.0/8`, all of which is the
-//! host's own anyway; containers do not reach it, and there is no such range of IPv6.
+//! With `CAP_NET_ADMIN`, one route of type `local` on the loopback device makes a whole range local ("AnyIP"). The
+//! daemon can then listen on any address in it, and containers reach it through their default route. No traffic leaves
+//! the host. Without that capability, or if all peers are on one host, the range is a part of `127.0.0.0/8`, which is
+//! always local. Containers cannot reach such a range, and IPv6 has no equivalent.
 //!
-//! A range belongs to one daemon of a host at a time. Several daemons of one host each have their
-//! own: two of the same cluster would answer for the same addresses, and two of different clusters
-//! with different services.
+//! A range belongs to one daemon per host at a time. Daemons that share a host each need their own range: two of the
+//! same cluster would serve the same addresses, and two of different clusters would serve them with different services.
 
 use std::fmt;
 use std::fs;
@@ -25,27 +23,27 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketType, bind, socket};
 use thiserror::Error;
 use tokio::task::JoinHandle;
 
-/// The range of all nodes unless another one is configured. It is one that neither Docker (172.16
-/// to 172.31, 192.168) nor Kubernetes (10.42, 10.43, 10.96, 10.244) takes by itself.
+/// The default range of all nodes. Neither Docker (172.16 to 172.31, 192.168) nor Kubernetes (10.42, 10.43, 10.96,
+/// 10.244) uses it by default.
 const DEFAULT_V4: Ipv4Addr = Ipv4Addr::new(10, 93, 0, 0);
 
-/// The ranges of a host that reaches others by that one, as through the VPN of a company: parts of one that
-/// is for measuring devices and that nobody has on a network (RFC 2544). Nodes need not have the same.
+/// Fallback ranges for a host that already routes the default range elsewhere, as through a company VPN. They are
+/// reserved for benchmarking and not used on real networks (RFC 2544). Nodes may have different ranges.
 const OTHERS_V4: [Ipv4Addr; 2] = [Ipv4Addr::new(198, 18, 0, 0), Ipv4Addr::new(198, 19, 0, 0)];
 
-/// How long the range of an earlier daemon may take to be free again, whose data directory is gone.
+/// Time to wait for a range that is still held for an earlier daemon with a deleted data directory.
 const PREVIOUS: Duration = Duration::from_millis(1_500);
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The second byte of the first loopback range, and how many there are. Below are addresses that
-/// people give to daemons and demos.
+/// The second byte of the first loopback range, and the number of ranges. Lower addresses are left for users to assign
+/// to daemons and demos.
 const FIRST_LOOPBACK: u8 = 64;
 const LOOPBACKS: u8 = 128;
 
 /// The kernel's routing table for local addresses.
 const LOCAL_TABLE: u32 = 255;
 
-/// Marks our routes, for people who look at them (`ip route show table local proto 93`).
+/// Marks Dunlin's routes, so that users can list them (`ip route show table local proto 93`).
 const PROTOCOL: u8 = 93;
 
 #[derive(Debug, Error)]
@@ -72,7 +70,7 @@ pub enum VipError {
     NotPermitted { range: Cidr, reason: String },
 }
 
-/// What a node serves virtual addresses from, until it is released.
+/// The ranges from which a node serves virtual addresses, until they are released.
 pub(crate) struct Vips {
     pub(crate) range: VipRange,
     /// Warning to log, such as a fallback to loopback addresses.
@@ -96,8 +94,8 @@ pub(crate) struct Owner {
 }
 
 impl Vips {
-    /// Takes the range that a person asked for, or the best there is.
-    /// `inherited` may have the claim to the range of the daemon before.
+    /// Takes the configured range, or the best available one. `inherited` may contain the previous daemon's
+    /// reservation.
     pub(crate) async fn settle(
         asked: Option<Cidr>,
         owner: Owner,
@@ -126,7 +124,7 @@ impl Vips {
         }
     }
 
-    /// The usual range, or else one that this host needs for nothing.
+    /// Takes the default range, or else a fallback that this host does not use.
     async fn usual(owner: Owner, inherited: &mut Sockets) -> Result<Self, VipError> {
         let mut first = None;
         for base in [DEFAULT_V4].into_iter().chain(OTHERS_V4) {
@@ -163,7 +161,7 @@ impl Vips {
         let mut routes = Routes::open().map_err(not_permitted)?;
         routes.add_v4(base).await.map_err(not_permitted)?;
         let v6 = ula(&owner.cluster);
-        // Hosts without IPv6 are none the worse for it.
+        // IPv6 is optional.
         let v6 = routes.add_v6(v6).await.is_ok().then_some(v6);
         Ok(Self {
             range: VipRange::new(Some(base), v6),
@@ -173,8 +171,8 @@ impl Vips {
         })
     }
 
-    /// The range of the daemon before, or the first free one of this host's loopback, beginning at
-    /// one that the node's id names, so that it mostly has the same one again.
+    /// Takes the previous daemon's loopback range, or the first free one. The search starts at a range derived from the
+    /// node's id, so a node usually gets the same one again.
     fn any_loopback(node: NodeId, note: Option<String>, inherited: &mut Sockets) -> Self {
         let first = node.as_bytes()[0] % LOOPBACKS;
         let all = (0..LOOPBACKS).map(|step| {
@@ -242,8 +240,8 @@ fn cidr(address: IpAddr, prefix: u8) -> Cidr {
     Cidr::new(address, prefix).unwrap_or_else(|| unreachable!("{prefix} bits fit"))
 }
 
-/// The cluster's own network of unique local addresses (RFC 4193): the same on all nodes, and no
-/// other network's but by a chance of one in 2^40.
+/// The cluster's network of unique local addresses (RFC 4193). It is the same on all nodes, and collides with another
+/// network with a probability of one in 2^40.
 fn ula(cluster: &[u8]) -> Ipv6Addr {
     let hash = blake3::derive_key("dunlin 2026 virtual addresses IPv6", cluster);
     let mut octets = [0; 16];
@@ -252,8 +250,8 @@ fn ula(cluster: &[u8]) -> Ipv6Addr {
     octets.into()
 }
 
-/// Reserves a range among the daemons of this host, until it is dropped: an abstract Unix socket,
-/// which goes with the process and belongs to the network namespace as the range does.
+/// Reserves a range among this host's daemons until the result is dropped. The reservation is an abstract Unix socket,
+/// which disappears with the process and, like the range, belongs to the network namespace.
 fn guard(range: Cidr, inherited: &mut Sockets) -> Option<OwnedFd> {
     if let Some(claim) = inherited.remove(&handed_name(range)) {
         return Some(claim);
@@ -265,17 +263,17 @@ fn guard(range: Cidr, inherited: &mut Sockets) -> Option<OwnedFd> {
     Some(holder)
 }
 
-/// The name by which the claim to a range is handed over.
+/// The name under which a range's reservation is handed over.
 fn handed_name(range: Cidr) -> String {
     format!("range {range}")
 }
 
-/// Removes the routes of a range whose daemon has ended.
+/// Removes the routes of a range after its daemon has exited.
 pub(crate) async fn forget_routes(range: VipRange) {
     let Ok(mut routes) = Routes::open() else {
         return;
     };
-    // Adding what is there changes nothing, and shows what is to be removed.
+    // Adding an existing route changes nothing, but records it for removal.
     if let Some(base) = range.v4() {
         let _added = routes.add_v4(base).await;
     }
@@ -285,15 +283,14 @@ pub(crate) async fn forget_routes(range: VipRange) {
     routes.remove().await;
 }
 
-/// A network in `/proc/net/route` that shares addresses with the range; the default route does not
-/// count.
+/// Finds a network in `/proc/net/route` that overlaps the range. The default route does not count.
 fn collision(range: Cidr, table: &str) -> Option<(Cidr, String)> {
     table.lines().skip(1).find_map(|line| {
         let mut fields = line.split_whitespace();
         let device = fields.next()?;
         let address = u32::from_str_radix(fields.next()?, 16).ok()?;
         let mask = u32::from_str_radix(fields.nth(5)?, 16).ok()?;
-        // Both are in the byte order of the network, read as the host's.
+        // Both values are in network byte order, printed as host-order integers.
         let address = Ipv4Addr::from(address.to_ne_bytes());
         let prefix = u32::from_be_bytes(mask.to_ne_bytes()).leading_ones();
         let other = Cidr::new(address.into(), u8::try_from(prefix).ok()?)?;
@@ -345,7 +342,7 @@ impl Routes {
         self.add(route.build()).await
     }
 
-    /// Adds a route; one that a daemon left behind that was killed is taken over.
+    /// Adds a route, or takes over one that a killed daemon left behind.
     async fn add(&mut self, route: RouteMessage) -> io::Result<()> {
         let adding = self.handle.route().add(route.clone()).replace().execute();
         adding.await.map_err(|error| match error {
@@ -377,7 +374,7 @@ mod tests {
 
     #[test]
     fn a_range_in_use_is_found() {
-        // The file is in the byte order of the host; this one is of a little-endian one.
+        // The file uses the host's byte order, and this sample is from a little-endian host.
         if cfg!(target_endian = "little") {
             let (other, device) = collision("10.93.0.0/16".parse().unwrap(), TABLE).unwrap();
             assert_eq!(
@@ -407,7 +404,7 @@ mod tests {
         let one = Vips::settle(None, owner(77), &mut none()).await.unwrap();
         let (range, mut claim) = (one.range, one.claim());
         one.release().await;
-        // Held in between.
+        // The range stays reserved between the two daemons.
         let other = Vips::settle(None, owner(77), &mut none()).await.unwrap();
         assert_ne!(other.range, range);
         let next = Vips::settle(None, owner(77), &mut claim).await.unwrap();

@@ -1,5 +1,5 @@
-// Pages are whole without this script. It keeps them up to date while they are looked at, shows times as the reader's
-// clocks do, and filters tables while somebody types.
+// Pages work without this script. It keeps visible pages up to date, shows times in the user's time zone, and filters
+// tables as the user types.
 "use strict";
 
 const main = document.getElementById("main");
@@ -16,7 +16,7 @@ function localize(root) {
   }
 }
 
-// Makes `old` like `fresh` and keeps what is the same, so that focus, selection and open parts stay.
+// Patches `old` to match `fresh`. Unchanged nodes are kept, which preserves focus, selection and open sections.
 function update(old, fresh) {
   if (old.nodeType !== fresh.nodeType || old.nodeName !== fresh.nodeName || old.id !== fresh.id) {
     old.replaceWith(fresh);
@@ -26,7 +26,7 @@ function update(old, fresh) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
   }
-  // A form that somebody fills in is theirs, and so is a log that is followed.
+  // Leave form fields and a followed log alone.
   if (old.dataset.keep !== undefined || old.matches("input, select, textarea") || old.isEqualNode(fresh)) return;
   for (const { name } of [...old.attributes]) {
     if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
@@ -43,7 +43,7 @@ function update(old, fresh) {
 let asking = false;
 let again = false;
 
-// Asks for the page once more. What changes meanwhile is in the next answer.
+// Fetches the page again. A change during the request causes one more fetch.
 async function refresh() {
   if (asking) {
     again = true;
@@ -63,7 +63,7 @@ async function refresh() {
       filter();
     }
   } catch {
-    // The node has gone, or the way to it. The stream of changes connects again by itself.
+    // The node or the network is down. The change stream reconnects by itself.
   }
   asking = false;
   if (again) {
@@ -72,7 +72,7 @@ async function refresh() {
   }
 }
 
-// Streams run only while the page is looked at.
+// Streams run only while the page is visible.
 const streams = [];
 function stream(open) {
   let source = null;
@@ -92,11 +92,11 @@ if (main?.dataset.live !== undefined) {
     changes.onerror = () => document.body.classList.add("cut");
     return changes;
   });
-  // Ages and usage change although nothing happens.
+  // Ages and resource usage change without any event.
   setInterval(() => document.hidden || refresh(), 30_000);
 }
 
-// Lines that came too late for the first view are taken from a later answer; then only new ones are added.
+// Takes the lines that missed the first page load from a later refresh. After that, only new lines are added.
 function keepLog(fresh) {
   if (!log || !fresh) return;
   if (!isWhole && fresh !== log && fresh.childElementCount) {
@@ -119,7 +119,7 @@ if (log) {
     lines.onmessage = ({ data }) => {
       const line = new DOMParser().parseFromString(data, "text/html").querySelector("li");
       localize(line);
-      // Who reads older lines stays there.
+      // Keep the scroll position if the user is reading older lines.
       const height = log.scrollHeight;
       log.prepend(line);
       if (log.scrollTop > 0) log.scrollTop += log.scrollHeight - height;
@@ -139,7 +139,7 @@ function filter() {
     const project = body.querySelector("th[scope=rowgroup]");
     const rows = [...body.rows];
     for (const row of rows) row.hidden = !row.id.includes(wanted);
-    // The project's name stands in the first row that is shown.
+    // The project's name goes in the first visible row.
     const shown = rows.filter((row) => !row.hidden);
     if (shown.length) {
       shown[0].prepend(project);

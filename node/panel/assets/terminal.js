@@ -1,5 +1,5 @@
-// A terminal: draws what a replica's shell prints, as xterm would, and sends what is typed. Both directions are frames
-// of Dunlin's API: a byte for the kind, four for the length, the content.
+// A terminal: renders the output of a replica's shell like xterm, and sends the user's input. Both directions carry
+// frames of Dunlin's API: one byte for the kind, four for the length, then the content.
 "use strict";
 
 const [INPUT, RESIZE, STARTED, OUTPUT, ERROR, EXIT, FAILED] = [2, 4, 6, 7, 8, 9, 10];
@@ -43,7 +43,7 @@ class Screen {
     this.top = 0;
     this.bottom = rows - 1;
     if (!before) return;
-    // The last rows stay, as far as the cursor is among them.
+    // Drop rows from the top only as far as needed to keep the cursor on screen.
     const drop = Math.max(0, this.y + 1 - rows);
     this.gone.push(...before.slice(0, drop));
     this.cells = Array.from({ length: rows }, (_, y) => {
@@ -76,7 +76,7 @@ class Screen {
   }
 
   put(c) {
-    // A mark belongs to the character before it.
+    // A combining mark belongs to the character before it.
     if (/^\p{M}$|\u200d|\ufe0f/u.test(c)) {
       if (this.x > 0) this.cells[this.y][this.x - 1][0] += c;
       return;
@@ -94,7 +94,7 @@ class Screen {
     row[this.x] = [c, this.style];
     if (width === 2) row[this.x + 1] = ["", this.style];
     this.x += width;
-    // The next character wraps, and not this one: programs write into the last column.
+    // Wrap only at the next character, because programs write into the last column.
     if (this.x >= this.columns) {
       this.x = this.columns - 1;
       this.pending = true;
@@ -112,7 +112,7 @@ class Screen {
     else this.move(this.y + 1, this.x);
   }
 
-  // Moves the region up, or down for a negative number, from `top` on.
+  // Scrolls the region from `top` on: up, or down for a negative count.
   scroll(count, top = this.top) {
     for (let n = Math.min(Math.abs(count), this.rows); n > 0; n--) {
       if (count > 0) {
@@ -139,7 +139,7 @@ class Screen {
     else if (c === "c") this.reset();
   }
 
-  // Titles, links and the like are of no use here.
+  // Skips string sequences, such as window titles and links.
   text(c) {
     if (c === "\x07" || c === "\x9c") this.state = this.ground;
     else if (c === "\x1b") this.state = () => (this.state = this.ground);
@@ -222,7 +222,7 @@ class Screen {
     else if (mode === 25) this.shows = on;
     else if (mode === 2004) this.pastes = on;
     else if ([47, 1047, 1049].includes(mode) && on !== Boolean(this.other)) {
-      // Programs that fill the screen get one of their own.
+      // Full-screen programs get the alternate screen.
       if (on) {
         this.save();
         this.other = this.cells;
@@ -256,7 +256,7 @@ class Screen {
       else if (n === 39) delete now.ink;
       else if (n === 49) delete now.paper;
       else if (n === 38 || n === 48) {
-        // Of 256 and more colours, the nearest of sixteen.
+        // Map 256-colour and true-colour values to the nearest of the sixteen basic colours.
         const [kind, a, b, c] = numbers.slice(at + 1);
         now[n === 38 ? "ink" : "paper"] = kind === 5 ? nearest(a) : mixed(a, b, c);
         at += kind === 5 ? 2 : 4;
@@ -362,7 +362,7 @@ field.addEventListener("keydown", (event) => {
   let text = KEYS[event.key];
   if (ARROWS[event.key]) text = (screen.keys ? "\x1bO" : "\x1b[") + ARROWS[event.key];
   if (event.ctrlKey && !event.shiftKey && /^[a-z@[\\\]^_ ]$/i.test(event.key)) {
-    // What is selected can be copied.
+    // Let the browser copy selected text.
     if (event.key === "c" && String(getSelection())) return;
     if (event.key === "v") return;
     text = String.fromCharCode(event.key.toUpperCase().charCodeAt(0) & 31);
@@ -404,7 +404,7 @@ function type(text) {
   send();
 }
 
-// One request at a time keeps what is typed in order; what is typed meanwhile goes with the next one.
+// One request at a time keeps the input in order. Input typed in the meantime goes with the next request.
 async function send() {
   if (sending || !shell || !waiting.length) return;
   sending = true;

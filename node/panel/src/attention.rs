@@ -1,4 +1,5 @@
-//! What needs attention, worst first: each with its reason, the best action, and the command that does the same.
+//! The list of problems that need attention, worst first. Each has a reason, a suggested action and the equivalent CLI
+//! command.
 
 use dunlin_api::{Node, NodeState, OpenAlert, Replica, Volume};
 use maud::{Markup, html};
@@ -9,10 +10,10 @@ use crate::parts::{command, node_link, node_path, path, service_link, status};
 use crate::state::State;
 use crate::words::{self, sentence};
 
-/// More are a list of their own, which the tables below are.
+/// Maximum number of items shown. The tables below list the rest.
 const MOST: usize = 8;
 
-/// Rules of alerts about services and nodes, which are found here by themselves.
+/// Prefixes of the node and service alerts. This module detects those problems itself.
 const KNOWN_HERE: [&str; 3] = ["node-", "service-", "crash-"];
 
 pub(crate) struct Item {
@@ -23,11 +24,11 @@ pub(crate) struct Item {
     command: String,
 }
 
-/// All there is, worst first.
+/// Collects all problems, worst first.
 pub(crate) fn find(of: &Overview, glances: &[Glance<'_>], frame: &Frame) -> Vec<Item> {
     let services = glances.iter().filter(|glance| glance.state.is_trouble());
     let nodes = of.nodes.iter().filter_map(|node| lost(node, of, frame.at));
-    // A node that is silent for a moment is about to answer again, or to be lost.
+    // A suspect node will soon either answer again or be marked down.
     let is_settled = |volume: &&Volume| {
         let mut silent = of.nodes.iter().filter(|n| n.state == NodeState::Suspect);
         let data = volume.copies.iter().find(|copy| copy.counts);
@@ -104,7 +105,7 @@ fn service(glance: &Glance<'_>) -> Item {
     }
 }
 
-/// How a replica ended, in its own last words.
+/// Describes a replica's last exit and quotes its last log line.
 pub(crate) fn last_words(replica: &Replica) -> String {
     let Some(exit) = &replica.last_exit else {
         return replica
@@ -188,7 +189,7 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
     }
 }
 
-/// A volume whose data is where no node can reach it.
+/// Reports a volume that has its data on an unreachable node.
 fn stranded(volume: &Volume, frame: &Frame) -> Option<Item> {
     let counts = volume.copies.iter().find(|copy| copy.counts)?;
     if counts.reachable || volume.used_by.is_empty() {
@@ -227,7 +228,7 @@ fn stranded(volume: &Volume, frame: &Frame) -> Option<Item> {
     })
 }
 
-/// The button that goes on with the newest copy of a volume.
+/// The button that promotes a reachable standby copy of a volume.
 pub(crate) fn promote(volume: &Volume, frame: &Frame) -> Option<Markup> {
     let standby = volume.standbys.iter().find(|standby| standby.reachable)?;
     let may_write = frame.person.may_write_in(volume.volume.namespace());
@@ -253,7 +254,7 @@ fn alerted(alert: &OpenAlert) -> Item {
     }
 }
 
-/// Kept short where a page has no room for a whole item.
+/// A one-line status, for pages without room for a whole item.
 pub(crate) fn line(glance: &Glance<'_>) -> Markup {
     status(glance.state, &glance.text)
 }

@@ -1,4 +1,4 @@
-//! A Compose file, and what a deploy of it would do.
+//! The deploy screen: a Compose file editor and the deploy plan.
 
 use dunlin_api::routes::escape;
 use dunlin_api::{
@@ -11,10 +11,10 @@ use crate::parts::{command, empty, failure, service_link, status};
 use crate::state::State;
 use crate::{spec, words};
 
-/// Lines of the text field.
+/// Height of the text area, in lines.
 const ROWS: usize = 32;
 
-/// What a new file begins with.
+/// Initial content of a new file.
 const EXAMPLE: &str =
     "name: hello\n\nservices:\n  web:\n    image: nginx:1\n    deploy: {replicas: 2}\n";
 
@@ -31,7 +31,7 @@ impl Application {
         Self { namespace, project }
     }
 
-    /// Where its Compose file is opened.
+    /// The URL path that opens one of the project's Compose files.
     pub(crate) fn path(&self, file: usize) -> String {
         let (namespace, project) = (escape(&self.namespace), escape(&self.project));
         let file = if file == 0 {
@@ -43,16 +43,16 @@ impl Application {
     }
 }
 
-/// An application whose files are looked at.
+/// The application that is open in the editor.
 #[derive(Debug, Clone)]
 pub struct Opened {
     pub application: Application,
-    /// Names of its Compose files, and which of them is shown.
+    /// Names of its Compose files.
     pub files: Vec<String>,
     pub chosen: usize,
-    /// Files that these name.
+    /// Other files that the Compose files refer to.
     pub others: Vec<String>,
-    /// Identifies what they contain.
+    /// Identifies the content of the files.
     pub basis: String,
     /// When they were deployed, in milliseconds since the Unix epoch.
     pub at: u64,
@@ -62,9 +62,9 @@ pub struct Opened {
 /// Why there is no file to show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unopened {
-    /// Nobody has deployed it since the cluster keeps files.
+    /// The application has not been deployed since the cluster began to store project files.
     Unknown,
-    /// This node cannot read it.
+    /// This node cannot decrypt the file.
     Sealed,
     TooLarge,
 }
@@ -83,20 +83,20 @@ impl Unopened {
     }
 }
 
-/// What the screen shows.
+/// Data for the deploy screen.
 #[derive(Debug, Default)]
 pub struct Deploy {
     /// The Compose file, as it was typed.
     pub compose: String,
-    /// Answers to questions that the file leaves open, as a query.
+    /// Answers to the questions that the file leaves open, as a query string.
     pub answers: String,
-    /// What a deploy would do, or has done.
+    /// The plan, or the result of the deploy.
     pub answer: Option<Result<DeployedProject, ErrorBody>>,
     /// Whether it was deployed.
     pub is_done: bool,
-    /// The application that the file is of; none for a new one.
+    /// The application that the file belongs to; `None` for a new application.
     pub opened: Option<Opened>,
-    /// Those that can be opened.
+    /// The applications that can be opened.
     pub applications: Vec<Application>,
 }
 
@@ -126,7 +126,7 @@ impl Deploy {
                     @if let Some(lack) = self.opened.as_ref().and_then(|opened| opened.lack) {
                         div.empty { p { (lack.text()) " Paste it here, or deploy it from its folder." } (command("dunlin deploy")) }
                     }
-                    // The first line break after the tag belongs to the tag.
+                    // HTML drops the first line break after the opening tag.
                     textarea #compose name="compose" rows=(ROWS) spellcheck="false" autocapitalize="off" autocomplete="off" required { "\n" (compose) }
                     div.row.gap { button name="do" value="plan" { "Plan" } " " (command("dunlin plan compose.yaml")) }
                     @if let Some(opened) = self.opened.as_ref().filter(|opened| !opened.others.is_empty()) {
@@ -146,7 +146,7 @@ impl Deploy {
         frame.page(Some(Screen::Deploy), &title, false, content)
     }
 
-    /// The applications that are there already.
+    /// Links to the existing applications.
     fn choose(&self) -> Markup {
         html! {
             @if !self.applications.is_empty() {
@@ -186,7 +186,7 @@ impl Deploy {
         }
     }
 
-    /// What is wrong with the file, or the question that it leaves open, with its answers.
+    /// Renders an error in the file, or an open question with a button for each answer.
     fn fault(&self, error: &ErrorBody) -> Markup {
         html! {
             (failure(error))
@@ -220,7 +220,7 @@ impl Deploy {
 }
 
 impl Opened {
-    /// What says which file is sent back.
+    /// Hidden form fields that identify the submitted file.
     fn fields(&self) -> Markup {
         let Application { namespace, project } = &self.application;
         html! {

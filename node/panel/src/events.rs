@@ -1,4 +1,4 @@
-//! What happened, what is wrong, and who is notified.
+//! The events screen: events, alerts and alert receivers.
 
 use dunlin_api::{AlertList, AlertReceiver, EventRecord, OpenAlert};
 use maud::{Markup, html};
@@ -8,19 +8,18 @@ use crate::parts::{command, empty, status};
 use crate::state::State;
 use crate::words::{self, ago, sentence};
 
-/// Events on one page.
+/// Maximum number of events on a page.
 const MOST: usize = 200;
 
-/// Which events a person wants to see.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EventFilter {
-    /// A part of the text.
+    /// A substring to search for.
     pub find: String,
-    /// Only those that an operator should look at.
+    /// Whether to show only warnings.
     pub warnings: bool,
 }
 
-/// What the screen shows.
+/// Data for the events screen.
 #[derive(Debug, Default)]
 pub struct Events {
     /// Oldest first.

@@ -1,4 +1,4 @@
-//! What is around every page.
+//! The layout shared by all pages.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::{parts, words};
 
-/// The screens that the navigation leads to.
+/// The screens in the navigation bar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Screen {
     Overview,
@@ -28,7 +28,7 @@ impl Screen {
     ];
 }
 
-/// Where a person may change services.
+/// The namespaces in which a user may change services.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Writes {
     Nowhere,
@@ -36,13 +36,13 @@ pub enum Writes {
     Everywhere,
 }
 
-/// The reader of a page.
+/// The user who views a page.
 #[derive(Debug, Clone)]
 pub struct Person {
-    /// As the cluster's history names them.
+    /// The user's name, as recorded in the cluster's history.
     pub name: String,
     pub writes: Writes,
-    /// Whether there is a login to end.
+    /// Whether the user has a session to log out of.
     pub can_leave: bool,
 }
 
@@ -55,30 +55,30 @@ impl Person {
         }
     }
 
-    /// Whether they may change what concerns all namespaces, such as nodes.
+    /// Whether the user may change cluster-wide resources, such as nodes.
     pub fn may_manage(&self) -> bool {
         self.writes == Writes::Everywhere
     }
 }
 
-/// What every page says beside its content.
+/// Data that every page needs besides its content.
 #[derive(Debug, Clone)]
 pub struct Frame {
-    /// What the reader calls the cluster.
+    /// The cluster's display name.
     pub cluster: String,
-    /// The node that makes the page.
+    /// The node that renders the page.
     pub node: String,
-    /// When, in milliseconds since the Unix epoch.
+    /// Render time, in milliseconds since the Unix epoch.
     pub at: u64,
     pub person: Person,
-    /// Goes with each action; pages of other sites cannot know it.
+    /// The CSRF token, sent with each action.
     pub token: String,
-    /// Changes with the files that pages load, so that browsers may keep them.
+    /// Version of the static assets. It changes with their content, so browsers can cache them.
     pub edition: String,
 }
 
 impl Frame {
-    /// A page. One that is `live` follows the cluster while it is looked at.
+    /// Renders a page. A `live` page updates itself while it is visible.
     pub(crate) fn page(
         &self,
         screen: Option<Screen>,
@@ -115,12 +115,12 @@ impl Frame {
         document(&self.edition, &format!("{title} – Dunlin"), body)
     }
 
-    /// The hidden field of every form that changes something.
+    /// The hidden CSRF field for every form that changes state.
     pub(crate) fn token(&self) -> Markup {
         html! { input type="hidden" name="token" value=(self.token); }
     }
 
-    /// The two ends of a page that grows while something is done. What is between them are list items.
+    /// The HTML before and after the body of a streamed progress page. The caller streams list items in between.
     pub fn progress(&self, title: &str, back: &str) -> (String, String) {
         const NOTES: &str = "<!-- notes -->";
         let content = html! {
@@ -134,7 +134,7 @@ impl Frame {
         (before.to_owned(), after.to_owned())
     }
 
-    /// A page that says why there is nothing else.
+    /// An error page.
     pub fn failure(&self, error: &ErrorBody) -> Markup {
         let content = html! {
             h1 { "This did not work" }
@@ -145,7 +145,7 @@ impl Frame {
     }
 }
 
-/// A page without navigation, for people who are not logged in.
+/// An error page without navigation, for users who are not logged in.
 pub fn trouble(edition: &str, title: &str, error: &ErrorBody) -> Markup {
     let body = html! {
         main.login #main {

@@ -1,8 +1,8 @@
-//! The panel's pages: functions from answers of the API to HTML.
+//! The panel's pages: functions from API responses to HTML.
 //!
-//! Nothing is asked or changed here, so a page is the same wherever it is made. [`Frame`] is around every page, and each
-//! screen is a module with a type that lists what it shows. What people and programs have written reaches the pages
-//! through [`maud`], which escapes it, and control characters are taken out of it ([`words::plain`]).
+//! This crate makes no requests and changes no state, so a page renders the same everywhere. [`Frame`] wraps every
+//! page, and each screen is a module with a type that holds its data. Text from users and programs is escaped by
+//! [`maud`], and [`words::plain`] removes its control characters.
 
 mod attention;
 mod deploy;
@@ -35,7 +35,7 @@ pub use service::{Past, Service};
 pub use updates::{Found, Updates};
 pub use volumes::Volumes;
 
-/// A file that pages load: its name, media type and content.
+/// A static file: its name, media type and content.
 #[derive(Debug, Clone, Copy)]
 pub struct Asset {
     pub name: &'static str,
@@ -43,7 +43,7 @@ pub struct Asset {
     pub content: &'static str,
 }
 
-/// All that pages load. They name none of other places.
+/// All static files that pages load. None of them refers to another origin.
 pub const ASSETS: [Asset; 4] = [
     Asset {
         name: "panel.css",

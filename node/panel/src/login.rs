@@ -1,4 +1,4 @@
-//! The way in, where the panel is published.
+//! The login page of a published panel.
 
 use maud::{DOCTYPE, Markup, html};
 
@@ -6,7 +6,7 @@ use crate::frame::{brand, document};
 use crate::parts::{command, status};
 use crate::state::State;
 
-/// Leads on from this very site.
+/// A page that redirects to `path`, so that the browser treats the navigation as same-site.
 pub fn onward(path: &str) -> Markup {
     html! {
         (DOCTYPE)
@@ -17,17 +17,17 @@ pub fn onward(path: &str) -> Markup {
     }
 }
 
-/// What the screen shows.
+/// Data for the login screen.
 #[derive(Debug, Default)]
 pub struct Login {
-    /// Changes with the files that pages load.
+    /// Version of the static assets.
     pub edition: String,
     /// The name under which the panel is published.
     pub cluster: String,
     pub node: String,
-    /// Why the last attempt has failed.
+    /// Why the last attempt failed.
     pub failure: Option<String>,
-    /// Who else can say who somebody is, such as `example.org`.
+    /// The OpenID provider, such as `example.org`.
     pub provider: Option<String>,
 }
 

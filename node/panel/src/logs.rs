@@ -1,4 +1,4 @@
-//! Lines of logs. Whatever programs write is text.
+//! Renders log lines. Program output is always treated as plain text.
 
 use dunlin_api::{ErrorBody, LogRecord, LogStream};
 use dunlin_model::Slot;
@@ -6,7 +6,6 @@ use maud::{Markup, html};
 
 use crate::words;
 
-/// Which lines a person wants to see.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogFilter {
     /// A regular expression.
@@ -37,7 +36,6 @@ impl LogFilter {
     }
 }
 
-/// One line of the list.
 pub fn log_line(record: &LogRecord) -> Markup {
     match record {
         LogRecord::Line {
@@ -66,12 +64,12 @@ pub fn log_line(record: &LogRecord) -> Markup {
     }
 }
 
-/// A line that no program has written.
+/// A line from Dunlin itself, not from a replica.
 pub fn note(text: &str) -> Markup {
     html! { li { span {} " " span {} " " span { (words::sentence(text)) } } }
 }
 
-/// The last line of what was done.
+/// The final line of a progress page: success or the error.
 pub fn outcome(done: Result<(), &ErrorBody>) -> Markup {
     match done {
         Ok(()) => note("Done"),
@@ -81,7 +79,7 @@ pub fn outcome(done: Result<(), &ErrorBody>) -> Markup {
     }
 }
 
-/// The replica's number, or the node where each has its own.
+/// The replica's number, or its node's name for a global service.
 fn slot_name(slot: Slot, node: &str) -> String {
     match slot {
         Slot::Replica(index) => format!(".{index}"),

@@ -1,4 +1,4 @@
-//! All nodes: how they are, what they use, and what runs where.
+//! The nodes screen: state, resource usage and replica placement.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +11,20 @@ use crate::parts::{command, empty, gauge, node_link, node_path, pips, service_li
 use crate::state::{State, of_node, of_replica};
 use crate::words::{self, percent};
 
-/// Columns and rows of the map; more cannot be read.
+/// Maximum columns and rows of the placement map. A larger map is unreadable.
 const MAP_NODES: usize = 8;
 const MAP_SERVICES: usize = 60;
 
-/// Rows of what one node runs.
+/// Maximum rows in a node's replica table.
 const MOST_REPLICAS: usize = 200;
 
-/// What the screen shows.
+/// Data for the nodes screen.
 #[derive(Debug, Default)]
 pub struct Nodes {
     pub nodes: Vec<Node>,
     pub replicas: Vec<Replica>,
     pub vacant: Vec<SlotId>,
-    /// The name of the node that is looked at more closely.
+    /// The name of the node that is shown in detail.
     pub chosen: Option<String>,
 }
 
@@ -171,7 +171,7 @@ impl Nodes {
             .filter(move |replica| replica.node == node && !replica.superseded)
     }
 
-    /// One node more closely.
+    /// The detail view of one node.
     fn one(&self, node: &Node, frame: &Frame) -> Markup {
         let name = words::plain(&node.name);
         let is_lost = node.state == NodeState::Down;
@@ -212,7 +212,7 @@ impl Nodes {
         }
     }
 
-    /// What a replica does now, or what does its work.
+    /// A table row with a replica's state or, if it is superseded, the state of its replacement.
     fn now(&self, replica: &Replica) -> Markup {
         let is_same = |other: &&Replica| {
             (&other.service, other.slot) == (&replica.service, replica.slot) && !other.superseded

@@ -1,4 +1,4 @@
-//! The first screen: is all up, what needs attention, what do nodes and services use.
+//! The overview screen: overall health, problems, and resource usage of nodes and services.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ use crate::state::{State, of_node, of_replica, of_service};
 use crate::used::{Load, Used};
 use crate::{attention, words};
 
-/// Above so many nodes, each gets one line.
+/// With more nodes than this, each gets only one line.
 const WIDE_NODES: usize = 8;
 
-/// Above so many services, the table has no curves: nobody compares hundreds.
+/// With more services than this, the table omits sparklines: hundreds are too many to compare.
 const MOST_CURVES: usize = 100;
 
-/// What the screen shows.
+/// Data for the overview screen.
 #[derive(Debug, Default)]
 pub struct Overview {
     pub nodes: Vec<Node>,
@@ -30,15 +30,15 @@ pub struct Overview {
     pub replicas: ReplicaList,
     pub volumes: Vec<Volume>,
     pub alerts: Vec<OpenAlert>,
-    /// What was used in the last minutes, as far as nodes have said in time.
+    /// Resource usage in the last minutes, from the nodes that answered in time.
     pub used: Vec<StatsRecord>,
-    /// Services whose tags have newer images, if that is known.
+    /// Number of services with a newer image for their tag, if known.
     pub newer: Option<usize>,
-    /// Only services with this in their names.
+    /// Shows only services with this substring in their name.
     pub filter: String,
 }
 
-/// A service with all that says how it is.
+/// A service with all the data that determines its status.
 pub(crate) struct Glance<'a> {
     pub(crate) service: &'a ServiceSummary,
     pub(crate) progress: Option<&'a ServiceProgress>,
@@ -48,7 +48,7 @@ pub(crate) struct Glance<'a> {
 }
 
 impl Glance<'_> {
-    /// What stands in the way of what is wanted.
+    /// Why the service is not in its desired state.
     pub(crate) fn reason(&self) -> Option<&str> {
         let progress = self.progress?;
         let port = || progress.notes.first();
@@ -230,7 +230,7 @@ fn is_down(glance: &Glance<'_>) -> bool {
     glance.state == State::Fail && glance.service.ready == 0
 }
 
-/// The answer to the question why people open the page.
+/// The page's headline: whether all services are up.
 fn title(glances: &[Glance<'_>]) -> String {
     let all = words::count(glances.len(), "service");
     let down = glances.iter().filter(|glance| is_down(glance)).count();
@@ -269,7 +269,7 @@ fn rows(project: &str, services: &[&Glance<'_>], used: &Used<'_>, with_curves: b
     }
 }
 
-/// Of the replicas that it has now: what they had on other nodes is gone.
+/// Memory used by the service's current replicas. Superseded replicas do not count.
 fn memory(glance: &Glance<'_>, used: &Used<'_>) -> Option<u64> {
     let living = glance.replicas.iter().filter(|replica| !replica.superseded);
     let loads: Vec<u64> = living

@@ -1,4 +1,4 @@
-//! Parts of pages that several screens have.
+//! Page components shared by several screens.
 
 use dunlin_api::{AutoscaleStatus, ErrorBody};
 use dunlin_model::ServiceKey;
@@ -7,20 +7,20 @@ use maud::{Markup, html};
 use crate::state::State;
 use crate::words;
 
-/// Above so many, shapes in a row say less than their number.
+/// Above this count, a number is easier to read than a row of status icons.
 const MAX_PIPS: usize = 12;
 
-/// A status: a shape and words.
+/// A status icon with its text.
 pub(crate) fn status(state: State, text: impl AsRef<str>) -> Markup {
     html! { span class={ "s " (state.class()) } { (words::plain(text.as_ref())) } }
 }
 
-/// A command that does the same. One click selects it.
+/// The equivalent CLI command. One click selects it.
 pub(crate) fn command(text: impl AsRef<str>) -> Markup {
     html! { code.cmd { (text.as_ref()) } }
 }
 
-/// A shape for each state, and their number in words.
+/// An icon for each state, followed by `text`.
 pub(crate) fn pips(states: &[State], text: impl AsRef<str>) -> Markup {
     html! {
         @if !states.is_empty() && states.len() <= MAX_PIPS {
@@ -30,7 +30,7 @@ pub(crate) fn pips(states: &[State], text: impl AsRef<str>) -> Markup {
     }
 }
 
-/// The path of a service's screen. Its names are DNS labels.
+/// The path of a service's screen. The names are DNS labels, so they need no escaping.
 pub(crate) fn path(service: &ServiceKey) -> String {
     format!("/services/{}/{}", service.namespace(), service.name())
 }
@@ -47,7 +47,7 @@ pub(crate) fn node_path(name: &str) -> String {
     format!("/nodes?node={}#one", dunlin_api::routes::escape(name))
 }
 
-/// A bar of what is in use, from 0 to 100, with a tick for what services reserve.
+/// A usage bar from 0 to 100, with a tick at the amount that services reserve.
 pub(crate) fn gauge(used: u64, reserved: Option<u64>) -> Markup {
     html! {
         svg.gauge.high[used >= 85] viewBox="0 0 100 5" preserveAspectRatio="none" aria-hidden="true" {
@@ -57,7 +57,7 @@ pub(crate) fn gauge(used: u64, reserved: Option<u64>) -> Markup {
     }
 }
 
-/// Why something could not be shown or done, and what helps.
+/// Renders an error with its hint.
 pub(crate) fn failure(error: &ErrorBody) -> Markup {
     html! {
         div.empty role="alert" {
@@ -74,7 +74,7 @@ pub(crate) fn failure(error: &ErrorBody) -> Markup {
     }
 }
 
-/// What is missing, and the command that brings it.
+/// A placeholder for an empty list, with the command that adds an entry.
 pub(crate) fn empty(text: &str, hint: &str) -> Markup {
     html! { div.empty { p { (text) } @if !hint.is_empty() { (command(hint)) } } }
 }

@@ -1,4 +1,4 @@
-//! One service: its replicas, why some are missing, its logs, its history, and what can be done with it.
+//! The screen of one service: its replicas, why some are missing, its logs, its history and its actions.
 
 use dunlin_api::{
     Explanation, HistoryEntry, HttpProxyRoute, LogRecord, Replica, RevisionEntry, ServiceDetail,
@@ -16,13 +16,13 @@ use crate::state::{State, of_replica};
 use crate::used::Used;
 use crate::{spec, words};
 
-/// Rows of the table of replicas.
+/// Maximum rows in the replica table.
 const MOST_REPLICAS: usize = 100;
 
-/// Entries of the history.
+/// Maximum history entries shown.
 const MOST_CHANGES: usize = 15;
 
-/// What a service was.
+/// A service's history.
 #[derive(Debug, Default)]
 pub struct Past {
     /// Newest first.
@@ -31,14 +31,14 @@ pub struct Past {
     pub revisions: Vec<RevisionEntry>,
 }
 
-/// What the screen shows.
+/// Data for the service screen.
 #[derive(Debug)]
 pub struct Service {
     pub detail: ServiceDetail,
     pub explanation: Option<Explanation>,
     pub progress: Option<ServiceProgress>,
     pub past: Past,
-    /// Where it answers by name.
+    /// The service's HTTP proxy routes.
     pub routes: Vec<HttpProxyRoute>,
     /// Oldest first.
     pub logs: Vec<LogRecord>,
@@ -113,7 +113,7 @@ impl Service {
         (state, count + &because)
     }
 
-    /// Replicas that count: those that others have replaced do not.
+    /// The replicas that are not superseded.
     fn living(&self) -> impl Iterator<Item = &Replica> {
         self.detail
             .replicas
@@ -266,7 +266,7 @@ impl Service {
         }
     }
 
-    /// The specification that a change has made, and the one before it.
+    /// The revision before a change, and the revision that the change created.
     fn difference(&self, change: &HistoryEntry) -> Option<(&RevisionEntry, &RevisionEntry)> {
         let made = change.revision.as_ref()?;
         let mut older = self.past.revisions.iter();
@@ -361,7 +361,7 @@ impl Service {
         }
     }
 
-    /// Needs the script: the link leads to a page that says so without it.
+    /// The form that opens a shell. The shell needs JavaScript; without it, the target page says so.
     fn shell(&self) -> Markup {
         let key = &self.detail.service;
         let running: Vec<&Replica> = self
@@ -429,7 +429,7 @@ fn verdicts(explanation: &Explanation) -> Markup {
     }
 }
 
-/// Whether two entries are of one change: a deploy changes several aspects.
+/// Whether two entries belong to the same change. One deploy can change several aspects.
 fn is_together(one: &HistoryEntry, other: &HistoryEntry) -> bool {
     (one.at, &one.author, one.lost) == (other.at, &other.author, other.lost)
 }
@@ -455,7 +455,7 @@ fn headline(changes: &[HistoryEntry]) -> Markup {
     }
 }
 
-/// A replica's name: `web.0`, and for one on every node `web`.
+/// A replica's name: `web.0`, or `web` for a global service.
 fn name(service: &str, slot: Slot) -> String {
     match slot {
         Slot::Replica(index) => format!("{service}.{index}"),
@@ -463,7 +463,7 @@ fn name(service: &str, slot: Slot) -> String {
     }
 }
 
-/// How the API is asked for a replica.
+/// The value of the API's slot parameter for a replica.
 fn slot_value(replica: &Replica) -> String {
     match replica.slot {
         Slot::Replica(index) => index.to_string(),

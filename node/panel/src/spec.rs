@@ -1,4 +1,4 @@
-//! Specifications: what differs between two of them, and their main facts.
+//! Renders service specifications: diffs and summaries.
 
 use dunlin_api::differences;
 use dunlin_model::{ImageRef, ServiceSpec};
@@ -7,10 +7,10 @@ use serde_json::Value;
 
 use crate::words;
 
-/// Lines of one change; a new service has some hundred fields.
+/// Maximum lines in one diff. A new service has about a hundred fields.
 const MOST: usize = 40;
 
-/// What a change adds and removes. Nothing when no person can see a difference.
+/// The lines that a change adds and removes. Empty if no user-visible field differs.
 pub(crate) fn diff(before: &ServiceSpec, after: &ServiceSpec, scale: Option<(u32, u32)>) -> Markup {
     let changes = differences(before, after).unwrap_or_default();
     let changes: Vec<_> = changes
@@ -35,7 +35,7 @@ pub(crate) fn diff(before: &ServiceSpec, after: &ServiceSpec, scale: Option<(u32
     }
 }
 
-/// A value as Compose files have it: a text without quotes.
+/// Formats a value as in a Compose file: strings have no quotes.
 fn shown(value: &Value) -> String {
     match value {
         Value::String(text) => words::plain(text).into_owned(),
@@ -43,7 +43,7 @@ fn shown(value: &Value) -> String {
     }
 }
 
-/// What a service runs: its image, or the command line of a host process.
+/// A service's image, or the command line of a host process.
 pub(crate) fn workload(spec: &ServiceSpec) -> String {
     match spec.image.is_empty() {
         true => spec.command.join(" "),
@@ -51,7 +51,7 @@ pub(crate) fn workload(spec: &ServiceSpec) -> String {
     }
 }
 
-/// What one replica reserves: `0.5 CPU, 1 GiB`.
+/// The resources that one replica reserves: `0.5 CPU, 1 GiB`.
 pub(crate) fn reserves(spec: &ServiceSpec) -> Option<String> {
     let (cpu, memory) = (spec.reservation.cpu_millis, spec.reservation.memory);
     let cpu = (cpu > 0).then(|| format!("{} CPU", words::cores(cpu)));
@@ -60,7 +60,7 @@ pub(crate) fn reserves(spec: &ServiceSpec) -> Option<String> {
     (!both.is_empty()).then(|| both.join(", "))
 }
 
-/// The beginning of a hash: enough to distinguish revisions.
+/// A prefix of the hash, long enough to distinguish revisions.
 pub(crate) fn short(revision: &str) -> &str {
     revision.get(..8).unwrap_or(revision)
 }

@@ -1,4 +1,4 @@
-//! States as the panel shows them: each has a shape and a colour.
+//! Display states. Each has an icon and a colour.
 
 use dunlin_api::{Node, NodeState, Replica, ServiceProgress, ServiceSummary};
 use dunlin_model::{Availability, Health, Phase};
@@ -37,7 +37,7 @@ impl State {
     }
 }
 
-/// What a replica does, as its node last said.
+/// A replica's state, as its node last reported it.
 pub(crate) fn of_replica(replica: &Replica) -> (State, String) {
     let node = words::plain(&replica.node_name);
     match replica.node_state {
@@ -65,7 +65,7 @@ pub(crate) fn of_replica(replica: &Replica) -> (State, String) {
     (state, text.to_owned())
 }
 
-/// A service's state in a word. `replicas` are its own.
+/// A service's state with a short label. `replicas` are the service's replicas.
 pub(crate) fn of_service(
     service: &ServiceSummary,
     progress: Option<&ServiceProgress>,

@@ -1,4 +1,4 @@
-//! What people and programs write stays text.
+//! Tests that text from users and programs is escaped.
 
 use dunlin_api::{LogRecord, LogStream, NodeState, ReplicaList};
 use dunlin_model::{ExitReport, NodeId, Phase, Slot};

@@ -1,4 +1,4 @@
-//! Newer images, and updates that are under way.
+//! The updates screen: newer images and rollouts in progress.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::parts::{command, empty, path, service_link};
 use crate::state::State;
 use crate::words::{self, sentence};
 
-/// What registries have said of the tags that services use.
+/// The results of the registry lookups for the tags that services use.
 #[derive(Debug, Clone, Default)]
 pub struct Found {
-    /// When, in milliseconds since the Unix epoch.
+    /// Time of the lookup, in milliseconds since the Unix epoch.
     pub at: u64,
-    /// By namespace, whose logins were used, and image.
+    /// Keyed by namespace and image. The namespace determines which registry credentials were used.
     pub images: BTreeMap<(String, String), ImageContent>,
 }
 
@@ -28,7 +28,7 @@ impl Found {
         self.images.get(&key)
     }
 
-    /// Whether the service's tag has another image than it runs.
+    /// Whether the service's tag points to a different image than the service runs.
     pub fn is_newer(&self, service: &ServiceSummary) -> bool {
         let newest = self.of(service).and_then(|found| found.digest.as_ref());
         newest
@@ -42,12 +42,12 @@ impl Found {
     }
 }
 
-/// What the screen shows.
+/// Data for the updates screen.
 #[derive(Debug, Default)]
 pub struct Updates {
     pub services: Vec<ServiceSummary>,
     pub progress: Vec<ServiceProgress>,
-    /// Nothing when no registry was asked yet.
+    /// `None` until the registries have been queried.
     pub found: Option<Found>,
 }
 

@@ -1,4 +1,4 @@
-//! What replicas and hosts have used in the last day, as nodes have recorded it.
+//! Resource usage of replicas and hosts in the last day, as recorded by the nodes.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,20 @@ use maud::{Markup, html};
 
 use crate::words;
 
-/// The height of a curve, and what it leaves free above itself.
+/// The height of a sparkline, and its top margin.
 const HEIGHT: u64 = 20;
 const TOP: u64 = 2;
 const WIDTH: usize = 96;
 
-/// Thousandths of a core that fill a curve at the least: an idle service shows a calm line.
+/// Minimum full scale of a sparkline, in millicores, so that an idle service shows a flat line.
 const LEAST: u64 = 50;
 
-/// What something has used.
+/// Resource usage of a replica, service or host.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Load {
-    /// Thousandths of a core in equal parts of the time, the first one first.
+    /// Millicores in equal time intervals, oldest first.
     trend: Vec<u64>,
-    /// Thousandths of a core, on average.
+    /// Average millicores.
     cpu: u64,
     memory: u64,
 }
@@ -38,7 +38,7 @@ impl Load {
         self.memory += memory;
     }
 
-    /// Cores at the end, and how they came to be.
+    /// The latest CPU usage in cores, optionally with a sparkline.
     pub(crate) fn cpu(&self, with_curve: bool) -> Markup {
         let now = self.trend.last().copied().unwrap_or(self.cpu);
         let most = self
@@ -58,7 +58,7 @@ impl Load {
         self.memory
     }
 
-    /// The processor time of a host with so many thousandths of a core.
+    /// A CPU sparkline for a host with `whole` millicores.
     pub(crate) fn curve(&self, whole: u64) -> Markup {
         curve(&self.trend, whole.max(LEAST))
     }
@@ -79,7 +79,7 @@ fn curve(trend: &[u64], most: u64) -> Markup {
     }
 }
 
-/// What there is to say about all of them.
+/// Resource usage of all replicas and hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Used<'a> {
     services: BTreeMap<&'a ServiceKey, Load>,

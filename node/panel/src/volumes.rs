@@ -1,4 +1,4 @@
-//! Volumes: where their data is, and whether it can be restored.
+//! The volumes screen: the location of each volume's data, and its backups.
 
 use dunlin_api::{Backup, BackupTarget, Volume, VolumeCopy};
 use dunlin_model::VolumeId;
@@ -12,21 +12,21 @@ use crate::words::{self, ago};
 
 const DAY: u64 = 24 * 3_600_000;
 
-/// Nights in a row of shapes.
+/// Number of days in the row of backup icons.
 const NIGHTS: u64 = 14;
 
-/// A backup that is older wants a look.
+/// A backup older than this needs attention.
 const OLD: u64 = 2 * DAY;
 
-/// Backups to choose from.
+/// Maximum number of backups offered for a restore.
 const MOST_BACKUPS: usize = 200;
 
-/// What the screen shows.
+/// Data for the volumes screen.
 #[derive(Debug, Default)]
 pub struct Volumes {
     pub volumes: Vec<Volume>,
     pub targets: Vec<BackupTarget>,
-    /// Oldest first, as far as targets have answered in time.
+    /// Backups from the targets that answered in time, oldest first.
     pub backups: Vec<Backup>,
     /// Why backups are missing.
     pub faults: Vec<String>,
@@ -141,7 +141,7 @@ impl Volumes {
         }
     }
 
-    /// A shape for each day, the latest on the right.
+    /// An icon for each day, the latest on the right.
     fn nights(&self, volume: &VolumeId, now: u64) -> Markup {
         let days = (0..NIGHTS).rev().map(|back| {
             let end = now.saturating_sub(back * DAY);
@@ -206,7 +206,7 @@ impl Volumes {
     }
 }
 
-/// The copy that replicas get.
+/// The copy that replicas mount.
 fn counting(volume: &Volume) -> Option<&VolumeCopy> {
     volume.copies.iter().find(|copy| copy.counts)
 }

@@ -1,4 +1,4 @@
-//! Times, sizes and sentences as people read them.
+//! Formats times, sizes and sentences for display.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -50,7 +50,7 @@ pub(crate) fn day(at: u64) -> String {
     format!("{} {}", at.day(), month.unwrap_or_default())
 }
 
-/// A time of day in UTC. The script turns it into the reader's own.
+/// A time of day in UTC. The page's script converts it to the user's time zone.
 pub(crate) fn clock(at: u64) -> Markup {
     let t = utc(at);
     let (hour, minute, second) = (t.hour(), t.minute(), t.second());
@@ -61,7 +61,7 @@ pub(crate) fn clock(at: u64) -> Markup {
     }
 }
 
-/// A date and a time, as [`clock`].
+/// A date and a time, converted like [`clock`].
 pub(crate) fn date(at: u64) -> Markup {
     let t = utc(at);
     html! {
@@ -71,7 +71,7 @@ pub(crate) fn date(at: u64) -> Markup {
     }
 }
 
-/// As HTML and scripts read instants.
+/// An RFC 3339 timestamp, for HTML attributes and scripts.
 fn instant(at: u64) -> String {
     let t = utc(at);
     let (year, month, day) = (t.year(), t.month(), t.day());
@@ -91,7 +91,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
     let Some((unit, name)) = units.into_iter().find(|(unit, _)| bytes >= *unit) else {
         return format!("{bytes} B");
     };
-    // One digit behind the point where there is one before it.
+    // Values below 10 get one decimal place.
     let tenths = u128::from(bytes) * 10 / u128::from(unit);
     match tenths {
         0..100 if tenths % 10 != 0 => format!("{}.{} {name}", tenths / 10, tenths % 10),
@@ -99,7 +99,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
     }
 }
 
-/// Thousandths of a core as cores: `0.58`.
+/// Formats millicores as cores: `0.58`.
 pub(crate) fn cores(millis: u64) -> String {
     format!("{}.{:02}", millis / 1_000, millis % 1_000 / 10)
 }
@@ -119,7 +119,7 @@ pub(crate) fn count(n: impl TryInto<u64>, noun: &str) -> String {
     }
 }
 
-/// A clause as a sentence.
+/// Capitalises `text` and adds a full stop if it needs one.
 pub(crate) fn sentence(text: &str) -> String {
     let text = plain(text.trim());
     let mut rest = text.chars();
@@ -149,7 +149,7 @@ pub(crate) fn list<T: fmt::Display>(items: &[T], most: usize) -> String {
     }
 }
 
-/// A text of a program without what a terminal would do: its escape sequences and control characters.
+/// Removes terminal escape sequences and control characters from program output.
 pub fn plain(text: &str) -> Cow<'_, str> {
     if !text.contains(|c: char| c.is_control() && c != '\t') {
         return Cow::Borrowed(text);
@@ -171,7 +171,8 @@ pub fn plain(text: &str) -> Cow<'_, str> {
 
 type Rest<'a> = std::iter::Peekable<std::str::Chars<'a>>;
 
-/// What follows an escape character: colours and movements (`[`), titles and links (`]`), or one character.
+/// Skips the sequence after an escape character: colours and cursor movements (`[`), titles and links (`]`), or one
+/// character.
 fn skip_sequence(rest: &mut Rest<'_>) {
     match rest.next() {
         Some('[') => skip_until(rest, is_final),
@@ -198,7 +199,7 @@ fn skip_until(rest: &mut Rest<'_>, ends: impl Fn(char) -> bool) {
     }
 }
 
-/// A word of a command line, in quotes where a shell would read it otherwise.
+/// Quotes a command-line argument if it contains characters that are special to a shell.
 pub(crate) fn shell_word(word: &str) -> Cow<'_, str> {
     let is_safe = |c: char| c.is_alphanumeric() || "-_./:@=,+%".contains(c);
     match !word.is_empty() && word.chars().all(is_safe) {

@@ -1,5 +1,5 @@
-//! One message in the words of each service. What comes from users, such as the last line of a log, stays text: no
-//! service takes it for a link, a mention or markup.
+//! Formats an alert message for each service. User content, such as the last line of a log, is escaped so that no
+//! service interprets it as a link, a mention or markup.
 
 use std::fmt::Write as _;
 
@@ -7,13 +7,13 @@ use dunlin_api::{AlertAddress, AlertService};
 use dunlin_core::alerts::{Alert, Message};
 use serde_json::{Value, json};
 
-/// Lines of a message for people; the rest is counted.
+/// Maximum alert lines in a message text. Further lines are only counted.
 const LINES: usize = 20;
 
-/// Characters of a text that all services take: Discord's limit is 2,000.
+/// A text length, in characters, that all services accept. Discord's limit is 2,000.
 const MAX_TEXT: usize = 1_900;
 
-/// A message, ready to be put into the words of a service.
+/// A message before it is formatted for a particular service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Letter {
     pub(super) id: String,
@@ -21,7 +21,7 @@ pub(super) struct Letter {
     pub(super) title: String,
     /// One line for each alert.
     pub(super) lines: Vec<String>,
-    /// When it was written, in milliseconds since the Unix epoch.
+    /// Creation time, in milliseconds since the Unix epoch.
     pub(super) at: u64,
     cluster: String,
     alerts: Vec<Alert>,
@@ -68,12 +68,12 @@ impl Letter {
         }
     }
 
-    /// Whether it is only good news.
+    /// Whether all its alerts are resolved.
     fn is_solved(&self) -> bool {
         self.alerts.iter().all(|alert| alert.solved)
     }
 
-    /// What stands below the title.
+    /// The text below the title.
     fn details(&self) -> String {
         match self.lines.as_slice() {
             [line] => cut(line),
@@ -107,9 +107,9 @@ fn line(alert: &Alert) -> String {
     }
 }
 
-/// What has happened, without the details: as much as a phone shows at a glance.
+/// A summary without the details, short enough for a phone notification.
 fn headline(text: &str) -> &str {
-    /// Characters that a headline has at least: `shop/web:` says nothing.
+    /// Minimum length of a headline, in characters. `shop/web:` alone is not informative.
     const LEAST: usize = 25;
     let least = text.floor_char_boundary(LEAST);
     let mut ends = [": ", "; ", " ("].iter();
@@ -117,7 +117,7 @@ fn headline(text: &str) -> &str {
     ends.min().map_or(text, |end| &text[..least + end])
 }
 
-/// Control characters would end a header or a line.
+/// Replaces control characters, which could end a header or a line.
 fn one_line(text: &str) -> String {
     let blank = |c: char| if c.is_control() { ' ' } else { c };
     text.chars().map(blank).collect()
@@ -153,7 +153,7 @@ pub(super) fn body(address: &AlertAddress, letter: &Letter) -> Value {
             "priority": if letter.is_solved() { 3 } else { 4 },
             "tags": [if letter.is_solved() { "white_check_mark" } else { "warning" }],
         }),
-        // `<!channel>` would wake everybody.
+        // An unescaped `<!channel>` would notify the whole channel.
         AlertService::Slack => json!({
             "text": letter.text().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
             "mrkdwn": false,
@@ -175,7 +175,7 @@ pub(super) fn body(address: &AlertAddress, letter: &Letter) -> Value {
     }
 }
 
-/// Where the body goes.
+/// The URL path to which the body is posted.
 pub(super) fn path(address: &AlertAddress) -> String {
     match address.service {
         AlertService::Ntfy => topic(address).0.to_owned(),
@@ -184,7 +184,7 @@ pub(super) fn path(address: &AlertAddress) -> String {
     }
 }
 
-/// The path of a server of ntfy, and the topic: JSON is posted to the former.
+/// Splits an ntfy URL into the server's path and the topic. JSON is posted to the server's path.
 fn topic(address: &AlertAddress) -> (&str, &str) {
     let path = address.url.plain_path().trim_end_matches('/');
     match path.rsplit_once('/') {

@@ -1,4 +1,4 @@
-//! Sends mail: as much of SMTP (RFC 5321) as a program needs that writes to few people through their own server.
+//! A minimal SMTP client (RFC 5321) that sends mail to a few recipients through their own server.
 
 use chrono::DateTime;
 use data_encoding::BASE64;
@@ -8,10 +8,10 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use super::formats::Letter;
 use crate::post::{Connection, Undelivered, connect, host_and_port, secure};
 
-/// Longest line of an answer: the protocol allows 512 bytes.
+/// Maximum length of a reply line. The protocol allows 512 bytes.
 const MAX_LINE: u64 = 2_048;
 
-/// Lines of one answer.
+/// Maximum lines in one reply.
 const MAX_LINES: usize = 64;
 
 /// Bytes of text in one encoded word of a header, which may have 75 characters (RFC 2047).
@@ -41,7 +41,7 @@ pub(super) async fn send(address: &AlertAddress, letter: &Letter) -> Result<(), 
             .any(|offer| offer.eq_ignore_ascii_case("STARTTLS"))
     {
         session.ask("STARTTLS", 220).await?;
-        // What came before the handshake in clear text counts for nothing: the buffer goes with the session.
+        // Plaintext received before the TLS handshake must be ignored, so the buffer is dropped with the old session.
         let plain = session.stream.into_inner();
         session = Session::new(&host, Box::new(secure(&host, plain).await?));
         offers = session.greet().await?;
@@ -64,7 +64,7 @@ pub(super) async fn send(address: &AlertAddress, letter: &Letter) -> Result<(), 
     session
         .ask(&mail(&sender, &recipients, letter), 250)
         .await?;
-    // It has the mail; how it says goodbye does not matter.
+    // The server has accepted the mail, so its reply to `QUIT` does not matter.
     let _gone = session.ask("QUIT", 221).await;
     Ok(())
 }
@@ -77,7 +77,7 @@ impl Session {
         }
     }
 
-    /// Returns what the server offers.
+    /// Returns the extensions that the server supports.
     async fn greet(&mut self) -> Result<Vec<String>, Undelivered> {
         self.ask("EHLO dunlin.invalid", 250).await
     }
@@ -116,7 +116,7 @@ impl Session {
         self.answer(wanted).await
     }
 
-    /// Reads an answer. The texts of its lines come back if it has this code.
+    /// Reads a reply. Returns the text of its lines if it has the code `wanted`.
     async fn answer(&mut self, wanted: u16) -> Result<Vec<String>, Undelivered> {
         let mut texts = Vec::new();
         while texts.len() < MAX_LINES {
@@ -136,7 +136,7 @@ impl Session {
             if line.as_bytes().get(3) == Some(&b'-') {
                 continue;
             }
-            // 251: the recipient is elsewhere, and the server passes the mail on.
+            // 251: the recipient is not local, and the server forwards the mail.
             if code == wanted || (wanted == 250 && code == 251) {
                 return Ok(texts);
             }
@@ -153,7 +153,8 @@ impl Session {
     }
 }
 
-/// The mail with its end. All text is encoded: no line of it begins with a dot, and none is a header.
+/// The mail, including the terminating dot. All text is encoded, so no line of it can begin with a dot or act as a
+/// header.
 fn mail(sender: &str, recipients: &[String], letter: &Letter) -> String {
     let body = BASE64.encode(letter.text().as_bytes());
     let lines: Vec<&str> = body
@@ -174,7 +175,7 @@ fn mail(sender: &str, recipients: &[String], letter: &Letter) -> String {
     )
 }
 
-/// Any text as the words of a header.
+/// Encodes arbitrary text for a header (RFC 2047).
 fn header(text: &str) -> String {
     let mut words = Vec::new();
     let mut rest = text;
@@ -186,7 +187,7 @@ fn header(text: &str) -> String {
     words.join("\r\n ")
 }
 
-/// A time as headers have it, in UTC.
+/// Formats a time for the `Date` header, in UTC.
 fn date(ms: u64) -> String {
     let at = i64::try_from(ms)
         .ok()

@@ -1,4 +1,4 @@
-//! What is wrong with this host that only it sees: disks that fill up, and certificates that end.
+//! Detects problems that only this host can see, such as filling disks and expiring certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,35 +17,36 @@ use super::rules::{self, Rules};
 use crate::api::Context;
 use crate::daemon::clock::wall_millis;
 
-/// Time between two looks: a disk that fills within that cannot be saved.
+/// Interval between checks. A disk that fills faster than this could not be saved anyway.
 const EVERY: Duration = Duration::from_secs(30);
 
-/// Time between two looks at logs, where a rule is about their lines.
+/// Interval between log searches, if any rule matches log lines.
 const LINES: Duration = Duration::from_secs(2);
 
-/// How long logs have not reached their target before people hear of it: it may be restarting.
+/// How long log shipping must fail before an alert fires. The target may only be restarting.
 const UNSHIPPED: Duration = Duration::from_secs(300);
 
-/// Percent of a disk in use from which it is filling up, and below which it is fine again.
+/// Disk usage, in percent, at which the alert fires, and below which it resolves.
 const FILLING: u64 = 90;
 const FINE: u64 = 87;
 
-/// Milliseconds before a disk is full, as it fills now, and what has to be in use already for that to be believed.
+/// A disk that is projected to be full within this many milliseconds raises an alert, provided that its usage has
+/// reached the percentage below.
 const SOON_MS: u64 = 2 * DAY_MS;
 const HALF: u64 = 60;
 
-/// Free bytes with which no disk is said to be filling up: a tenth of a large one is much.
+/// A disk with this many free bytes never counts as filling up: a tenth of a large disk is still plenty.
 const PLENTY: u64 = 100 << 30;
 
-/// Milliseconds after which a backup that was due is late: a large volume takes a while.
+/// Milliseconds after its due time until a backup counts as late. A large volume takes a while.
 const LATE_BACKUP_MS: u64 = 3 * 3_600_000;
 
-/// Milliseconds before the end of a certificate of each kind from which its renewal is late.
+/// For each kind of certificate: its renewal is late when it expires within this many milliseconds.
 const DAY_MS: u64 = 86_400_000;
 const LATE_MS: [(&str, u64); 2] = [("internal", DAY_MS), ("acme", 10 * DAY_MS)];
 const LATE_BY_HAND_MS: u64 = 14 * DAY_MS;
 
-/// Reports what is wrong until `stop` is cancelled. Without receivers of alerts it looks at nothing.
+/// Reports problems until `stop` is cancelled. Checks nothing while there are no alert receivers.
 pub(crate) async fn watch(context: Context, stop: CancellationToken) {
     let mut rules = Rules::default();
     let watching = async {
@@ -72,7 +73,7 @@ pub(crate) async fn watch(context: Context, stop: CancellationToken) {
     rules.close().await;
 }
 
-/// Problems that were there before keep their text: every change of a number would go to all nodes.
+/// Keeps the previous text of ongoing problems. Otherwise every change of a number would be gossiped to all nodes.
 pub(super) fn as_before(mut found: Vec<Problem>, before: &[Problem]) -> Vec<Problem> {
     for problem in &mut found {
         if let Some(known) = before.iter().find(|known| known.alert == problem.alert) {
@@ -114,8 +115,7 @@ async fn look(context: &Context, before: &[Problem], rules: &mut Rules) -> Vec<P
     found
 }
 
-/// Volumes whose data is here, and whose schedule asked for a backup that was not made. A copy that others have
-/// replaced has none any more.
+/// Finds volumes on this node that have missed a scheduled backup. Superseded copies have no schedule.
 fn late_backups(engine: &Engine, now: u64) -> Vec<Problem> {
     let me = engine.me().node;
     let copies = engine.volumes().into_iter();
@@ -148,7 +148,7 @@ fn late_backup(held: &HeldVolume, policy: &BackupPolicy, now: u64) -> Option<Pro
     Some(problem(format!("backup-late/{volume}"), namespace, &text))
 }
 
-/// Targets of logs that take nothing from this node.
+/// Finds log targets to which this node cannot deliver.
 fn unshipped(context: &Context, node: &str) -> Vec<Problem> {
     let all = context.unshipped.for_long(UNSHIPPED).into_iter();
     let problems = all.map(|(target, reason)| {
@@ -161,7 +161,7 @@ fn unshipped(context: &Context, node: &str) -> Vec<Problem> {
     problems.collect()
 }
 
-/// Disks of this node that are nearly full: that of the daemon, and those of volumes.
+/// Finds nearly full disks among those that hold the data directory and the volumes.
 fn disks(
     node: &str,
     data_dir: &Path,
@@ -179,7 +179,7 @@ fn disks(
         let Ok(space) = rustix::fs::statvfs(&path) else {
             continue;
         };
-        // Most volumes are on the disk of the daemon.
+        // Most volumes share the disk of the data directory.
         if !seen.insert(space.f_fsid) {
             continue;
         }
@@ -226,7 +226,7 @@ impl Disk {
         Some(100 - free.min(100))
     }
 
-    /// The same, if that is too much.
+    /// The percentage in use, if it has reached the alert threshold.
     fn filling(&self, before: bool) -> Option<u64> {
         let used = self.used()?;
         let limit = if before { FINE } else { FILLING };

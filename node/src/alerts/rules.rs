@@ -1,6 +1,7 @@
-//! Rules of people: figures beyond a limit, and lines of logs.
+//! User-defined alert rules: metric thresholds and log patterns.
 //!
-//! Each node looks at its own. Figures are those that Prometheus reads; counters are compared by the second.
+//! Each node evaluates the rules against its own metrics and logs. The metrics are the ones that Prometheus scrapes;
+//! counters are compared as rates per second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,23 +16,23 @@ use super::problems::{as_before, problem, size};
 use crate::api::{Caller, Context, metrics_text};
 use crate::follower::Follower;
 
-/// How long a line of a log counts as a problem after it was written: what repeats itself is one message.
+/// How long a matching log line keeps its alert firing, so that repeated lines cause only one message.
 const LASTS: Duration = Duration::from_secs(600);
 
-/// Rules that are looked at: each costs a look at all figures.
+/// Maximum number of rules evaluated. Each rule costs a scan of all metrics.
 const MAX_RULES: usize = 100;
 
-/// The file with the places up to which logs were searched.
+/// The file that stores the search position in each log.
 const PLACES: &str = "alerts.json";
 
-/// A metric that is compared for nodes, the one that is all of it, and the same for replicas.
+/// A figure's name, then the metric to compare and the metric of its total: first for nodes, then for replicas.
 type Figure = (
     &'static str,
     Option<[&'static str; 2]>,
     Option<[&'static str; 2]>,
 );
 
-/// What people call figures. One core is all of the processors of a replica.
+/// The short names that users can give for metrics. For a replica, 100% CPU is one core.
 const FIGURES: [Figure; 4] = [
     (
         "cpu",
@@ -57,7 +58,7 @@ const FIGURES: [Figure; 4] = [
 #[derive(Debug, Clone)]
 pub(super) struct Rule {
     name: String,
-    /// Where it stands: its receivers hear of it.
+    /// The rule's namespace. The receivers of this namespace get its alerts.
     namespace: String,
     rule: AlertRule,
     pattern: Option<LogPattern>,
@@ -85,10 +86,10 @@ pub(super) struct Rules {
     all: Vec<Rule>,
     node: String,
     before: Option<(Instant, Vec<Sample>)>,
-    /// Since when a figure is beyond its limit.
+    /// The time at which each figure crossed its threshold.
     beyond: BTreeMap<String, Instant>,
     figures: Vec<Problem>,
-    /// Lines that were found, and until when they count.
+    /// Matching log lines, with the time at which each alert expires.
     lines: BTreeMap<String, (Instant, Problem)>,
     follower: Option<Follower>,
 }
@@ -126,7 +127,7 @@ impl Rules {
         self.figures.iter().chain(lines)
     }
 
-    /// Compares all figures with their limits.
+    /// Compares all metrics with their thresholds.
     pub(super) async fn look_at_figures(&mut self, context: &Context) {
         let figures = self.all.iter().any(|rule| rule.pattern.is_none());
         if !figures {
@@ -196,7 +197,7 @@ impl Rules {
         )
     }
 
-    /// Searches what replicas have written since the last look.
+    /// Searches the lines that replicas have logged since the last search.
     pub(super) async fn search(&mut self, context: &Context) {
         let now = Instant::now();
         self.lines.retain(|_, (until, _)| *until > now);
@@ -221,7 +222,7 @@ impl Rules {
         self.follower = Some(follower);
     }
 
-    /// Remembers up to where logs were searched.
+    /// Saves the search positions.
     pub(super) async fn close(&mut self) {
         if let Some(follower) = &mut self.follower {
             follower.save().await;
@@ -249,14 +250,14 @@ impl Rules {
     }
 }
 
-/// The figures now and at the last look.
+/// The current and the previous metric samples.
 struct Look<'a> {
     samples: &'a [Sample],
     before: Option<(Duration, &'a [Sample])>,
 }
 
 impl<'a> Look<'a> {
-    /// What a rule compares, in its unit.
+    /// The values that a rule compares, in the rule's unit.
     fn values(&self, rule: &Rule, wanted: &Comparison) -> Vec<(&'a Sample, f64)> {
         let figure = FIGURES.iter().find(|(name, ..)| *name == wanted.figure);
         let metrics = match figure {
@@ -284,14 +285,14 @@ impl<'a> Look<'a> {
         values.collect()
     }
 
-    /// A counter by the second, and any other metric as it is.
+    /// A counter's rate per second, or any other metric's current value.
     fn value(&self, sample: &Sample) -> Option<f64> {
         if !sample.name.ends_with("_total") {
             return Some(sample.value);
         }
         let (time, before) = self.before?;
         let before = find(before, &sample.name, sample)?;
-        // One that starts anew has counted less.
+        // The difference is negative after a counter reset.
         Some((sample.value - before).max(0.0) / time.as_secs_f64().max(1.0))
     }
 
@@ -303,7 +304,7 @@ impl<'a> Look<'a> {
     }
 }
 
-/// The value of a metric with the labels of another one.
+/// The value of `metric` with the same labels as `of`.
 fn find(samples: &[Sample], metric: &str, of: &Sample) -> Option<f64> {
     let mut samples = samples.iter();
     let found = samples.find(|sample| sample.name == metric && sample.labels == of.labels);
@@ -316,7 +317,8 @@ fn service(sample: &Sample) -> Option<ServiceKey> {
     text.parse().ok()
 }
 
-/// Names what a sample is about, after a slash, and its namespace; a node is about itself.
+/// Returns the suffix of the alert's name (a slash and the sample's subject) and the namespace. The suffix is empty if
+/// the sample is about the node itself.
 fn subject(sample: &Sample) -> (String, Option<String>) {
     let Some(service) = service(sample) else {
         let labels: Vec<&str> = sample.labels.values().map(String::as_str).collect();

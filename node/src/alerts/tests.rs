@@ -6,7 +6,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-/// What a program may have written last before it died.
+/// A last log line with characters that need escaping.
 const NASTY: &str = "<!channel> *x* `y` \"q\" \\ \r\nBcc: x@y.z\r\n.\r\nQUIT";
 
 fn letter(texts: &[&str]) -> Letter {
@@ -129,7 +129,7 @@ async fn a_webhook_gets_json_and_its_refusal_differs_from_a_transient_fault() {
     }
 }
 
-/// A mail server for one mail. Returns what it was told.
+/// A mail server that accepts one mail. Returns the lines that it received.
 async fn take_mail(listener: TcpListener, refuses: bool) -> Vec<String> {
     let (stream, _) = listener.accept().await.unwrap();
     let mut stream = BufReader::new(stream);

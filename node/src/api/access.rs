@@ -1,10 +1,9 @@
-//! Who asks, and what they may do.
+//! Callers and their permissions.
 //!
-//! Every request passes [`authorize`] before any of it but the head is read. What a route needs is
-//! decided by its template in one table, [`need`], which knows reading routes and those of one
-//! namespace, and leaves everything else to admins: a route that is added and forgotten here is
-//! closed, not open. Namespaces match exactly. Lists of several namespaces are not refused but cut
-//! down to what the caller may read ([`Caller::sees`]).
+//! Every request passes [`authorize`] before its body is read. One table, [`need`], maps route templates to
+//! permissions. It lists the read-only routes and the namespaced routes, and requires an admin for all others, so a new
+//! route that is missing from the table is closed by default. Namespaces match exactly. Lists that span several
+//! namespaces are not refused but filtered to the entries that the caller may read ([`Caller::sees`]).
 
 use std::collections::BTreeSet;
 
@@ -28,7 +27,7 @@ pub(crate) struct Caller {
 
 #[derive(Debug, Clone)]
 enum Rights {
-    /// Whatever the daemon may: a local user whom the socket lets in.
+    /// All rights of the daemon, for a local user with access to the socket.
     Local,
     /// The role in the caller's certificate.
     Role(Role),
@@ -42,7 +41,7 @@ enum Need {
     Nothing,
     /// A key that the connection has proven; the handler checks the ticket.
     Key,
-    /// To be allowed to read something; the handler leaves out what is of other namespaces.
+    /// To read in some namespace; the handler filters out the other namespaces.
     Read,
     /// To read in all namespaces.
     ReadAll,
@@ -89,7 +88,7 @@ impl Caller {
         matches!(self.rights, Rights::None(_))
     }
 
-    /// Whether it is a user of this host.
+    /// Whether the caller is a user of this host.
     pub(crate) fn is_local(&self) -> bool {
         matches!(self.rights, Rights::Local)
     }
@@ -113,7 +112,7 @@ impl Caller {
         }
     }
 
-    /// The namespaces they may read, when that is not all of them.
+    /// The namespaces that the caller may read; `None` if there is no restriction.
     pub(crate) fn confined(&self) -> Option<&BTreeSet<String>> {
         match &self.rights {
             Rights::Role(Role::Operator(Namespaces::Only(names))) => Some(names),
@@ -183,14 +182,14 @@ impl Caller {
             .with_hint(
                 "ask an admin for a ticket (`dunlin ticket --role ROLE`) and add it with `dunlin context add`",
             ),
-            // Never asked for: local users may do everything.
+            // Unreachable in practice: local users may do everything.
             Rights::Local => ErrorBody::new(ErrorCode::Forbidden, format!("you may not {action}")),
         };
         Failure(body)
     }
 }
 
-/// What a route needs. `GET` reads; what is not listed is for admins.
+/// The permission that a route requires. `GET` is a read; unlisted routes require an admin.
 fn need(method: &Method, template: &str) -> Need {
     let read = matches!(*method, Method::GET | Method::HEAD);
     if template.contains("/{namespace}/") {
@@ -255,7 +254,7 @@ pub(super) async fn authorize(
     });
     let need = match &path {
         Some(path) => need(request.method(), path.as_str()),
-        // The answer will be that there is no such route; only callers that may read get it.
+        // No route matches. Only callers with read access get the "not found" response.
         None => Need::Read,
     };
     match caller.check(need, namespace.as_deref()) {

@@ -1,4 +1,4 @@
-//! Receivers of alerts, and what they have heard of.
+//! Alert receivers and the alerts that were sent to them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use super::{Caller, Context};
 use crate::alerts;
 use crate::daemon::clock::wall_millis;
 
-/// The longest silence: whoever wants more removes the receiver.
+/// Maximum duration of a silence. For a longer one, remove the receiver.
 const MAX_SILENCE_MS: u64 = 366 * 24 * 3_600_000;
 
 pub(super) async fn list(
@@ -39,7 +39,7 @@ fn show(engine: &Engine, seen: impl Fn(&ItemKey) -> bool) -> AlertList {
         .observed()
         .flat_map(|register| &register.report.notices);
     for notice in notices.filter(|notice| seen(&notice.receiver)) {
-        // Nodes take notes over from others, with a later time.
+        // Nodes copy notices from other nodes, with a later time, so the earliest is the original.
         let order = |n: &Notice| (n.episode, n.solved, n.stage, Reverse(n.at));
         let known = last
             .entry((&notice.receiver, notice.alert.as_str()))
@@ -88,7 +88,7 @@ fn receiver(key: &ItemKey, item: &Item, last: Option<&Notice>) -> Option<AlertRe
     })
 }
 
-/// Sends a message to a receiver, whatever is wrong or not.
+/// Sends a test message to a receiver.
 pub(super) async fn test(State(context): State<Context>, path: NamePath) -> Answer<ChangeResponse> {
     let (name, key, _) = Purpose::Alerts.find(&context, path).await?;
     match alerts::test(&context, &key).await {

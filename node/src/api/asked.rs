@@ -1,4 +1,4 @@
-//! What nodes ask each other for people: pieces of logs, what replicas use, what happened, and their role.
+//! Queries between nodes on behalf of API clients: logs, resource usage, events and roles.
 
 use axum::body::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,15 +17,15 @@ pub(super) enum PeerQuestion {
     KeptLogs(logs::KeptQuery),
     Usage(stats::UsageQuery),
     Events(events::PastQuery),
-    /// What was used since some time.
+    /// Resource usage since a given time.
     Past(PastQuery),
-    /// What the host uses now.
+    /// The host's current resource usage.
     InUse,
-    /// By which role it writes.
+    /// The role with which the node signs changes.
     Role,
-    /// What a ticket stands for, which only admins' nodes can say.
+    /// Redeems a ticket. Only admin nodes can do this.
     Redeem(panel::Redeem),
-    /// The certificate of somebody whom a provider has let through.
+    /// Requests a certificate for a user that an OpenID provider has authenticated.
     SignIn(Box<panel::SignIn>),
 }
 

@@ -1,4 +1,4 @@
-//! What the API must know of the cluster's trust to judge who speaks from afar.
+//! The view of the cluster's trust that the API needs to authenticate remote callers.
 
 use dunlin_api::tls::{Presented, Proof};
 use dunlin_trust::{Chain, ClusterId, PublicKey, Seconds, SecretKey, Signature};
@@ -10,9 +10,10 @@ pub(crate) trait Authority: Send + Sync {
     /// This node's certificate; `None` until the node is admitted.
     fn proof(&self, now: Seconds) -> Option<Proof>;
     fn is_revoked(&self, key: &PublicKey) -> bool;
-    /// Whether an admin's order has ended one of these certificates.
+    /// Whether an admin's order has invalidated a certificate of this chain.
     fn has_ended(&self, chain: &Chain) -> bool;
-    /// Gives `newcomer`, who has proven a ticket, the role that it stands for; or says why not.
+    /// Verifies that `newcomer` holds the ticket and issues a certificate for the ticket's role, or returns the reason
+    /// for the refusal.
     fn redeem(
         &self,
         invite: &PublicKey,
@@ -22,7 +23,7 @@ pub(crate) trait Authority: Send + Sync {
     ) -> Result<Chain, String>;
 }
 
-/// Who it is that presents this, and what they may do.
+/// Determines the caller's identity and rights from the presented certificate.
 pub(crate) fn judge(
     authority: &dyn Authority,
     presented: Option<&Presented>,

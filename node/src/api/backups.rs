@@ -1,4 +1,4 @@
-//! Backups: the places where they are, and what people do with them.
+//! Backup targets, and the routes that save and restore volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +44,7 @@ pub(super) async fn targets(State(context): State<Context>) -> Answer<BackupTarg
     Ok(Json(BackupTargetList { targets }))
 }
 
-/// Adds a target, with a new repository unless one is there.
+/// Adds a target, and creates its repository if none exists.
 pub(super) async fn add(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
@@ -89,7 +89,8 @@ pub(super) async fn add(
     }))
 }
 
-/// Checks that a target can be added. Returns the node that would keep it, and those that get its key at once.
+/// Checks that a target can be added. Returns the node that would store the repository, and the nodes that get its key
+/// at once.
 async fn may_add(
     context: &Context,
     name: &str,
@@ -126,7 +127,7 @@ fn internal(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(ErrorCode::Internal, error.to_string())
 }
 
-/// A repository that is there already has a passphrase that nobody has named.
+/// Adds a hint if the repository already exists and the caller did not give its passphrase.
 fn with_passphrase(body: ErrorBody, is_new: bool) -> Failure {
     match is_new && body.message.contains("passphrase") {
         true => Failure(body.with_hint(
@@ -217,7 +218,7 @@ pub(super) async fn check(
     pass(&context, caller.author(), request, (to, None), purpose).await
 }
 
-/// Takes up where a lost cluster has ended, on this node.
+/// Recovers a lost cluster from a backup target, on this node.
 pub(super) async fn recover(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
@@ -302,7 +303,7 @@ pub(super) async fn restore(
     };
     caller.may_write(to.namespace())?;
     let (asked, wanted) = (to.clone(), order.clone());
-    // What cannot be done is refused before a repository far away is read.
+    // Refuse an impossible restore before the slow read of a remote repository.
     let found = context
         .engine
         .ask(move |engine| destination(engine, &asked, &wanted));
@@ -354,7 +355,7 @@ async fn choose(
 
 type Found = (Destination, Option<String>);
 
-/// Who gets the data: the node that is named, the one that has it, or this one.
+/// The node that gets the data: the named node, else the node that has the volume, else this node.
 fn destination(engine: &Engine, volume: &VolumeId, order: &RestoreOrder) -> Result<Found, Failure> {
     let copies = engine
         .volumes()
@@ -400,7 +401,7 @@ fn destination(engine: &Engine, volume: &VolumeId, order: &RestoreOrder) -> Resu
     ))
 }
 
-/// Volumes with backups that a deploy would begin, each with the target that it names.
+/// The volumes with a backup policy that a deploy would create, each with the target that the policy names.
 fn begun(engine: &Engine, commands: &[Command]) -> BTreeMap<(String, String), Option<String>> {
     let known = engine.volumes();
     let mut begun = BTreeMap::new();
@@ -423,8 +424,8 @@ fn begun(engine: &Engine, commands: &[Command]) -> BTreeMap<(String, String), Op
     begun
 }
 
-/// Refuses a deploy with a target that does not exist, and one that would begin a volume empty although there is a
-/// backup: after all nodes were lost, say.
+/// Refuses a deploy that names an unknown target, or that would create an empty volume although a backup exists (for
+/// example after all nodes were lost).
 pub(super) async fn check_deploy(context: &Context, commands: &[Command]) -> Result<(), Failure> {
     let specs = commands.iter().filter_map(|command| match command {
         Command::Deploy { spec, .. } => Some(spec),

@@ -1,7 +1,7 @@
-//! JSON bodies of requests.
+//! JSON request bodies.
 //!
-//! Axum's own extractor names the field at fault as well, but wraps the reader of each type for it, which was a
-//! tenth of the code of this crate.
+//! Axum's own extractor also names the invalid field, but it instantiates a wrapper around each type's deserializer to
+//! do so. That was a tenth of this crate's compiled code.
 
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
@@ -11,10 +11,10 @@ use serde::de::DeserializeOwned;
 
 use super::failure::Failure;
 
-/// Characters of a field's path that an answer shows.
+/// Maximum length of a field's path in an error, in characters.
 const MAX_PATH: usize = 200;
 
-/// A JSON body whose faults are answered in our own form.
+/// A JSON body extractor that reports errors in the API's error format.
 pub(crate) struct Body<T>(pub(crate) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
@@ -28,7 +28,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
 }
 
 async fn bytes(request: Request) -> Result<Bytes, Failure> {
-    // A page in a browser can send other types to any address without asking first.
+    // A web page can send other content types to any address without a CORS preflight.
     if !is_json(request.headers()) {
         let text = "the request needs the header `Content-Type: application/json`";
         return Err(Failure::new(ErrorCode::BadRequest, text));
@@ -61,7 +61,7 @@ fn fault(body: &[u8], error: &serde_json::Error) -> Failure {
     Failure::new(ErrorCode::BadRequest, text)
 }
 
-/// What a position lies in.
+/// The JSON object or array that encloses a position.
 enum Level {
     Object(String),
     Array(usize),
@@ -104,7 +104,7 @@ fn path(text: &[u8], line: usize, column: usize) -> String {
     written(&levels).chars().take(MAX_PATH).collect()
 }
 
-/// Splits a text after an opening quote into the string and what follows its end.
+/// Splits the text after an opening quote into the string and the text after its closing quote.
 fn string(text: &[u8]) -> (&[u8], &[u8]) {
     let mut escaped = false;
     let end = text.iter().position(|byte| {

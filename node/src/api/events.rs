@@ -1,4 +1,4 @@
-//! What happened, for people: a bounded log on each node, which outlives its daemon, and a stream of those of all.
+//! Events for users: a bounded log on each node that survives restarts, and a merged stream from all nodes.
 
 mod merged;
 #[cfg(test)]
@@ -20,33 +20,33 @@ use crate::history::History;
 use crate::store::Journal;
 pub(super) use merged::{nodes, stream};
 
-/// Events in memory, for those who follow; and as many are answered when no time is asked for.
+/// Events kept in memory for following clients. Also the number returned if the request has no start time.
 const KEPT: usize = 512;
 
-/// Bytes of events in one answer to another node, whose answers are capped at 1 MiB.
+/// Maximum bytes of events in one response to a peer. Peer responses are capped at 1 MiB.
 const PIECE: usize = 512 * 1024;
 
 const FILE: &str = "events.log";
 
-/// Bytes of each of its two files: together ten thousand events, the nights of a month in a calm cluster.
+/// Size of each of the journal's two files. Together they hold ten thousand events, about a month of a quiet cluster.
 const FILE_BYTES: u64 = 1024 * 1024;
 
-/// Bytes that may wait to be written. More come at once only from what goes in circles.
+/// Maximum bytes waiting to be written. Only a runaway loop produces more at once.
 const MAX_UNWRITTEN: usize = 1024 * 1024;
 
-/// Events of that time are written together: an SD card wears out.
+/// Events within this interval are written in one batch, to limit wear on SD cards.
 const GATHER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
 pub(crate) struct EventLog {
-    /// Distinguishes this log from that of an earlier life of the daemon.
+    /// Distinguishes this log from that of an earlier run of the daemon.
     epoch: u64,
     recent: Arc<Mutex<Recent>>,
-    /// Held while it is read or written, and taken before the lock of `recent`: so that nothing is read
-    /// twice, or missed, while it is on its way to the disk.
+    /// Locked while the journal is read or written, and always before `recent`. This prevents a reader from missing or
+    /// duplicating events that are being written to disk.
     journal: Arc<Mutex<Option<Journal>>>,
     unwritten: Arc<Notify>,
-    /// What was used meanwhile.
+    /// The history of resource usage.
     history: History,
 }
 
@@ -68,7 +68,7 @@ pub(super) struct Cursor {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct PastQuery {
     after: Option<Cursor>,
-    /// Only what happened then or later, in milliseconds since the Unix epoch.
+    /// Only events at or after this time, in milliseconds since the Unix epoch.
     since: u64,
 }
 
@@ -79,7 +79,7 @@ pub(super) struct Past {
 }
 
 impl EventLog {
-    /// A log with what earlier lives have left in this directory.
+    /// Opens the log in this directory, including the events of earlier runs.
     pub(crate) fn open(dir: &Path) -> Self {
         Self {
             epoch: wall_millis(),
@@ -90,7 +90,7 @@ impl EventLog {
         }
     }
 
-    /// Deletes what is on disk.
+    /// Deletes the log and the usage history from disk.
     pub(crate) fn forget(dir: &Path) {
         Journal::forget(&file(dir));
         History::forget(dir);
@@ -107,7 +107,7 @@ impl EventLog {
         }
         let line = line(&record);
         if recent.unwritten.len() + line.len() > MAX_UNWRITTEN {
-            // The older half goes, up to the end of a line.
+            // Drop the older half, up to the end of a line.
             let half = recent.unwritten.len() / 2;
             let end = recent.unwritten[half..]
                 .iter()
@@ -134,7 +134,7 @@ impl EventLog {
         stop.run_until_cancelled(keeping).await;
     }
 
-    /// Writes what is not on the disk yet.
+    /// Writes the buffered events to disk.
     pub(crate) async fn flush(&self) {
         let log = self.clone();
         let flushed = tokio::task::spawn_blocking(move || {
@@ -147,7 +147,7 @@ impl EventLog {
         }
     }
 
-    /// What is asked for, oldest first; the newest of it, if all of it is too much.
+    /// The requested events, oldest first. If there are too many, returns the newest.
     pub(super) async fn read(&self, query: PastQuery) -> Past {
         if query.after.is_some() {
             return self.follow(&query);
@@ -160,7 +160,7 @@ impl EventLog {
         })
     }
 
-    /// What this life has seen since the last question.
+    /// The events in memory after the query's cursor.
     fn follow(&self, query: &PastQuery) -> Past {
         let recent = lock(&self.recent);
         let known = query.after.filter(|after| after.epoch == self.epoch);
@@ -173,7 +173,7 @@ impl EventLog {
         }
     }
 
-    /// What this life and earlier ones have seen.
+    /// The events of this run and of earlier runs.
     fn look_back(&self, since: u64) -> Past {
         let journal = lock(&self.journal);
         let (read, unwritten) = {
@@ -200,7 +200,7 @@ impl EventLog {
         }
     }
 
-    /// A log that forgets.
+    /// An in-memory log.
     #[cfg(test)]
     pub(crate) fn new() -> Self {
         let log = Self::open(Path::new(""));
@@ -222,7 +222,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// As many of these, the newest first, as fit into an answer; turned around.
+/// Takes as many events from `newest` (newest first) as fit into a response, and returns them oldest first.
 fn bounded(newest: impl Iterator<Item = EventRecord>) -> Vec<EventRecord> {
     let mut room = PIECE;
     let fitting = newest.take_while(|record| {

@@ -1,8 +1,8 @@
-//! Commands beside a replica, wherever that is: the request and the answer are streams of frames at
-//! the same time, and pass through this node to the replica's.
+//! Runs commands in a replica on any node. The request and the response are concurrent streams of frames, which this
+//! node relays to and from the replica's node.
 //!
-//! Nothing is spawned here: the answer's body is what moves both directions, so that whatever ends
-//! the connection ends everything behind it.
+//! This module spawns no tasks. Polling the response body drives both directions, so closing the connection stops
+//! everything behind it.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::streams::{Destination, Opening, Stream, StreamRequest, unreachable};
 
 /// Time limit for the first frame of a request.
 const FIRST: Duration = Duration::from_secs(10);
-/// Time for the replica's node to find the replica and say so.
+/// Timeout for the replica's node to find the replica and send its first frame.
 const BEGIN: Duration = Duration::from_secs(15);
 /// Time for the client to close the connection after the last frame.
 const LINGER: Duration = Duration::from_secs(5);
@@ -65,7 +65,7 @@ pub(super) async fn exec(
     converse(&context, input, to, opening).await
 }
 
-/// Passes frames on between a person and a node, once that has begun what is asked for.
+/// Waits until the node has started the requested operation, then relays frames between it and the client.
 pub(super) async fn converse(
     context: &Context,
     input: Input,
@@ -111,13 +111,13 @@ fn answer(
         }
     });
     let outputs = stream::once(std::future::ready(Some(first))).chain(outputs);
-    // The client closes the connection after the last frame. Closed from here, with something of
-    // the client's still under way, the connection could lose that frame.
+    // The client closes the connection after the last frame. If the server closed it with client data still in flight,
+    // that frame could be lost.
     let outputs = outputs.chain(stream::once(async {
         tokio::time::sleep(LINGER).await;
         None
     }));
-    // A client that sends no more has gone.
+    // The end of the client's input means that the client has disconnected.
     let pass = stream::once(pass_on(input, into));
     let both = stream::select(outputs, pass);
     let frames = both.take_while(|frame| std::future::ready(frame.is_some()));
@@ -133,11 +133,11 @@ fn lost(to: &Destination, why: &(impl std::fmt::Display + ?Sized)) -> ExecFrame 
     ExecFrame::Failed(ErrorBody::new(ErrorCode::PeerUnreachable, text))
 }
 
-/// Hands on what the client sends, until it sends no more; then nothing follows.
+/// Forwards the client's frames until its input ends. Always returns `None`, which ends the response.
 async fn pass_on(mut input: Input, mut into: WriteHalf<Stream>) -> Option<ExecFrame> {
     let mut takes = true;
     while let Ok(Some(frame)) = input.next().await {
-        // A command that has ended takes nothing more.
+        // A command that has exited accepts no more input.
         takes = takes && write(&mut into, &frame).await.is_ok();
     }
     None
@@ -172,7 +172,7 @@ impl Input {
 
 type Found = (SlotId, Destination, Option<String>);
 
-/// The replica that is meant, its node, and the certificates by which this one may ask that one.
+/// Finds the requested replica, its node, and the certificate chain that authorizes this node's request.
 fn find(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Result<Found, Failure> {
     if !engine.desired().services.contains_key(service) {
         return Err(Failure::no_such_service(service));
@@ -193,8 +193,7 @@ fn find(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Result<Fou
         let text = format!("{service} has no replica{}", wanted.replace('.', " "));
         return Err(Failure::new(ErrorCode::NoSuchSlot, text));
     }
-    // Rather one that works than one that does not, and rather the newest holder of a slot, one of
-    // this node, and the first slot.
+    // Prefer a ready replica, then the newest holder of a slot, then a replica on this node, then the first slot.
     let best = found
         .into_iter()
         .filter(|(_, claim)| claim.phase == Phase::Running)
@@ -221,7 +220,7 @@ fn short(slot: &str) -> String {
     slot.chars().take(80).collect()
 }
 
-/// The certificates that allow this node to write there, if it may.
+/// The certificate chain that allows this node to write in the namespace, if it has one.
 pub(super) fn chain(engine: &Engine, namespace: &str) -> Option<String> {
     let mut all = engine.credentials().iter();
     let may = all.find(|credential| {

@@ -1,4 +1,4 @@
-//! From internal errors to the errors that clients get.
+//! Converts internal errors to API errors.
 
 use axum::Json;
 use axum::extract::FromRequestParts;
@@ -110,12 +110,12 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::ItemTooLarge { .. }
         | Rejection::ChangeTooLarge { .. }
         | Rejection::TooManyCommands { .. } => ErrorCode::TooLarge,
-        // A later kind of rejection is still a rejection: the text says what to do.
+        // Kinds of rejection that are added later also land here; their text says what to do.
         Rejection::Internal(_) | _ => ErrorCode::NotDurable,
     }
 }
 
-/// A query string whose faults are answered in our own form.
+/// A query string extractor that reports errors in the API's error format.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Query), rejection(Failure))]
 pub(crate) struct Query<T>(pub(crate) T);

@@ -1,5 +1,5 @@
-//! The cluster's trust, as the gate of the control plane knows it, for people who speak from afar:
-//! one root key, one set of tickets and one list of the removed for nodes and for people.
+//! Authenticates remote users with the trust state of the control plane's gate. Nodes and users share one root key, one
+//! set of tickets and one revocation list.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -12,7 +12,7 @@ use dunlin_trust::{Admission, Chain, PublicKey, Seconds, SecretKey, Signature};
 use super::authority::Authority;
 use crate::http_proxy::{Members, Membership};
 
-/// Judges by the gate, once that is there: the API is bound before the network starts.
+/// Delegates to the gate once it is set. The API is bound before the network starts.
 #[derive(Debug)]
 pub(crate) struct GateAuthority {
     key: SecretKey,
@@ -29,7 +29,6 @@ impl GateAuthority {
 
     /// Sets the gate, once, during startup.
     pub(crate) fn open(&self, gate: Trust) {
-        // It is set once, at the start.
         let _set = self.gate.set(gate);
     }
 }

@@ -1,4 +1,4 @@
-//! Images and registries, for people who deploy.
+//! Image and registry routes, used by deploys.
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
@@ -29,10 +29,11 @@ type NamespacePath = Result<Path<String>, PathRejection>;
 /// Maximum images per request: enough for the largest deploy.
 const MAX_IMAGES: usize = 500;
 
-/// Registries asked at the same time: one that does not answer holds up few of the others.
+/// Concurrent registry queries, so that one unresponsive registry delays few of the others.
 const AT_ONCE: usize = 16;
 
-/// Says what tags mean. The caller may write in the namespace, and could have its logins used by a deploy.
+/// Resolves tags to digests. The caller has write access to the namespace, so it could already use the namespace's
+/// registry credentials through a deploy.
 pub(super) async fn contents(
     State(context): State<Context>,
     path: NamespacePath,
@@ -50,7 +51,7 @@ pub(super) async fn contents(
     Ok(Json(ImageList { images }))
 }
 
-/// What tags mean to services of a namespace, whose logins are used.
+/// Resolves tags with the registry credentials of a namespace.
 pub(super) async fn look_up_all(
     context: &Context,
     namespace: &str,
@@ -80,7 +81,7 @@ pub(super) async fn look_up_all(
         let known = question.known;
         let mut answer = answer(question.image, found, by_content);
         answer.absent = absent;
-        // A service that has the content already has its architectures.
+        // If the service already has this digest, its architectures are known too.
         if let Some(digest) = answer.digest.as_ref().filter(|_| !are_alike)
             && known.as_ref() != Some(digest)
         {
@@ -92,7 +93,7 @@ pub(super) async fn look_up_all(
     Ok(answers.buffered(AT_ONCE).collect().await)
 }
 
-/// What a tag means that was pushed to the cluster for this namespace, or for all.
+/// The digest of a tag that was pushed to the cluster, for this namespace or for all.
 pub(crate) fn pushed(engine: &Engine, namespace: &str, image: &str) -> Option<String> {
     let items = &engine.desired().items.configs;
     let spaces = [namespace, RegistryLogin::EVERYWHERE].into_iter();
@@ -115,7 +116,7 @@ fn are_alike(engine: &Engine) -> bool {
     archs.all(|facts| Some(&facts.arch) == first)
 }
 
-/// Whether no node is of an earlier release, which finds images by its engine's ids.
+/// Whether all nodes find images by content digest. Older releases use their container engine's image ids.
 fn all_find_by_content(engine: &Engine) -> bool {
     let mut facts = engine.observed().map(|register| &register.report.facts);
     facts.all(|facts| {
@@ -163,7 +164,7 @@ fn answer(image: String, found: FoundImage, by_content: bool) -> ImageContent {
     }
 }
 
-/// Gives the engine of this node an image, whose archive is the request.
+/// Loads an image into this node's container engine. The request body is the image archive.
 pub(super) async fn load(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
@@ -189,7 +190,7 @@ pub(super) async fn stored(State(context): State<Context>) -> Answer<StoredImage
     ask_all(&context, StoredAct::List).await
 }
 
-/// Removes images on all nodes that nothing needs.
+/// Removes unused images on all nodes.
 pub(super) async fn prune(
     State(context): State<Context>,
     Body(request): Body<PruneImages>,
@@ -248,7 +249,7 @@ pub(super) async fn check_login(
     path: NamespacePath,
     Body(request): Body<LoginCheck>,
 ) -> Answer<LoginVerdict> {
-    // The path decides who may write there.
+    // The namespace in the path is only used to authorize the request.
     let Path(_namespace) = path?;
     let runtimes = &context.logs.runtimes;
     let verdict = runtimes.check_login(&request.registry, &request.login);

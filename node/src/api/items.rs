@@ -1,4 +1,4 @@
-//! Secrets and configs. A secret's value comes in here and nowhere goes out.
+//! Secrets and configs. The API accepts a secret's value but never returns it.
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
@@ -129,7 +129,7 @@ async fn put(
     let item = key(path)?;
     let value = data_encoding::BASE64.decode(request.value.as_bytes());
     let value = value.map_err(|_malformed| {
-        // What was sent is not repeated: it may be a secret.
+        // The error does not quote the input, which may be a secret.
         Failure::new(ErrorCode::BadRequest, "the value is not in base 64")
     })?;
     if value.len() > MAX_ITEM_BYTES {
@@ -160,7 +160,7 @@ async fn put(
     super::services::change(context, caller, command).await
 }
 
-/// The value, sealed; or what is stored already, when that is the same value.
+/// Seals the value. If it is unchanged, returns the stored ciphertext instead.
 pub(super) async fn sealed(
     context: &Context,
     item: &ItemKey,

@@ -1,4 +1,4 @@
-//! Jobs: their runs, asked for, cancelled and listed.
+//! Jobs: starts, cancels and lists their runs.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use super::services::{ServicePath, change, key};
 use super::{Caller, Context};
 use crate::daemon::clock::wall_millis;
 
-/// Runs asked for within the same millisecond that get a name each.
+/// Maximum number of runs requested in the same millisecond. Each needs its own name.
 const MAX_TWINS: u64 = 32;
 
 pub(super) async fn ask(
@@ -32,7 +32,7 @@ pub(super) async fn ask(
             service: service.clone(),
             run: run.clone(),
         };
-        // Nothing changes when somebody else has just asked for the same.
+        // There is no change if another client has just requested a run with the same name.
         if change(&context, caller.clone(), command).await?.changed {
             let run = run.to_string();
             return Ok(Json(RunResponse { run }));
@@ -96,7 +96,7 @@ fn jobs(engine: &Engine, query: &JobQuery, sees: impl Fn(&str) -> bool) -> Vec<J
         .collect()
 }
 
-/// What runs for a service: itself, or the newest run of a job.
+/// The key under which a service's replicas run: its own, or that of the newest run for a job.
 pub(super) fn running(engine: &Engine, key: ServiceKey) -> ServiceKey {
     let services = &engine.desired().services;
     let job = services.get(&key).filter(|service| service.is_job());
@@ -171,7 +171,7 @@ fn run(engine: &Engine, key: &ServiceKey, service: &Service, id: &RunId) -> JobR
     }
 }
 
-/// The outputs of a run, as far as they are kept.
+/// The stored outputs of a run.
 fn outputs(service: &Service, id: &RunId) -> Outputs {
     let last = service
         .jobs
@@ -183,8 +183,8 @@ fn outputs(service: &Service, id: &RunId) -> Outputs {
     last.or(so_far).cloned().unwrap_or_default()
 }
 
-/// How far a job is that runs once for each revision: what has to end, what has, and why it will
-/// not. `None` for others.
+/// Progress of a job that runs once per revision: the required and the finished completions, and the reason if it
+/// failed. `None` if the service is not a job.
 pub(super) fn progress(service: &Service) -> Option<(u32, u32, Option<String>)> {
     let job = service.spec.job.as_deref().filter(|_| service.is_job())?;
     let at_once = job.schedule.is_none() && !job.manual && service.spec.mode == Mode::Replicated;
@@ -205,21 +205,21 @@ pub(super) fn progress(service: &Service) -> Option<(u32, u32, Option<String>)> 
     Some((job.completions, count(state.done.len()), why))
 }
 
-/// What a deploy still waits for when all replicas are as wanted: its hook afterwards. The error
-/// says that it failed.
+/// The post-deploy hook, for which a deploy still waits once all replicas are up to date. `Ok` means that it is
+/// pending, `Err` that it failed.
 pub(super) fn after_deploy(service: &Service) -> Option<Result<String, String>> {
     hook(service, &service.post_hook()?, "post-deploy")
 }
 
-/// The same of its hook before: replicas that have the revision do not wait for one that is another
-/// command now.
+/// Like [`after_deploy`], for the pre-deploy hook. If only the hook's command has changed, replicas that already have
+/// the revision do not wait for it.
 pub(super) fn before_deploy(service: &Service) -> Option<Result<String, String>> {
     hook(service, &service.pre_hook()?, "pre-deploy")
 }
 
 fn hook(service: &Service, hook: &RunId, which: &str) -> Option<Result<String, String>> {
     if !service.running {
-        // It would have to be started first.
+        // The hooks of a stopped service do not run until it is started.
         return None;
     }
     let state = service.jobs.runs.get(hook);

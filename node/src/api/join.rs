@@ -1,4 +1,4 @@
-//! Going over to another cluster.
+//! Switches this node to another cluster.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use crate::daemon::rights::role_command;
 /// Maximum names listed in a refusal.
 const NAMED: usize = 5;
 
-/// How long a ticket may take to be known to all members. One that is not was cleared away.
+/// Time for a new ticket to reach all members. A ticket that is still unknown after that has been deleted.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
@@ -31,7 +31,7 @@ pub(super) async fn status(State(context): State<Context>) -> Answer<JoinStatus>
     }))
 }
 
-/// Goes over to the cluster of a ticket, unless something would be lost by it.
+/// Joins the ticket's cluster, unless that would lose data.
 pub(super) async fn ask(
     State(context): State<Context>,
     Body(request): Body<JoinRequest>,
@@ -62,11 +62,11 @@ pub(super) async fn ask(
     Ok(Json(ChangeResponse { changed: true }))
 }
 
-/// Refuses a ticket that stands for another role than this member has: members do not get one by joining.
+/// Refuses a ticket for a different role than this member has: joining again does not change a member's role.
 fn other_role(engine: &Engine, invite: &PublicKey) -> Option<ErrorBody> {
     let wanted = engine.desired().trust.invites.get(invite)?.role.clone();
     let own = roles::own(engine);
-    // A ticket for nodes says nothing of what they may do besides.
+    // A node ticket does not specify any additional role.
     if wanted == own || wanted == Role::Node.to_string() {
         return None;
     }
@@ -105,7 +105,7 @@ fn obstacle(engine: &Engine) -> Option<ErrorBody> {
         return refuse(message, hint);
     }
     let (secrets, configs) = (&desired.items.secrets, &desired.items.configs);
-    // The files of a project go with its services.
+    // A project's files belong to its services, so they are not listed separately.
     let secrets = secrets
         .keys()
         .filter(|key| ProjectFiles::project(key).is_none());

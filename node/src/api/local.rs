@@ -1,8 +1,8 @@
-//! Local users: whom the Unix socket lets in.
+//! Authenticates local users of the Unix socket.
 //!
-//! The socket's file mode is the first gate. The second is the kernel's word on who connected
-//! (SO_PEERCRED), because a file mode is easily widened by accident: root, the daemon's own user,
-//! and with `--api-group` the members of that group.
+//! The socket's file mode is the first check. Because a file mode is easily widened by accident, the kernel's peer
+//! credentials (SO_PEERCRED) are the second. They admit root, the daemon's own user and, with `--api-group`, the
+//! members of that group.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use tokio::net::UnixStream;
 
 use super::access::Caller;
 
-/// A group whose members may use the socket.
+/// A group of users who may use the socket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Group {
     pub(crate) name: String,
@@ -58,8 +58,8 @@ impl LocalAuthenticator {
                 ),
             );
         };
-        // The groups of the peer's process, beyond its first, are not known to the kernel here:
-        // the group file is asked as at a login.
+        // The peer credentials contain only the primary group. Look up supplementary groups in the group file, as a
+        // login does.
         if gid == group.id || name.is_some_and(|name| members(&group.name).any(|m| m == name)) {
             return Caller::local(author);
         }
@@ -73,7 +73,7 @@ impl LocalAuthenticator {
     }
 }
 
-/// The local group of this name; directories over the network are not asked.
+/// Finds a group in `/etc/group`. Network directories are not queried.
 pub(crate) fn group(name: &str) -> Option<Group> {
     let file = fs::read_to_string("/etc/group").ok()?;
     file.lines().find_map(|line| {
@@ -112,7 +112,7 @@ fn user_name(uid: u32) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// A user id that no host gives out.
+    /// A user id that no host assigns.
     const ANONYMOUS: u32 = 3_999_999_999;
 
     // docs/security.md: exposed API

@@ -1,4 +1,4 @@
-//! Where logs are sent.
+//! Log shipping targets.
 
 use axum::Json;
 use axum::extract::State;
@@ -12,7 +12,7 @@ use super::outside::{NamePath, Purpose};
 use crate::daemon::clock::wall_millis;
 use crate::shipping;
 
-/// Sends a line from this node, to see whether it arrives.
+/// Sends a test line from this node.
 pub(super) async fn test(State(context): State<Context>, path: NamePath) -> Answer<ChangeResponse> {
     let (name, target, _) = Purpose::Logs.find(&context, path).await?;
     let service = ServiceKey::new(target.namespace(), "test")?;

@@ -1,7 +1,7 @@
-//! Logs of a service, merged over its replicas, wherever they are.
+//! Logs of a service, merged from its replicas on all nodes.
 //!
-//! Reading is by pulling: each replica's node is asked for the piece after a cursor. A node that
-//! does not answer is named in the stream once, and the others go on.
+//! This node pulls the logs: it asks each replica's node for the chunk after a cursor. An unreachable node is reported
+//! once in the stream, and the others continue.
 
 mod previous;
 
@@ -34,9 +34,9 @@ pub(super) use previous::{KeptQuery, read_kept};
 
 const PEER_DEADLINE: Duration = Duration::from_secs(3);
 const FOLLOW_EVERY: Duration = Duration::from_millis(250);
-/// Replicas read at a time; more in one stream are of no use to a person.
+/// Maximum replicas in one stream. More would be unreadable.
 const MAX_SOURCES: usize = 256;
-/// Bytes of log asked for at a time. JSON makes it larger, and a peer's answer is capped at 1 MiB.
+/// Bytes of log per request. JSON encoding adds overhead, and a peer's response is capped at 1 MiB.
 const PIECE: usize = 64 * 1024;
 
 /// Reads logs from this node and from others.
@@ -53,7 +53,7 @@ pub(super) struct PeerQuery {
     attempt: Option<(u64, u32)>,
     cursor: Option<u64>,
     tail: Option<u32>,
-    /// Earlier releases answer with all lines.
+    /// Older releases ignore this and return all lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     grep: Option<String>,
     #[serde(default)]
@@ -66,10 +66,10 @@ pub(super) struct Piece {
     lines: Vec<Line>,
     next: u64,
     eof: bool,
-    /// Whether no more was there. Earlier releases do not say so.
+    /// Whether the read reached the current end of the log. Older releases do not send this.
     #[serde(default)]
     at_end: bool,
-    /// When it was read, in milliseconds since the Unix epoch by the clock that stamps its lines.
+    /// Time of the read, in milliseconds since the Unix epoch, by the clock that timestamps the lines.
     read_at: u64,
 }
 
@@ -154,7 +154,7 @@ impl LogSource {
     }
 }
 
-/// When a line was written; what is no line comes before all of them.
+/// A line's timestamp. Other records sort before all lines.
 fn at(record: &LogRecord) -> u64 {
     match record {
         LogRecord::Line { at, .. } => *at,
@@ -173,7 +173,7 @@ struct Holder {
     node: NodeId,
     name: String,
     address: Option<SocketAddr>,
-    /// Whether it only may have run a replica: the service has none now.
+    /// Whether the node is only a candidate that may have run a replica; the service has none now.
     is_previous: bool,
 }
 
@@ -182,11 +182,11 @@ struct Position {
     attempt: Option<(u64, u32)>,
     cursor: Option<u64>,
     ended: bool,
-    /// When the last line was written that was read. A container serves several attempts, and its log
-    /// goes on: lines of the one before are not sent again.
+    /// Timestamp of the last line read. A container's log continues across attempts, so this prevents lines of the
+    /// previous attempt from being sent again.
     last_at: u64,
-    /// When its first piece was read. Who does not follow wants nothing that was written later, of
-    /// which there may be no end.
+    /// Time at which the first chunk was read. Without `follow`, later lines are left out, because they might never
+    /// end.
     begun: Option<u64>,
 }
 
@@ -216,7 +216,7 @@ struct Reader {
     service: ServiceKey,
     asked: Asked,
     pattern: Option<LogPattern>,
-    /// Lines of replicas that are gone, and not sent yet.
+    /// Unsent lines of replicas that no longer exist.
     earlier: VecDeque<LogRecord>,
     positions: BTreeMap<(Slot, NodeId), Position>,
     complained: BTreeSet<(Slot, NodeId)>,
@@ -248,7 +248,7 @@ impl Reader {
             .ask(move |engine| engine.desired().services.contains_key(&service))
             .await?;
         if !known {
-            // What it has written may outlive it.
+            // The logs of a removed service may still exist.
             self.asked.follow = false;
             if std::mem::take(&mut self.asked.previous) {
                 self.earlier = self.previous().await;
@@ -270,7 +270,7 @@ impl Reader {
         }
     }
 
-    /// The next lines, in the order of their time; `None` at the end.
+    /// The next lines, ordered by time; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if std::mem::take(&mut self.asked.previous) {
@@ -290,7 +290,7 @@ impl Reader {
         }
     }
 
-    /// Reads a piece of every replica. Whether some had more than a piece.
+    /// Reads a chunk from every replica. Also returns whether any replica has more.
     async fn round(&mut self) -> (Vec<LogRecord>, bool) {
         let holders = self.holders().await;
         let reads = holders.iter().map(|holder| {
@@ -311,7 +311,7 @@ impl Reader {
         (records, more)
     }
 
-    /// Puts lines of replicas that are gone among those of the others, as far as these have come.
+    /// Merges the lines of previous replicas into `records`, up to the time that `records` has reached.
     fn add_earlier(&mut self, records: &mut Vec<LogRecord>, more: bool) {
         let until = match more {
             true => records.last().map_or(0, at),
@@ -333,7 +333,7 @@ impl Reader {
             service: self.service.clone(),
             slot: holder.slot,
         };
-        // After the end of an attempt, its successor is asked for.
+        // When an attempt has ended, ask for the next attempt.
         let (attempt, cursor) = if position.ended {
             (None, None)
         } else {
@@ -375,12 +375,12 @@ impl Reader {
         *position = Position {
             attempt: Some(piece.attempt),
             cursor: Some(piece.next),
-            // The end counts once everything before it has been read.
+            // The attempt has only ended for us once all its lines have been read.
             ended: late || piece.eof && (piece.lines.is_empty() || !advanced),
             last_at,
             begun: Some(begun),
         };
-        // A search may have found nothing so far, and goes on.
+        // A search continues even if this chunk had no matches.
         let searches = self.pattern.is_some() || self.asked.since.is_some();
         let goes_on = match searches {
             true => !piece.at_end && !piece.eof,
@@ -388,7 +388,7 @@ impl Reader {
         };
         let more = advanced && goes_on && !late;
         let wanted = self.asked.since.unwrap_or(0).max(unseen)..=until;
-        // Earlier releases send all lines.
+        // Older releases do not filter the lines.
         let pattern = self.pattern.as_ref();
         let matches = |text: &str| pattern.is_none_or(|p| p.is_match(text.as_bytes()));
         let lines = piece
@@ -468,7 +468,7 @@ fn holders(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Vec<Hol
     holders
 }
 
-/// Where the last replicas of a stopped service may have left their logs: only the nodes know.
+/// The nodes that may have logs of a stopped service's last replicas. Only each node knows whether it has any.
 fn previous(engine: &Engine, service: &ServiceKey, slot: Option<&str>) -> Vec<Holder> {
     let desired = engine.desired();
     let Some(known) = desired.services.get(service).filter(|s| !s.running) else {

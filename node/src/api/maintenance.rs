@@ -1,4 +1,4 @@
-//! When nodes are worked on.
+//! Maintenance windows of nodes.
 
 use axum::Extension;
 use axum::Json;

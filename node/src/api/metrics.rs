@@ -1,7 +1,7 @@
-//! What the node counts, as text for Prometheus.
+//! The node's metrics in the Prometheus text format.
 //!
-//! Of services those whose namespaces the caller may read; of the node, everything. Counters live
-//! as long as the service does on this node and start anew with the daemon.
+//! The caller gets all node metrics, and the service metrics of the namespaces that it may read. A service's counters
+//! last as long as the service exists on this node, and reset when the daemon restarts.
 
 use std::collections::BTreeMap;
 
@@ -233,7 +233,7 @@ fn of_replication(text: &mut Text, node: &Node) {
 
 type Read = fn(&Tally) -> u64;
 
-/// One of several counts of a family, and the label that distinguishes it.
+/// A label value and the function that reads its counter.
 type Part = (&'static str, Read);
 
 /// Per-port counters: name, help text, and how to read the value.
@@ -359,7 +359,7 @@ fn labels(port: &PortView) -> [(&'static str, String); 4] {
     ]
 }
 
-/// How many replicas of a port are used, ejected, or only have connections left.
+/// Counts a port's replicas that are in use, ejected or draining.
 fn states(port: &PortView) -> [(&'static str, u64); 3] {
     let (mut used, mut ejected, mut draining) = (0, 0, 0);
     for target in &port.targets {

@@ -1,4 +1,4 @@
-//! This node: what it is, how it is doing, tickets, leaving.
+//! Routes for this node: identity, health checks, tickets and leaving the cluster.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,15 +22,15 @@ use crate::host;
 use crate::http_proxy::HttpProxyView;
 use dunlin_runtime::{RoutingRules, RuntimesHandle, engines_of_users};
 
-/// How long replicas may take to end when their node leaves; what is left is killed by nobody.
+/// Time for replicas to stop when their node leaves. Replicas that still run after that are not killed.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(20);
 const LEAVE_POLL: Duration = Duration::from_millis(50);
-/// Below this the state of a large cluster, or a few logs of replicas, no longer fit, bytes.
+/// With fewer free bytes, the state of a large cluster or a few replica logs no longer fit.
 const LOW_SPACE: u64 = 64 << 20;
-/// Fewer files than this left to open are soon used up by connections.
+/// With fewer free file descriptors, connections soon use up the rest.
 const FEW_FILES: u64 = 512;
 const DAY: Seconds = 24 * 3_600;
-/// Seconds before a certificate's end from which people are warned: a month has somebody who looks.
+/// Warn this many seconds before a certificate expires. An operator is likely to look within a month.
 const SOON: Seconds = 30 * DAY;
 
 /// Facts about the node that stay constant while the daemon runs.
@@ -43,13 +43,13 @@ pub(crate) struct NodeInfo {
     pub(crate) started: Instant,
     /// Addresses where other members are expected.
     pub(crate) asked: Vec<SocketAddr>,
-    /// What was wrong and got mended at the start, in words.
+    /// Descriptions of the problems that were repaired at startup.
     pub(crate) notes: Vec<String>,
     pub(crate) runtimes: RuntimesHandle,
     pub(crate) dns: Option<DnsStatus>,
-    /// Where the datagrams of other nodes come from.
+    /// The source addresses of other nodes' datagrams.
     pub(crate) sources: KnownSources,
-    /// Labels of services that its metrics have.
+    /// Service labels that are added to metrics.
     pub(crate) metrics_labels: Vec<String>,
 }
 
@@ -153,7 +153,7 @@ pub(super) async fn doctor(State(context): State<Context>) -> Answer<DoctorRepor
     }))
 }
 
-/// Whether this node hears no other member.
+/// Whether no other member is alive or suspect.
 pub(crate) fn alone(engine: &Engine) -> bool {
     let heard = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
     !engine.members().iter().any(|m| heard(m.state))
@@ -240,7 +240,7 @@ fn cluster_checks(engine: &Engine) -> Vec<Check> {
     ]
 }
 
-/// Certificates of the cluster were made before now, unless a clock is wrong.
+/// Checks the clock: a certificate that starts in the future means that a clock is wrong.
 fn clock<'a>(all: impl Iterator<Item = &'a Verified>, now: Seconds) -> Check {
     let begin = all.map(|c| c.not_before).max().unwrap_or(0);
     let behind = begin.saturating_sub(now);
@@ -263,7 +263,8 @@ fn in_words(seconds: Seconds) -> String {
     }
 }
 
-/// A node renews its own certificate; what an admin has granted ends.
+/// Checks role certificates for expiry. A node renews its node certificate itself, but not a role that an admin
+/// granted.
 fn certificates<'a>(all: impl Iterator<Item = &'a Verified>, now: Seconds) -> Check {
     let ends: Vec<String> = all
         .filter(|c| c.role().is_some_and(|role| *role != Role::Node))
@@ -287,7 +288,7 @@ fn certificates<'a>(all: impl Iterator<Item = &'a Verified>, now: Seconds) -> Ch
     )
 }
 
-/// Containers of internal networks, and clients of published ports, depend on rules of the host.
+/// Checks the host's routing rules, on which containers in internal networks and clients of published ports depend.
 fn routing(rules: &RoutingRules) -> Check {
     let lost = rules.lost.map(|ago| {
         let ago = in_words(ago.as_secs());
@@ -337,7 +338,8 @@ fn host_checks(info: &NodeInfo, node: &dunlin_api::Node) -> Vec<Check> {
     ]
 }
 
-/// Users' own engines are no use to a daemon of another user, and are named where there is no other.
+/// Checks for a runtime. The daemon cannot use another user's container engine, but the check names it if there is no
+/// other engine.
 fn runtimes(offered: &[String], of_users: &[PathBuf]) -> Check {
     let is_missed = !of_users.is_empty() && !offered.iter().any(|name| name == "docker");
     let (otherwise, fix) = match is_missed {
@@ -380,7 +382,7 @@ fn disk_space(data_dir: &Path) -> Check {
     )
 }
 
-/// Each connection through the proxies takes two.
+/// Each proxied connection uses two file descriptors.
 fn open_files(open: usize, most: u64) -> Check {
     let left = most.saturating_sub(open as u64);
     check(

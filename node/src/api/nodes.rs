@@ -1,4 +1,4 @@
-//! Nodes: listed, cordoned, drained, labelled.
+//! Lists, cordons, drains and labels nodes.
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
@@ -74,7 +74,7 @@ pub(super) async fn set_labels(
     Ok(Json(ChangeResponse { changed }))
 }
 
-/// The node that a person means: by id, by name, or by an unambiguous beginning of the id.
+/// Resolves a node by id, by name or by an unambiguous id prefix.
 pub(super) fn resolve(engine: &Engine, text: &str) -> Result<NodeId, Failure> {
     let nodes = views::nodes(engine);
     let exact: Vec<_> = nodes

@@ -1,4 +1,4 @@
-//! How far a service is from what is wanted, and what stands in the way.
+//! A service's progress towards its desired state, and the obstacles.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use super::{jobs, ports, rollouts};
 
 const MAX_UNHEALTHY: usize = 3;
 
-/// The hooks after a deploy and before it, as far as they have not ended well.
+/// The post-deploy and pre-deploy hooks; `None` for a hook that is neither pending nor failed.
 type Unended = [Option<Result<String, String>>; 2];
 
 pub(super) fn progress(
@@ -28,7 +28,7 @@ pub(super) fn progress(
     if let Some(progress) = of_job(engine, key, service) {
         return progress;
     }
-    // Judges every node.
+    // Lazy, because it evaluates every node.
     let explained = LazyCell::new(|| engine.explain(key));
     let living: Vec<(&NodeRegister, &Claim)> = living(claims, key, states).collect();
     let tally = Tally::of(service, living.iter().map(|(_, claim)| *claim));
@@ -151,7 +151,7 @@ impl Tally {
             (Mode::Replicated, Slot::Node(_)) | (Mode::Global, Slot::Replica(_)) => false,
         };
         let (mut surplus, mut spare) = (false, 0);
-        // What has done its work needs no node any more.
+        // A slot that has completed its work no longer needs a node.
         let slots = (0..service.wanted_replicas()).map(Slot::Replica);
         let ended = slots.filter(|slot| service.has_ended(*slot));
         let ended: BTreeSet<Slot> = ended.collect();
@@ -172,7 +172,7 @@ impl Tally {
             }
         }
         let count = |slots: BTreeSet<Slot>| u32::try_from(slots.len()).unwrap_or(u32::MAX);
-        // In an update that starts first, one beyond them serves in the stead of one that changes.
+        // In a start-first update, an extra replica serves in place of the one that is being replaced.
         let ready = count(ready);
         let spare = spare.min(service.wanted_replicas().saturating_sub(ready));
         Self {
@@ -203,13 +203,13 @@ fn notes(
     none.into_iter().chain(unwell).chain(closed).collect()
 }
 
-/// What has to end before a change of a service is done.
+/// The hook that must finish before a change of the service is complete.
 fn pending(hooks: &Unended) -> Option<String> {
     let mut hooks = hooks.iter().flatten();
     hooks.find_map(|hook| hook.as_ref().ok().cloned())
 }
 
-/// Why a service will not be as wanted unless a person changes something.
+/// Why a service cannot reach its desired state without user action.
 fn halted(service: &Service, [after, before]: Unended) -> Option<String> {
     after
         .and_then(Result::err)

@@ -1,4 +1,4 @@
-//! Addresses outside of the cluster that have names in it: receivers of alerts, and places that get logs.
+//! Named external addresses: alert receivers and log targets.
 
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
@@ -9,10 +9,10 @@ use dunlin_state::model::{ItemKey, LogTarget, Receiver};
 
 use super::{Context, Failure};
 
-/// The namespace and the name, as people gave it.
+/// Namespace and name from the URL path.
 pub(super) type NamePath = Result<Path<(String, String)>, PathRejection>;
 
-/// What an address is for.
+/// The kind of an external address.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Purpose {
     Alerts,
@@ -20,7 +20,7 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    /// The name of an address, and the secret with it.
+    /// Finds the secret that holds an address, and returns it with the address's name.
     pub(super) async fn find(
         self,
         context: &Context,

@@ -1,10 +1,10 @@
-//! The panel: pages for browsers.
+//! The panel: a web interface.
 //!
-//! A page is made of what the API answers to its reader, and its forms do what the API lets them do ([`ask`]), so the
-//! panel has no rights of its own. Who listens for browsers stands before it and says who they are: `dunlin panel` on a
-//! person's computer, or the HTTP proxy of a node. They pass requests on to paths below `/panel`.
+//! Pages and forms call the API with the user's own rights ([`ask`]), so the panel has no rights of its own. A proxy in
+//! front of it accepts browser connections and identifies the user: either `dunlin panel` on the user's computer, or a
+//! node's HTTP proxy. It forwards requests to paths below `/panel`.
 //!
-//! An action needs the token of its form, which is made from the browser's session: another site has neither.
+//! Each action needs a CSRF token, which is derived from the browser's session. Another site knows neither.
 
 mod actions;
 mod ask;
@@ -37,16 +37,16 @@ pub(super) use openid::SignIn;
 pub(super) use redeem::Redeem;
 pub(super) use site::site;
 
-/// Pages load from their own place only, run no text of theirs as a script, and are in no frame.
+/// The content security policy: same-origin resources only, no inline scripts, no framing.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// A year: another edition has other paths.
+/// Cache for a year. Another version of the assets has different paths.
 const FOR_EVER: &str = "private, max-age=31536000, immutable";
 
-/// Shorter answers gain nothing.
+/// Shorter responses are not worth compressing.
 const LEAST_PACKED: u64 = 1_024;
 
-/// Names the files that pages load, so that browsers keep them until a node of another release has others.
+/// Version of the static assets, so that browsers cache them until a node of another release serves different ones.
 static EDITION: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = blake3::Hasher::new();
     for asset in ASSETS {
@@ -58,7 +58,7 @@ static EDITION: LazyLock<String> = LazyLock::new(|| {
 #[derive(Clone)]
 struct Panel {
     context: Context,
-    /// The API, asked without a connection.
+    /// The API's router, called in-process.
     api: Router,
     kept: Arc<Kept>,
 }
@@ -105,7 +105,7 @@ async fn asset(Path((_edition, name)): Path<(String, String)>) -> Response {
     }
 }
 
-/// Adds what keeps a browser from trusting a page too much, and packs what is sent as a whole.
+/// Adds security headers, and compresses responses that are not streamed.
 async fn finish(request: Request, next: Next) -> Response {
     let accepted = request.headers().get(header::ACCEPT_ENCODING);
     let accepted = accepted.and_then(|value| value.to_str().ok());

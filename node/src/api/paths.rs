@@ -1,4 +1,4 @@
-//! How this node reaches others: over which address, and how long the way there and back takes.
+//! The paths from this node to others: the address in use and the round-trip time.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::Context;
 use super::failure::Failure;
 
-/// Nodes that are measured at a time: each may need a connection first. The others are shown without a path.
+/// Maximum nodes measured, because each may need a new connection. The others are shown without a path.
 const AT_ONCE: usize = 64;
 
-/// Adds the paths to the nodes that seem to be there.
+/// Adds the paths to the nodes that are alive.
 pub(super) async fn measure(context: &Context, nodes: &mut [Node]) -> Result<(), Failure> {
     let addresses = context.engine.ask(addresses).await?;
     let is_there = |node: &&Node| !node.this && node.state == NodeState::Alive;
@@ -24,7 +24,7 @@ pub(super) async fn measure(context: &Context, nodes: &mut [Node]) -> Result<(),
         let (id, control) = (node.id, context.streams.control.clone());
         if let Some(address) = addresses.get(&id).copied() {
             measured.spawn(async move {
-                // The first one may have waited for the connection.
+                // The first probe may include the connection setup, so time a second one.
                 let mut begun = Instant::now();
                 let mut answers = control.probe(id, address).await;
                 if answers {

@@ -1,4 +1,4 @@
-//! What a daemon does before it is stopped for a while.
+//! Prepares the daemon for a temporary stop.
 
 use axum::Json;
 use axum::extract::State;
@@ -7,7 +7,7 @@ use dunlin_api::ChangeResponse;
 use super::Context;
 use super::failure::Answer;
 
-/// Hands over what this node runs. It answers at once; the replicas show how far that is.
+/// Hands this node's replicas over to other nodes. Returns at once; the replica list shows the progress.
 pub(super) async fn pause(State(context): State<Context>) -> Answer<ChangeResponse> {
     context.engine.pause()?;
     Ok(Json(ChangeResponse { changed: true }))

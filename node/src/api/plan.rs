@@ -1,4 +1,4 @@
-//! What a deploy would do.
+//! Dry runs of deploys.
 
 use axum::Extension;
 use axum::Json;
@@ -27,7 +27,7 @@ pub(super) async fn plan(
     Ok(Json(plan_of(&context, &caller, commands).await?))
 }
 
-/// What changes would do.
+/// Predicts the effect of these commands.
 pub(super) async fn plan_of(
     context: &Context,
     caller: &Caller,

@@ -1,4 +1,4 @@
-//! Published ports on which nodes do not answer, as their registers say.
+//! Published ports that nodes cannot open, as reported in their registers.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub(super) fn problems(engine: &Engine, key: &ServiceKey, service: &Service) -> 
         let own = report.closed_ports.iter().filter(|c| c.service == *key);
         for port in own.filter(|port| is_published(service, port)) {
             let nodes = closed.entry((port.port, port.protocol)).or_default();
-            // It may be published on several addresses.
+            // A port may be published on several addresses.
             if nodes.last().is_none_or(|(_, name)| *name != report.name) {
                 nodes.push((port.fault, &report.name));
             }
@@ -33,7 +33,7 @@ pub(super) fn problems(engine: &Engine, key: &ServiceKey, service: &Service) -> 
         for (fault, name) in nodes {
             by_fault.entry(fault).or_default().push(name.to_owned());
         }
-        // An address is usually one node's, and the others are not expected to have it.
+        // An address usually belongs to one node, so its absence on other nodes is not a fault.
         by_fault.retain(|fault, _| everywhere || *fault != PortFault::NoSuchAddress);
         by_fault.into_iter().map(move |(fault, nodes)| PortProblem {
             port,
@@ -46,7 +46,7 @@ pub(super) fn problems(engine: &Engine, key: &ServiceKey, service: &Service) -> 
     problems.collect()
 }
 
-/// What a node has said may be about an earlier specification.
+/// Whether the service still publishes the port. A node's report may refer to an earlier specification.
 fn is_published(service: &Service, closed: &ClosedPort) -> bool {
     let mut ports = service.spec.ports.iter();
     ports.any(|port| {

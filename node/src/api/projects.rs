@@ -1,8 +1,8 @@
-//! A deploy of a Compose file by this node.
+//! Deploys a Compose project on this node.
 //!
-//! The route here takes an archive with the files, and [`deploy`] those that the cluster has kept of an earlier deploy, as
-//! the panel has them after a change. A deploy is decided on what the engine knows at one moment ([`decide`]), and its changes are
-//! written only if that still holds ([`write`]).
+//! The route accepts an archive of the project's files. [`deploy`] takes the files that the cluster stored for an
+//! earlier deploy, as edited in the panel. A deploy is decided on a snapshot of the engine's state ([`decide`]), and
+//! its changes are written only if that snapshot is still current ([`write`]).
 
 mod decide;
 mod handing;
@@ -30,23 +30,23 @@ use crate::daemon::handle::Unanswered;
 pub(super) use sent::NOWHERE;
 use sent::Sent;
 
-/// Bytes of an archive. All files of the largest of some hundred published applications have a twentieth of it.
+/// Maximum archive size in bytes. The largest of several hundred published applications needs a twentieth of this.
 const MAX_ARCHIVE: usize = 8 << 20;
 
-/// How long an archive may take to come.
+/// Timeout for the upload of an archive.
 const TRANSFER: Duration = Duration::from_secs(60);
 
-/// Deploys at a time: each holds an archive in memory, and reading one keeps a processor busy.
+/// Maximum concurrent deploys. Each holds an archive in memory, and parsing it is CPU-bound.
 const AT_ONCE: usize = 4;
 
-/// How often a deploy is decided anew because the cluster has changed under it.
+/// Maximum attempts to decide a deploy while the cluster's state keeps changing.
 const ATTEMPTS: usize = 3;
 
-/// Lets in as many deploys as the node takes at a time.
+/// Limits the number of concurrent deploys.
 #[derive(Debug, Clone)]
 pub(crate) struct Deploys(Arc<Semaphore>);
 
-/// A place among them, until it is dropped. The semaphore is never closed, so there always is one in the end.
+/// A deploy permit, released on drop. The semaphore is never closed, so this is never `None`.
 type Turn = Option<OwnedSemaphorePermit>;
 
 impl Deploys {
@@ -79,7 +79,7 @@ pub(super) async fn take(
     Ok(Json(hand_in(context, caller, sent, turn).await?))
 }
 
-/// Deploys files that the cluster keeps, with what was changed in them.
+/// Deploys stored project files, including the user's edits.
 pub(super) async fn deploy(
     context: Context,
     caller: Caller,
@@ -96,7 +96,7 @@ async fn hand_in(
     sent: Sent,
     turn: Turn,
 ) -> Result<DeployedProject, Failure> {
-    // It goes on when the caller hangs up: services that it has stopped must run again.
+    // The deploy continues if the caller disconnects, because services that it has stopped must be started again.
     let deployed = tokio::spawn(async move {
         let _turn = turn;
         settle(&context, &caller, sent).await
@@ -104,7 +104,7 @@ async fn hand_in(
     outcome(deployed).await?
 }
 
-/// Deploys a project in the name of a caller, and says what has become of it.
+/// Deploys a project on behalf of a caller and returns the result.
 async fn settle(
     context: &Context,
     caller: &Caller,
@@ -130,7 +130,8 @@ async fn settle(
     }
 }
 
-/// Refuses what a page in a browser can send to any address without asking first. None reaches the Unix socket.
+/// Refuses content types that a web page can send without a CORS preflight. Browsers cannot reach the Unix socket, so
+/// local callers are exempt.
 fn check_type(request: &Request, caller: &Caller) -> Result<(), Failure> {
     let kind = request.headers().get(header::CONTENT_TYPE);
     if caller.is_local() || kind.is_some_and(|kind| kind == ARCHIVE_TYPE) {
@@ -160,7 +161,7 @@ async fn collect(request: Request) -> Result<axum::body::Bytes, Failure> {
     Ok(body.to_bytes())
 }
 
-/// Runs what keeps a processor busy beside the tasks of the node.
+/// Runs CPU-bound work on a blocking thread.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {

@@ -1,4 +1,4 @@
-//! Moving replicas so that nodes are evenly used.
+//! Moves replicas to even out the load on nodes.
 
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -22,7 +22,7 @@ pub(super) async fn plan(State(context): State<Context>) -> Answer<RebalancePlan
     Ok(Json(context.engine.ask(look).await?))
 }
 
-/// Has replicas moved now, or says whether they are by themselves.
+/// Starts a rebalance now, or turns automatic rebalancing on or off.
 pub(super) async fn set(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,

@@ -1,4 +1,4 @@
-//! Tickets of people, and the certificates that they are turned into.
+//! Exchanges users' tickets for certificates.
 
 use axum::{Extension, Json};
 use dunlin_api::{ErrorCode, Membership, RedeemRequest};
@@ -9,8 +9,8 @@ use super::failure::{Answer, Failure};
 use super::{Authority, Caller, People};
 use crate::daemon::clock::wall_millis;
 
-/// The key is the one that TLS has proven; the ticket is proven by a signature that is good for
-/// this key at this node only, so that nothing of it can be used by who sees it.
+/// The key is the one that the client proved in the TLS handshake. The client proves the ticket with a signature that
+/// is valid only for this key at this node, so an eavesdropper cannot reuse it.
 pub(super) async fn redeem(
     Extension(people): Extension<People>,
     Extension(caller): Extension<Caller>,

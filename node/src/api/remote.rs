@@ -1,9 +1,9 @@
-//! The listener for people and programs on other hosts: TLS 1.3 with keys on both sides.
+//! The listener for clients on other hosts: TLS 1.3 with mutual authentication.
 //!
-//! Everybody may connect, and who presents no certificate of the cluster gets the health probe and
-//! nothing else, for a few seconds: their requests are answered before any of a body is read.
-//! What one address can hold open is limited, so that it does not crowd out the others. A client
-//! whose certificate ends, or whose key is removed, is cut off while it is connected.
+//! Any client may connect. A client without a cluster certificate gets only the health probe and is disconnected after
+//! a few seconds; its requests are answered before any of the body is read. Connections are limited per address, so
+//! that one address cannot crowd out the others. A connected client is disconnected when its certificate expires or its
+//! key is revoked.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,22 +29,22 @@ use super::server::{BindError, DRAIN, converse};
 use crate::daemon::clock::wall_millis;
 use crate::host::listen;
 
-/// Clients at a time: dashboards and scripts of a few hundred people.
+/// Maximum concurrent clients: the dashboards and scripts of a few hundred users.
 const MAX_CONNECTIONS: usize = 512;
-/// Clients of one address (or IPv6 network of 64 bits) at a time: an office behind one router.
+/// Maximum concurrent clients per address (or IPv6 /64): an office behind one router.
 const MAX_PER_ADDRESS: usize = 64;
-/// How often such an address may connect: each request of `dunlin` does so once.
+/// Connection rate limit per address. Each request of `dunlin` opens one connection.
 const RATE: RateLimit = RateLimit {
     per_second: 20,
     burst: 256,
 };
-/// Time for the handshake: two round trips, also on a bad path and on a slow host.
+/// Handshake timeout: two round trips, even on a bad path and a slow host.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// How long somebody without a certificate may stay: a probe, or a ticket to redeem.
+/// How long a client without a certificate may stay connected: enough for a probe or to redeem a ticket.
 const ANONYMOUS: Duration = Duration::from_secs(10);
-/// How often it is checked that a connected client may still be there.
+/// Interval at which a connected client's certificate is rechecked.
 const RECHECK: Duration = Duration::from_secs(1);
-/// After a failure to accept, which lasts as long as all descriptors are in use.
+/// Delay after a failed `accept`, which keeps failing while all file descriptors are in use.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// A bound port, not served yet.
@@ -128,7 +128,7 @@ impl RemoteApi {
 
 impl TlsServer {
     async fn attend(self, stream: TcpStream, from: SocketAddr) {
-        // Answers are small and waited for; without it each may wait for an acknowledgement.
+        // Responses are small and latency-sensitive. Without `TCP_NODELAY` each may wait for an acknowledgement.
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%from, %error, "no TCP_NODELAY");
         }
@@ -146,7 +146,7 @@ impl TlsServer {
         };
         let (_, session) = stream.get_ref();
         let certificate = session.peer_certificates().and_then(<[_]>::first);
-        // The handshake has failed already if it cannot be read.
+        // An unreadable certificate would already have failed the handshake.
         let client = certificate.and_then(|der| Presented::read(der).ok());
         let caller = self.judge(client.as_ref());
         if caller.is_anonymous() {
@@ -193,7 +193,7 @@ impl Shares {
         }
     }
 
-    /// Counts a connection of this address, unless it has too many or has them too often.
+    /// Counts a connection from this address. Returns false if the address exceeds its connection limit or rate limit.
     fn reserve(&mut self, address: IpAddr, now: Duration) -> bool {
         let address = network(address);
         let count = self.open.get(&address).copied().unwrap_or_default();
@@ -224,13 +224,13 @@ fn config(authority: Arc<dyn Authority>) -> Result<ServerConfig, TlsError> {
             authority,
             made: Mutex::default(),
         }));
-    // Every connection proves its key anew: a resumed one would not.
+    // Disable session resumption, so that every connection proves its key.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(config)
 }
 
-/// This node's certificate as it is now; it changes when it is renewed.
+/// Provides this node's current certificate, which changes on renewal.
 struct OwnCertificate {
     authority: Arc<dyn Authority>,
     made: Mutex<Option<(Proof, Arc<CertifiedKey>)>>,

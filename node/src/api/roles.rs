@@ -1,4 +1,4 @@
-//! Roles of members: changed without joining again.
+//! Changes a member's role without a new join.
 
 use std::path::Path as FilePath;
 use std::time::{Duration, Instant};
@@ -26,20 +26,20 @@ use super::{Caller, Context, nodes, views};
 use crate::cluster::read_root;
 use crate::daemon::clock::wall_millis;
 
-/// How long a member may take to get its new role: changes reach all members within a second.
+/// Time for a member to take its new role. Changes reach all members within a second.
 const PATIENCE: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_millis(50);
 const PEER_DEADLINE: Duration = Duration::from_secs(2);
 
-/// A member whose role is asked to be changed, and what that depends on.
+/// The member that a role change is about, and the facts that the change depends on.
 struct Member {
     node: Node,
     record: Option<RoleRecord>,
-    /// Until when an order has ended its certificates for roles.
+    /// The time up to which an admin's order has invalidated the member's role certificates.
     ended: Option<Seconds>,
-    /// Other members that answer and may administer.
+    /// The other reachable admins.
     others: Vec<String>,
-    /// The right of this node to give roles.
+    /// This node's admin credential, with which it grants roles.
     admin: Option<Credential>,
     has_lost_root: bool,
 }
@@ -73,13 +73,13 @@ impl Member {
         record.map_or(Role::Node, |record| record.role.clone())
     }
 
-    /// Whether it gets a role that the command does not name: there are too few others with it, and no person has
-    /// decided about this one.
+    /// Whether the member may get a role by default, without the command naming it: too few others have the role, and
+    /// no user has set this member's role.
     fn is_free(&self, others: u32, most: u32) -> bool {
         others < most && self.role() == Role::Node && self.ended.is_none()
     }
 
-    /// Refuses what would leave the cluster without an admin, or would not last.
+    /// Refuses a change that would leave the cluster without an admin, or that a restart would undo.
     fn check(&self, role: &Role, force: bool) -> Result<(), Failure> {
         if self.role() != Role::Admin || *role == Role::Admin {
             return Ok(());
@@ -117,7 +117,8 @@ impl Member {
         Ok(())
     }
 
-    /// What gives the member that role. A certificate that an order has ended stays so: the new one begins later.
+    /// The commands that give the member this role. An invalidated certificate stays invalid, so the new one starts
+    /// after the order's cutoff.
     fn commands(
         &self,
         role: &Role,
@@ -131,7 +132,7 @@ impl Member {
         let mut last = held.map(Chain::begins).max(self.ended);
         let mut commands = Vec::new();
         if record.is_some() && *role != Role::Admin {
-            // Of one that is on no record, the clock of who gave it may have been ahead.
+            // If the certificate is not on record, allow for its issuer's clock having been ahead.
             let begun = held.map_or(now.saturating_add(SKEW_SECONDS), |_known| now);
             let until = last.map_or(begun, |last| last.max(begun));
             last = Some(until);
@@ -168,7 +169,7 @@ pub(super) async fn set(
         .role
         .parse()
         .map_err(|bad| Failure::new(ErrorCode::Invalid, format!("--role: {bad}")))?;
-    // One after the other, so that each sees the admins that the one before has made.
+    // Serialize role changes, so that each sees the admins that the previous one made.
     let turn = context.roles.lock().await;
     let asked = name.clone();
     let member = context
@@ -217,12 +218,12 @@ pub(super) async fn set(
     Ok(Json(answer(true, &role, later)))
 }
 
-/// A key that cannot be read has been reported at the start.
+/// Reads the root key. An unreadable key was already reported at startup.
 fn key_in(data_dir: &FilePath) -> Option<SecretKey> {
     read_root(data_dir).ok().flatten()
 }
 
-/// Waits until the member has the role; says why it has not.
+/// Waits until the member has the role. Returns the reason if it does not get it.
 async fn wait(context: &Context, node: &Node, role: &Role) -> Option<String> {
     let (began, wanted) = (Instant::now(), role.to_string());
     loop {
@@ -250,7 +251,8 @@ async fn wait(context: &Context, node: &Node, role: &Role) -> Option<String> {
     }
 }
 
-/// An older member would go on taking what is written by a role that has ended, and the cluster would disagree.
+/// Refuses if a member runs an older release. It would keep accepting writes signed with an invalidated role, and the
+/// cluster would diverge.
 async fn refuse_older(context: &Context) -> Result<(), Failure> {
     let nodes = context.engine.ask(views::nodes).await?;
     let others = nodes
@@ -273,7 +275,7 @@ async fn refuse_older(context: &Context) -> Result<(), Failure> {
     )))
 }
 
-/// Whether an answer is that of a daemon that does not know the question.
+/// Whether an error comes from an older daemon that does not know the query.
 fn is_older(reason: &str) -> bool {
     reason.contains("does not understand")
 }
@@ -288,7 +290,7 @@ async fn ask(context: &Context, node: &Node) -> Result<String, String> {
         .map_err(|error| format!("its answer is not understood: {error}"))?
 }
 
-/// With one admin's host the cluster is lost to its owner when that burns.
+/// Checks the number of admins. With only one admin host, losing that host locks the owner out of the cluster.
 pub(super) fn admins(nodes: &[Node]) -> Check {
     let members = || nodes.iter().filter(|node| node.state != NodeState::Left);
     let is_admin = |node: &&Node| node.role == Role::Admin.to_string();
@@ -328,7 +330,7 @@ pub(super) fn root_key(nodes: &[Node]) -> Check {
     )
 }
 
-/// The role by which this node writes.
+/// The role with which this node signs changes.
 pub(super) fn own(engine: &Engine) -> String {
     let mut roles = engine
         .credentials()
@@ -338,7 +340,7 @@ pub(super) fn own(engine: &Engine) -> String {
     role.unwrap_or(&Role::Node).to_string()
 }
 
-/// The role of any node, as far as it is on record.
+/// The recorded role of any node.
 pub(super) fn of(engine: &Engine, node: NodeId) -> String {
     if node == engine.me().node {
         return own(engine);

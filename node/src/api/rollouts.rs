@@ -1,4 +1,4 @@
-//! Rollouts: how far they are, how they are steered, and what there is to go back to.
+//! Rollouts: their progress, their controls, and the revisions available for a rollback.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use super::failure::{Answer, Failure};
 use super::services::{ServicePath, change, key};
 use super::{Caller, Context};
 
-/// What stands before the person who has paused a rollout, where others have a failure.
+/// The prefix of the pause reason if a user paused the rollout. Other reasons describe a failure.
 const BY: &str = "by ";
 
 pub(super) async fn steer(
@@ -141,7 +141,7 @@ pub(super) fn halted(service: &Service) -> Option<String> {
     held.then(|| format!("rollout paused: {}", why(service)))
 }
 
-/// Whether a rollout waits because replicas have failed, and not because a person wants it.
+/// Whether a rollout is paused because replicas failed, and not by a user.
 pub(super) fn has_failed(service: &Service) -> bool {
     let rollout = &service.rollout;
     let reason = rollout.reason.as_deref();
@@ -153,7 +153,7 @@ pub(super) fn undone(service: &Service) -> Option<String> {
     undone.then(|| format!("rolled back: {}", why(service)))
 }
 
-/// The same if the cluster has done it. What a person wanted is no news afterwards.
+/// Describes an automatic rollback. A rollback that a user requested is not reported.
 pub(super) fn fell_back(service: &Service) -> Option<String> {
     let reason = service.rollout.reason.as_deref();
     let wanted = reason.is_some_and(|reason| reason.starts_with(BY));
@@ -169,7 +169,7 @@ fn why(service: &Service) -> &str {
 pub(super) fn history(engine: &Engine, key: &ServiceKey) -> Vec<Change> {
     let mut entries = engine.history(key);
     entries.sort_by_key(|e| Reverse((e.counter, e.time)));
-    // Of one change, what it has come to in the end.
+    // For each change, the revision that resulted from it.
     let made: BTreeMap<(u64, u64), String> = specs(entries.clone())
         .into_iter()
         .map(|(entry, spec)| ((entry.counter, entry.time), revision_of(&spec)))
@@ -201,11 +201,11 @@ pub(super) fn history(engine: &Engine, key: &ServiceKey) -> Vec<Change> {
         .collect()
 }
 
-/// The specifications that the kept versions of two aspects add up to, oldest first, each with the
-/// version that made it.
+/// Rebuilds the past specifications from the stored versions of the spec and image aspects, oldest first. Each comes
+/// with the entry that produced it.
 fn specs(mut entries: Vec<HistoryEntry>) -> Vec<(HistoryEntry, ServiceSpec)> {
     entries.retain(|e| matches!(e.aspect, Aspect::Spec | Aspect::Image) && !e.lost);
-    // Of one change, the specification goes before the image.
+    // Within one change, apply the specification before the image.
     entries.sort_by_key(|e| (e.counter, e.aspect));
     let mut list = Vec::new();
     let mut spec: Option<ServiceSpec> = None;
@@ -224,7 +224,7 @@ fn specs(mut entries: Vec<HistoryEntry>) -> Vec<(HistoryEntry, ServiceSpec)> {
     list
 }
 
-/// The specifications to which a service can go back, and its own.
+/// A service's past specifications, which are its rollback targets, and its current one.
 pub(super) fn past_specs(entries: Vec<HistoryEntry>) -> Vec<ServiceSpec> {
     let specs = specs(entries).into_iter();
     specs.map(|(_, spec)| spec).collect()

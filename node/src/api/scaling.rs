@@ -1,4 +1,4 @@
-//! How many replicas services have: those that follow their load, and the change to more than one.
+//! Replica counts: autoscaling status, and the check before scaling beyond one replica.
 
 use dunlin_api::{AutoscaleStatus, ErrorBody, ErrorCode};
 use dunlin_core::engine::Engine;
@@ -8,7 +8,7 @@ use dunlin_state::model::ServiceKey;
 use super::Context;
 use super::failure::Failure;
 
-/// Refuses changes after which several replicas would write to data that one alone has had.
+/// Refuses changes after which several replicas would write to data that only one has used so far.
 pub(super) async fn keep_apart(context: &Context, commands: &[Command]) -> Result<(), Failure> {
     let commands = commands.to_vec();
     let shared = move |engine: &Engine| {
@@ -24,7 +24,7 @@ pub(super) async fn keep_apart(context: &Context, commands: &[Command]) -> Resul
     }
 }
 
-/// How the number of replicas of a service follows its load, if it does.
+/// A service's autoscaling status, if it is autoscaled.
 pub(super) fn autoscale(engine: &Engine, key: &ServiceKey) -> Option<AutoscaleStatus> {
     let service = engine.desired().services.get(key)?;
     let policy = service.spec.autoscale.as_deref()?;

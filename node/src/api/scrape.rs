@@ -1,6 +1,7 @@
-//! The listener for Prometheus: plain HTTP with what the node counts, and nothing else.
+//! The listener for Prometheus: plain HTTP that serves only the node's metrics.
 //!
-//! Whoever reaches it may read the names of all services and hosts. So it is off unless a person names its address.
+//! Any client that reaches it can read the names of all services and hosts, so it is off unless the user configures an
+//! address.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,13 +18,13 @@ use super::server::{BindError, DRAIN, converse};
 use super::{Caller, Context, failure, metrics, node};
 use crate::host::listen;
 
-/// Clients at a time: a few servers of Prometheus, and a person.
+/// Maximum concurrent clients: a few Prometheus servers and a user.
 const MAX_CONNECTIONS: usize = 32;
 
-/// The longest life of a connection, so that none is kept by a client that has forgotten it.
+/// Maximum lifetime of a connection, so that a client cannot hold a leaked one forever.
 const LIFETIME: Duration = Duration::from_secs(300);
 
-/// After a failure to accept, which lasts as long as all descriptors are in use.
+/// Delay after a failed `accept`, which keeps failing while all file descriptors are in use.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// A bound port, not served yet.

@@ -1,4 +1,4 @@
-//! The listener for local users: a Unix socket. Who may use it is said in [`super::local`].
+//! The listener for local users: a Unix socket. See [`super::local`] for access control.
 
 use std::fs;
 use std::io;
@@ -22,13 +22,12 @@ use super::remote::{RemoteApi, TlsError};
 use super::scrape::Scrapes;
 use super::{Authority, Caller, Context, People, panel, router};
 
-/// Clients at a time. A person has a few; scripts have tens; more is a leak.
+/// Maximum concurrent clients. A user needs a few and scripts need tens; more indicates a leak.
 const MAX_CONNECTIONS: usize = 256;
 const HEADER_DEADLINE: Duration = Duration::from_secs(10);
-/// Bytes of a request's head, and of what is read ahead of a handler. The longest head is that of
-/// a query with two names.
+/// Maximum bytes of a request's head, and of the read buffer. The longest head is a query with two names.
 const MAX_HEAD: usize = 64 * 1024;
-/// How long answers in flight may take once the daemon stops.
+/// Time for responses in flight to finish when the daemon stops.
 pub(super) const DRAIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Error)]
@@ -60,13 +59,13 @@ pub(crate) struct ApiServer {
     authenticator: LocalAuthenticator,
     remote: Option<(RemoteApi, Arc<dyn Authority>)>,
     scrapes: Option<Scrapes>,
-    /// Judges who logs in to the panel.
+    /// Authenticates panel logins.
     people: Arc<dyn Authority>,
 }
 
 impl ApiServer {
-    /// Binds the socket. One left over from a daemon that crashed is replaced; one that answers is
-    /// not. Besides root and the daemon's own user, the members of `group_name` may use it.
+    /// Binds the socket. Replaces a stale socket of a crashed daemon, but not a live one. Root, the daemon's own user
+    /// and the members of `group_name` may use it.
     pub(crate) fn bind(
         path: &Path,
         group_name: Option<&str>,
@@ -145,7 +144,8 @@ impl ApiServer {
                 Ok(())
             }
         };
-        // The site holds all that the node is made of, its sockets too, and the proxy holds the site.
+        // Break a reference cycle: the proxy holds the site, and the site holds all of the node's parts, including its
+        // sockets.
         if let Some(http_proxy) = http_proxy {
             http_proxy.publish(None);
         }
@@ -189,7 +189,7 @@ async fn serve_scrapes(scrapes: Option<Scrapes>, context: Context, stop: Cancell
     }
 }
 
-/// Answers the requests of one connection until it or the daemon ends.
+/// Serves one connection until it closes or the daemon stops.
 pub(super) async fn converse<S>(
     stream: S,
     router: axum::Router,

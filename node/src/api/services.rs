@@ -1,4 +1,4 @@
-//! Services: what people deploy, change, list and ask about.
+//! Routes that deploy, change, list and inspect services.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -20,7 +20,7 @@ use crate::daemon::handle::{Revisions, Unanswered};
 /// Namespace and service name from the URL path.
 pub(super) type ServicePath = Result<Path<(String, String)>, PathRejection>;
 
-/// Services in one request; a request is one change of the document.
+/// Maximum services in one request. A request is one change of the desired state.
 const MAX_SERVICES: usize = 500;
 
 pub(super) async fn deploy(
@@ -40,7 +40,7 @@ pub(super) async fn deploy(
     Ok(Json(DeployResponse { changed, services }))
 }
 
-/// Lets failed rollouts of these services go on, and says which revisions they have.
+/// Resumes failed rollouts of these services, and returns their revisions.
 pub(super) async fn after_deploy(
     context: &Context,
     caller: Caller,
@@ -59,8 +59,8 @@ pub(super) async fn after_deploy(
     Ok(context.engine.ask(revisions).await?)
 }
 
-/// Lets rollouts go on that have failed with the specification that is deployed again: what kept it from running may
-/// lie outside of it.
+/// Resumes failed rollouts when the same specification is deployed again. The cause of the failure may have been
+/// outside the specification.
 async fn retry(
     context: &Context,
     caller: Caller,
@@ -110,7 +110,7 @@ pub(super) fn commands_of(s: DeployService) -> impl Iterator<Item = Command> {
         revision: None,
         change: RolloutChange::Canary(slots),
     });
-    // Whoever deploys a service that was stopped wants it to run, unless the file says otherwise.
+    // A deploy starts a stopped service, unless the file says otherwise.
     let run = Command::SetRunning {
         service: s.service.clone(),
         running: !s.stopped,
@@ -323,9 +323,9 @@ pub(super) async fn change(
     Ok(Json(ChangeResponse { changed }))
 }
 
-/// Makes a change. This node signs it and may have more rights than its caller: so what a caller who
-/// is limited to namespaces must not bring into them is refused here. It is not made if one of the services that it was
-/// decided on has another revision by then.
+/// Proposes a change. This node signs it and may have more rights than the caller, so the restrictions on callers that
+/// are confined to namespaces are enforced here. The change is refused if a service in `decided_on` has a different
+/// revision by then.
 pub(super) async fn propose(
     context: &Context,
     caller: Caller,

@@ -1,4 +1,4 @@
-//! What a deploy is decided on, in one turn of the engine.
+//! The snapshot on which a deploy is decided, taken in one turn of the engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +22,8 @@ pub(super) async fn show(
     Ok(Json(take(&context, &caller, query.past_of).await?))
 }
 
-/// All that the caller may read. The past of a service has to be read from the document, which takes its time: so it
-/// comes for one namespace only.
+/// Takes a snapshot of everything that the caller may read. Reading service history from the document is slow, so it is
+/// included only for the namespace `past_of`.
 pub(super) async fn take(
     context: &Context,
     caller: &Caller,
@@ -91,7 +91,7 @@ fn known(
     }
 }
 
-/// Where the replicas are that hold their slots.
+/// For each service, the nodes that hold its slots.
 fn nodes_of_services(engine: &Engine, caller: &Caller) -> BTreeMap<ServiceKey, BTreeSet<NodeId>> {
     let mut nodes: BTreeMap<ServiceKey, BTreeSet<NodeId>> = BTreeMap::new();
     for (slot, node) in views::holders(engine, |key| caller.sees(key.namespace())) {

@@ -1,4 +1,4 @@
-//! Desired state as a whole: out of this cluster, and into it.
+//! Exports and imports the whole desired state.
 
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -21,7 +21,7 @@ pub(super) async fn export(State(context): State<Context>) -> Answer<SavedState>
     Ok(Json(state))
 }
 
-/// Takes over what is not there.
+/// Imports the services and items that do not exist yet.
 pub(super) async fn import(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,

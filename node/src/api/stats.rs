@@ -1,5 +1,4 @@
-//! What replicas use, over all nodes: each node is asked for its own, twice, and what lies between
-//! is the rate.
+//! Resource usage of replicas on all nodes. Each node is sampled twice, and the difference gives the rates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,13 +27,13 @@ use crate::streams::Destination;
 use dunlin_runtime::{RuntimesHandle, Usage};
 
 const PEER_DEADLINE: Duration = Duration::from_secs(5);
-/// Time between two looks: short enough to watch, long enough for a rate to mean something.
+/// Sampling interval: short enough for a live view, long enough for a meaningful rate.
 const EVERY: Duration = Duration::from_secs(1);
-/// Replicas that a node is asked about at once; their names fit into a request.
+/// Maximum replicas in one query to a node, so that their names fit into the request.
 const MAX_SLOTS: usize = 200;
-/// Nodes that are asked at a time what they have used.
+/// Nodes queried concurrently for past usage.
 const NODES_AT_ONCE: usize = 32;
-/// Replicas of this node whose usage is read at a time.
+/// Concurrent usage reads of this node's replicas.
 const AT_ONCE: usize = 8;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,7 +65,7 @@ pub(super) async fn read_here(
     used
 }
 
-/// What this node and its replicas have used.
+/// Past resource usage of this node and its replicas.
 pub(super) async fn look_back(events: &EventLog, query: PastQuery) -> Result<PastUsage, String> {
     let history = events.history().clone();
     let read = move || history.look_back(&query, wall_millis());
@@ -74,7 +73,7 @@ pub(super) async fn look_back(events: &EventLog, query: PastQuery) -> Result<Pas
     read.map_err(|error| error.to_string())
 }
 
-/// What all nodes have used since then.
+/// Resource usage of all nodes since `since`.
 async fn past(context: &Context, caller: &Caller, query: &StatsQuery, since: u64) -> Bytes {
     let nodes = context.engine.ask(nodes).await.unwrap_or_default();
     let asks = nodes.into_iter().map(|(to, state)| {
@@ -231,7 +230,7 @@ impl Watch {
     /// Waits for the next interval and returns the usage as JSON lines.
     async fn next(&mut self) -> Bytes {
         if self.due.is_none() {
-            // Counters alone make no rate.
+            // A rate needs two samples.
             self.look().await;
         }
         if let Some(due) = self.due {

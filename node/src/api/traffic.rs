@@ -1,5 +1,5 @@
-//! Where this node's proxies and DNS lead now: what the route table says, what the proxies have
-//! found out, and why a replica that exists is not used.
+//! This node's current routing: the route table, the proxies' observations, and why an existing replica gets no
+//! traffic.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ use super::failure::{Answer, Failure, Query};
 use super::{Caller, Context, views};
 use crate::http_proxy::HttpProxyView;
 
-/// The parts of the node that carry traffic, as far as they show something.
+/// Read-only views of the parts of the node that carry traffic.
 #[derive(Clone)]
 pub(crate) struct Traffic {
     pub(crate) routes: watch::Receiver<Arc<RouteTable>>,
@@ -36,7 +36,7 @@ pub(crate) struct Traffic {
     pub(crate) http_proxy: Option<HttpProxyView>,
 }
 
-/// What the engine knows of the services that are asked for.
+/// The engine's data on the requested services.
 struct Known {
     node: NodeId,
     node_name: String,
@@ -139,7 +139,7 @@ impl TrafficView<'_> {
             let of = &listener.port;
             let is_it =
                 of.service == *key && (of.target, of.protocol) == (port.target, port.protocol);
-            // Those of single replicas are shown with the replicas, unless something is wrong.
+            // A listener for a single replica is shown with that replica, unless it has failed.
             is_it && (listener.only.is_none() || listener.failure.is_some())
         });
         let refused = self.listeners.refused.iter();
@@ -163,7 +163,7 @@ impl TrafficView<'_> {
         }
     }
 
-    /// The replicas that nodes report, and those that only have connections left.
+    /// The replicas that nodes report, and removed replicas that still have open connections.
     fn replicas(&self, key: &ServiceKey, route: &ServiceRoute) -> Vec<ReplicaRoute> {
         let mut views: Vec<(&PortView, &TargetView)> = Vec::new();
         for view in self.ports.iter().filter(|view| view.port.service == *key) {
@@ -179,7 +179,7 @@ impl TrafficView<'_> {
             all.push(self.reported(replica, route, &own));
         }
         for (view, target) in views {
-            // The proxies may be a moment behind the engine.
+            // The proxies may lag slightly behind the engine.
             if target.open > 0 {
                 all.push(self.left(view, target));
             }

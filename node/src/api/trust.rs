@@ -1,4 +1,4 @@
-//! Who belongs: tickets, removals, and who changed what.
+//! Membership: tickets, node removal and the audit log.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::daemon::clock::wall_millis;
 
 /// Default lifetime of a ticket.
 const TTL: Duration = Duration::from_secs(3_600);
-/// The longest life of a ticket: one that lies around for longer is found by somebody else.
+/// Maximum lifetime of a ticket. A ticket that lies around longer is likely to leak.
 const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 pub(super) async fn ticket(
@@ -91,7 +91,7 @@ pub(super) async fn remove(
         .engine
         .ask(move |engine| nodes::resolve(engine, &asked))
         .await?;
-    // A member that has not been heard of for long is known by its whole id only.
+    // A member that has been silent for a long time can only be named by its full id.
     let node = match (resolved, word.parse::<NodeId>()) {
         (Ok(node), _) => node,
         (Err(_unknown), Ok(node)) if query.force => node,
@@ -123,7 +123,7 @@ pub(super) async fn remove(
     }))
 }
 
-/// Whether the root key goes with a removed node: the epoch of the last keyring that it vouches for.
+/// If the removed node has the root key, returns the epoch of the last keyring that this key vouches for.
 fn lost_root(engine: &Engine, removed: &PublicKey) -> Option<u64> {
     let trust = &engine.desired().trust;
     let has_it = trust

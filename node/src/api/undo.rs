@@ -1,4 +1,4 @@
-//! Brings back what was removed: services as they were, with their secrets, configs and data.
+//! Restores removed services, with their secrets, configs and data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,10 +24,10 @@ use crate::daemon::handle::Revisions;
 use crate::streams::frames::Frames;
 use crate::streams::{BackupRequest, Destination, Opening, StreamRequest, unreachable};
 
-/// Services of a project that were removed within so many milliseconds of each other went together: a project ends
-/// one service after the other.
+/// Services of a project that were removed within this many milliseconds of each other count as one removal. A
+/// project's services are removed one after the other.
 const TOGETHER: u64 = 10 * 60_000;
-/// Time until this node hears that another one has a volume again.
+/// Time for this node to learn that another node has restored a volume.
 const HEARD: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
@@ -65,12 +65,12 @@ pub(super) async fn undo(
     Ok(Json(undone))
 }
 
-/// What a name means that nothing has any more.
+/// The removed services or volume that a name refers to.
 struct Found {
     name: String,
     services: Vec<RemovedService>,
     items: Vec<RemovedItem>,
-    /// A volume that is named itself.
+    /// The volume, if the request names one directly.
     volume: Option<VolumeId>,
     namespaces: BTreeSet<String>,
     nodes: Vec<Destination>,
@@ -127,7 +127,7 @@ fn alive(engine: &Engine) -> impl Iterator<Item = Destination> {
     alive.map(|register| place(engine, register.node, &register.report.name))
 }
 
-/// The service of this name, or what was removed last of the project of this name.
+/// Selects the service with this name, or the most recent removal from the project with this name.
 fn choose(
     removed: Vec<RemovedService>,
     UndoRequest { name, namespace }: &UndoRequest,
@@ -193,7 +193,8 @@ impl Found {
         ErrorBody::new(ErrorCode::NoSuchService, text).with_hint(hint)
     }
 
-    /// Whether a volume is to come back: what is named itself, or has no data now and belongs to a service.
+    /// Whether a volume is to be restored: it is named directly, or it belongs to one of the services and has no data
+    /// now.
     fn wants(&self, volume: &VolumeId) -> bool {
         if let Some(named) = &self.volume {
             return named == volume;
@@ -222,7 +223,8 @@ impl Found {
     }
 }
 
-/// Has nodes take back the data that they have kept. Of several copies, the one that counted last.
+/// Asks nodes to restore the data that they kept of removed volumes. Among several copies, picks the one that was
+/// active last.
 async fn put_back(
     context: &Context,
     found: &Found,
@@ -235,7 +237,7 @@ async fn put_back(
                 namespace: namespace.clone(),
             };
             let asked = ask(context, node, found.opening(purpose, namespace, author));
-            // Earlier releases keep nothing.
+            // Older releases keep no removed volumes.
             let listed: Vec<KeptData> = asked.await.unwrap_or_default();
             for data in listed.into_iter().filter(|data| found.wants(&data.volume)) {
                 let known = kept.get(&data.volume);
@@ -255,7 +257,7 @@ async fn put_back(
     Ok(volumes)
 }
 
-/// Deletes what nodes have kept of a removed volume. Returns the names of those that had any.
+/// Deletes the data that nodes kept of a removed volume. Returns the names of the nodes that had any.
 pub(super) async fn forget(
     context: &Context,
     volume: &VolumeId,
@@ -274,7 +276,7 @@ pub(super) async fn forget(
             author: author.to_owned(),
             chain: chain.clone(),
         };
-        // Earlier releases keep nothing.
+        // Older releases keep no removed volumes.
         if ask(context, &node, opening).await.unwrap_or(false) {
             had.push(node.name);
         }
@@ -282,7 +284,8 @@ pub(super) async fn forget(
     Ok(had)
 }
 
-/// Waits until this node knows where the volumes are: a service that is placed before may begin them elsewhere.
+/// Waits until this node knows where the volumes are. A service that is placed earlier could create them empty on
+/// another node.
 async fn heard(context: &Context, volumes: &[VolumeId]) -> Result<(), Failure> {
     let until = Instant::now() + HEARD;
     loop {
@@ -299,7 +302,7 @@ async fn heard(context: &Context, volumes: &[VolumeId]) -> Result<(), Failure> {
     }
 }
 
-/// Asks a node something and reads its whole answer.
+/// Sends a request to a node and reads the whole response.
 pub(super) async fn ask<T: DeserializeOwned>(
     context: &Context,
     to: &Destination,

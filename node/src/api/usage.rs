@@ -1,4 +1,4 @@
-//! What the hosts of nodes use now.
+//! Current resource usage of the nodes' hosts.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use super::failure::Failure;
 use crate::history::InUse;
 use crate::streams::Destination;
 
-/// Nodes that are asked at a time.
+/// Nodes queried concurrently.
 const AT_ONCE: usize = 64;
 
-/// People wait for the list: who is slower is shown without.
+/// A user is waiting for the list, so slower nodes are shown without usage.
 const DEADLINE: Duration = Duration::from_secs(1);
 
-/// Adds it to the nodes that answer.
+/// Adds the usage to each node that answers.
 pub(super) async fn ask(context: &Context, shown: &mut [Node]) -> Result<(), Failure> {
     let known = context.engine.ask(nodes).await?;
     let alive = known
@@ -48,6 +48,6 @@ async fn ask_one(context: &Context, to: &Destination) -> Option<InUse> {
     let control = &context.logs.control;
     let answer = control.rpc(to.node, to.address?, question, DEADLINE).await;
     let answer = serde_json::from_slice::<Result<Option<InUse>, String>>(&answer.ok()?);
-    // Earlier releases say that they do not understand.
+    // Older releases reject the query as unknown.
     answer.ok()?.ok()?
 }

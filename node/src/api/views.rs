@@ -1,5 +1,5 @@
-//! What the engine knows, as the API shows it. Functions from the engine's views to answer types;
-//! they run inside the engine's turn, so they copy only what is asked for.
+//! Converts the engine's state to API response types. These functions run inside the engine's turn, so they copy only
+//! the requested data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,13 +21,13 @@ use dunlin_state::model::{
 use dunlin_state::windows::in_words;
 use dunlin_trust::PublicKey;
 
-/// Whether an admin has removed another node for good. What it said last may still be known.
+/// Whether an admin has permanently removed another node. Its last report may still be known.
 pub(super) fn is_removed(engine: &Engine, node: NodeId) -> bool {
     let revoked = &engine.desired().trust.revoked;
     node != engine.me().node && revoked.contains_key(&PublicKey(*node.as_bytes()))
 }
 
-/// Every node the cluster knows of, ordered by name, but those that were removed.
+/// All known nodes except the removed ones, ordered by name.
 pub(super) fn nodes(engine: &Engine) -> Vec<Node> {
     let states = states(engine);
     let ids: BTreeSet<NodeId> = states
@@ -103,7 +103,7 @@ fn has_root_key(engine: &Engine, id: NodeId) -> bool {
     record.is_some_and(|record| record.has_root)
 }
 
-/// What membership believes of each node; this one is alive to itself.
+/// Each node's state according to membership. This node always counts as alive.
 pub(super) fn states(engine: &Engine) -> BTreeMap<NodeId, NodeState> {
     let mut states: BTreeMap<NodeId, NodeState> = engine
         .members()
@@ -187,7 +187,7 @@ pub(super) fn replicas(engine: &Engine, wanted: &Wanted) -> ReplicaList {
     }
 }
 
-/// Which node holds each slot of these services.
+/// The node that holds each slot of these services.
 pub(super) fn holders(
     engine: &Engine,
     which: impl Fn(&ServiceKey) -> bool,
@@ -234,15 +234,14 @@ fn notes(engine: &Engine, wanted: &Wanted) -> Vec<String> {
     notes
 }
 
-/// What the newest change of a service has come to, if not to what was asked for: all that runs may
-/// be well.
+/// Why a service's latest change did not take effect as requested. Its running replicas may still all be healthy.
 fn stuck(service: &Service) -> Option<String> {
     let after = jobs::after_deploy(service).and_then(Result::err);
     let rollout = || rollouts::halted(service).or_else(|| rollouts::fell_back(service));
     after.or_else(rollout)
 }
 
-/// What people have changed on two sides of a partition, if that disagrees.
+/// Conflicting changes that users made on two sides of a partition, if any.
 fn conflict(engine: &Engine, key: &ServiceKey) -> Option<Conflict> {
     let by_people = |conflict: &Conflict| match conflict.aspect {
         Aspect::Spec | Aspect::Image | Aspect::Scale | Aspect::Run => true,
@@ -257,7 +256,7 @@ pub(super) fn services(
 ) -> Vec<ServiceSummary> {
     let states = states(engine);
     let claims = Claims::gather(engine, &states, &which);
-    // Runs of jobs are listed with these.
+    // Runs are listed under their job, not as services.
     let listed = engine.desired().services.iter();
     let listed = listed
         .filter(|(key, service)| which(key) && service.jobs.run.is_none())
@@ -448,7 +447,8 @@ impl<'a> Claims<'a> {
             .collect()
     }
 
-    /// Services whose update waits while what there was goes on. Those with vacant slots say so there.
+    /// Notes for services that keep running while their update waits. Services with vacant slots are left out, because
+    /// those slots show the reason.
     fn updates_that_wait(&self, waiting: &[WaitingService], vacant: &[SlotId]) -> Vec<String> {
         let is_vacant = |key: &ServiceKey| vacant.iter().any(|slot| slot.service == *key);
         let runs = |key: &ServiceKey| self.by_service.contains_key(key);
@@ -530,7 +530,7 @@ pub(super) fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> 
     })
 }
 
-/// Adds since when a node does not answer to a reason that says so.
+/// If the reason is that a node is unreachable, appends since when.
 fn dated(mut refusal: RefusalReason, reason: &Reason, since: Option<u64>) -> RefusalReason {
     if let (Reason::Gone | Reason::Suspect, Some(since)) = (reason, since) {
         let since = format!(", since {}", in_words(since));

@@ -1,5 +1,5 @@
-//! Volumes: who has their data, and how it comes and goes. Archives pass through this node to the
-//! one that has or gets the data.
+//! Volume routes: locating, creating, moving and deleting data. This node relays archives to and from the node that has
+//! the data.
 
 mod begin;
 mod promote;
@@ -29,9 +29,9 @@ use crate::streams::frames::{Frames, write};
 use crate::streams::{Destination, Opening, StreamRequest, VolumeAct, unreachable};
 use begin::Beginning;
 
-/// Time for a node to make an empty volume, or to delete the data of a volume, beside which it gives signs of life.
+/// Timeout for a node to create an empty volume or delete a volume's data. It sends pings in the meantime.
 const REMOVE: Duration = Duration::from_secs(300);
-/// Within this time a silent node answers again, or is known to be lost.
+/// Within this time a suspect node either answers again or is marked down.
 const SETTLED: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -59,7 +59,7 @@ pub(super) async fn inspect(State(context): State<Context>, path: VolumePath) ->
     Ok(Json(found.await??))
 }
 
-/// Deletes a volume that no service names, on all nodes that answer or on one.
+/// Deletes a volume that no service uses, on all reachable nodes or on one.
 pub(super) async fn remove(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
@@ -78,7 +78,7 @@ pub(super) async fn remove(
         && now
         && failure.0.code == ErrorCode::NoSuchItem
     {
-        // It was removed before, and is kept.
+        // The volume may have been removed earlier, with its data still kept for an undo.
         removal.removed = undo::forget(&context, &volume, &author).await?;
         if !removal.removed.is_empty() {
             return Ok(Json(removal));
@@ -192,7 +192,7 @@ pub(super) async fn import(
     converse(&context, Input::new(request.into_body()), to, opening).await
 }
 
-/// Copies the data of a volume into one that has none, on the same node.
+/// Copies a volume's data into an empty volume on the same node.
 pub(super) async fn copy(
     context: &Context,
     caller: &Caller,
@@ -218,7 +218,7 @@ pub(super) async fn copy(
     );
     let (answers, mut into) = tokio::io::split(taking);
     let mut archive = Frames::new(sending);
-    // The archive's end is sent only when it has come whole: a part could pass for it.
+    // Signal the end only after the whole archive has arrived. Otherwise a partial archive could pass as complete.
     loop {
         let frame = match heard(&mut archive, &here).await? {
             ExecFrame::Output(piece) => ExecFrame::Input(piece),
@@ -236,7 +236,7 @@ pub(super) async fn copy(
     Ok(())
 }
 
-/// The next frame of a node that works on a volume.
+/// Reads the next frame from a node that is working on a volume.
 async fn heard(
     frames: &mut Frames<impl AsyncRead + Unpin>,
     from: &Destination,
@@ -250,7 +250,7 @@ async fn heard(
     }
 }
 
-/// Lets a copy take the place of data whose node is lost, with all that its services need.
+/// Promotes a standby copy to replace data on a lost node, along with the other volumes that its services need.
 pub(super) async fn promote(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
@@ -284,7 +284,7 @@ pub(super) async fn promote(
     }))
 }
 
-/// Brings a volume to another node, with what uses it.
+/// Moves a volume to another node, together with the replicas that use it.
 pub(super) async fn relocate(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
@@ -390,7 +390,7 @@ pub(super) fn place(engine: &Engine, node: NodeId, name: &str) -> Destination {
 
 type Found = (Destination, Option<String>);
 
-/// Who sends the data: the node that is named, or the one whose copy counts.
+/// The node that sends the data: the named node, or the node with the active copy.
 pub(super) fn source(
     engine: &Engine,
     volume: &VolumeId,
@@ -418,7 +418,7 @@ pub(super) fn source(
     Ok((to, chain(engine, volume.namespace())))
 }
 
-/// Who gets the data: the node that is named, the one whose copy counts, or this one.
+/// The node that gets the data: the named node, else the node with the active copy, else this node.
 fn destination(
     engine: &Engine,
     volume: &VolumeId,
@@ -448,7 +448,7 @@ fn destination(
     Ok((place(engine, node, name), chain(engine, volume.namespace())))
 }
 
-/// A replica on a node that answers, which has or may soon have the volume.
+/// Finds a replica on a reachable node that mounts the volume or may soon do so.
 pub(super) fn running(engine: &Engine, volume: &VolumeId) -> Option<dunlin_state::model::SlotId> {
     let desired = engine.desired();
     let mut claims = engine.observed().flat_map(|register| {
@@ -470,7 +470,7 @@ pub(super) fn running(engine: &Engine, volume: &VolumeId) -> Option<dunlin_state
 
 type Plan = (Vec<(Destination, bool)>, Option<String>);
 
-/// Which copies are to be deleted; an error while somebody needs them.
+/// Selects the copies to delete. Fails while a service needs them.
 fn plan_removal(
     engine: &Engine,
     volume: &VolumeId,
@@ -490,7 +490,7 @@ fn plan_removal(
         let text = format!("that node has no data of volume {volume}");
         return Err(Failure::new(ErrorCode::NoSuchItem, text));
     }
-    // A copy that does not count is nobody's.
+    // No service uses a superseded copy.
     if let Some(user) = found.used_by.first()
         && copies.iter().any(|copy| copy.counts)
     {

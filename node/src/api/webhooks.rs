@@ -1,8 +1,8 @@
-//! Webhooks: forges, registries and scripts that have pushed an image say so, and a service is updated or a job run.
+//! Webhooks: a forge, registry or script reports that it has pushed an image, which updates a service or runs a job.
 //!
-//! They are served beside the panel, under its host name, to callers without a certificate. Each has a secret for its
-//! service: it signs the call or comes with it. A call only makes the cluster ask the registry at once, so one that is
-//! repeated finds nothing newer. A job runs once for each call of a forge or registry.
+//! Webhooks are served under the panel's host name to callers without a certificate. Each service has a secret, which
+//! the caller either signs the request with or includes in it. A call only makes the cluster query the registry at
+//! once, so a replayed call finds nothing newer. A job runs once per event of a forge or registry.
 
 use axum::Router;
 use axum::body::Bytes;
@@ -20,7 +20,7 @@ use sha2::Sha256;
 use super::Context;
 use crate::tags::{CALL, Looked, look_now};
 
-/// Bytes of a call: forges describe every commit of a push.
+/// Maximum body size. Forges describe every commit of a push.
 const MAX_BODY: usize = 4 * 1024 * 1024;
 
 const SCRIPT: &str = "a script";
@@ -32,7 +32,7 @@ pub(super) fn router<S: Clone + Send + Sync + 'static>(context: Context) -> Rout
         .with_state(context)
 }
 
-/// What callers send along that can say so in no other way.
+/// The secret as a query parameter, for callers that cannot send it any other way.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct InAddress {
@@ -52,7 +52,7 @@ async fn call(
         let secret = context.vault.value(&key)?;
         Some((caller((&headers, &given), &body, &secret)?, service))
     });
-    // Whether there is such a service is nobody's business who has no secret of it.
+    // A caller without the secret must not learn whether the service exists.
     let Some((caller, service)) = known else {
         let text = "no webhook is here for this secret\n";
         return (StatusCode::UNAUTHORIZED, text).into_response();
@@ -79,14 +79,14 @@ async fn call(
     }
 }
 
-/// Who calls, if it has the secret.
+/// Authenticates a call and returns the kind of caller.
 fn caller(
     (headers, given): (&HeaderMap, &str),
     body: &[u8],
     secret: &[u8],
 ) -> Option<&'static str> {
     let text = |name: &str| headers.get(name)?.to_str().ok();
-    // Gitea signs for both.
+    // Gitea also sends GitHub's signature header, so check its own first.
     if let Some(signature) = text("x-gitea-signature") {
         return is_signed(signature, body, secret).then_some("Gitea");
     }
@@ -97,7 +97,7 @@ fn caller(
     if let Some(token) = text("x-gitlab-token") {
         return is_same(token, secret).then_some("GitLab");
     }
-    // Harbor sends what people enter, with or without a scheme.
+    // Harbor sends the header as the user configured it, with or without a scheme.
     let token = text(header::AUTHORIZATION.as_str());
     let token = token.map_or(given, |token| {
         token.strip_prefix("Bearer ").unwrap_or(token)
@@ -105,7 +105,7 @@ fn caller(
     is_same(token, secret).then(|| registry(body).unwrap_or(SCRIPT))
 }
 
-/// Whose call this is by its form, if a registry sends such.
+/// Recognises a registry by the shape of the body.
 fn registry(body: &[u8]) -> Option<&'static str> {
     let body: Value = serde_json::from_slice(body).ok()?;
     let is_harbor = |kind: &str| kind.starts_with("harbor.");
@@ -116,8 +116,8 @@ fn registry(body: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Who is said to have asked. Forges and registries send each event with its time, and may send it again: the same event
-/// has the same author. Scripts may call as often as they like.
+/// The author that is recorded for a call. Forges and registries timestamp each event and may redeliver it, so the same
+/// event gets the same author. Scripts may call as often as they like.
 fn author(caller: &str, body: &[u8]) -> String {
     match caller {
         SCRIPT => format!("webhook of {caller}"),
@@ -137,7 +137,7 @@ fn is_signed(signature: &str, body: &[u8], secret: &[u8]) -> bool {
     }
 }
 
-/// By hashes, so that the time says nothing about the secret.
+/// Compares hashes, so that timing reveals nothing about the secret.
 fn is_same(token: &str, secret: &[u8]) -> bool {
     blake3::hash(token.as_bytes()) == blake3::hash(secret)
 }
@@ -146,7 +146,7 @@ fn is_same(token: &str, secret: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// The example of GitHub's documentation.
+    /// The example from GitHub's documentation.
     const SECRET: &[u8] = b"It's a Secret to Everybody";
     const BODY: &[u8] = b"Hello, World!";
     const SIGNATURE: &str = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(caller((&none, secret), BODY, SECRET), Some(SCRIPT));
     }
 
-    /// As their documentation shows these calls, shortened.
+    /// The bodies are shortened examples from the registries' documentation.
     #[test]
     fn registries_that_sign_nothing_are_known_by_what_they_say() {
         let secret = std::str::from_utf8(SECRET).unwrap();

@@ -1,4 +1,4 @@
-//! Desired state on its way out of a cluster, and into another one.
+//! Exports the desired state of a cluster and imports it into another.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use dunlin_state::model::{BACKUP_TARGETS, ItemKey, ItemKind, Rebalancing, Servic
 
 use crate::daemon::handle::EngineHandle;
 
-/// Desired state but for the values of secrets. Runs of jobs are over, and what opens backups is known to those who
-/// need it.
+/// Collects the desired state without the values of secrets. Leaves out job runs, which are over, and backup targets,
+/// because a user who restores already has their credentials.
 pub(crate) fn gather(engine: &Engine) -> SavedState {
     let desired = engine.desired();
     let services = desired.services.iter();
@@ -48,7 +48,7 @@ pub(crate) fn gather(engine: &Engine) -> SavedState {
     }
 }
 
-/// Puts in the values of secrets. Returns the first that this node cannot open.
+/// Fills in the values of secrets. Fails with the first secret that this node cannot decrypt.
 pub(crate) fn fill<'a>(vault: &SecretVault, state: &'a mut SavedState) -> Result<(), &'a ItemKey> {
     let items = state.items.iter_mut();
     for secret in items.filter(|item| item.kind == ItemKind::Secret) {
@@ -60,7 +60,7 @@ pub(crate) fn fill<'a>(vault: &SecretVault, state: &'a mut SavedState) -> Result
     Ok(())
 }
 
-/// The commands that bring in secrets, configs and quotas which are not there.
+/// The commands that create the missing secrets, configs and quotas.
 pub(crate) fn items(
     vault: &SecretVault,
     desired: &Desired,
@@ -111,7 +111,7 @@ fn put(vault: &SecretVault, item: &SavedItem) -> Result<Command, ErrorBody> {
     })
 }
 
-/// The commands that deploy a service on whatever nodes there are: those that it names may be lost.
+/// The commands that deploy a service without its references to particular nodes, which may be lost.
 pub(crate) fn deploy(saved: SavedService) -> [Command; 2] {
     let SavedService {
         service,
@@ -133,7 +133,7 @@ pub(crate) fn deploy(saved: SavedService) -> [Command; 2] {
     ]
 }
 
-/// Makes these changes, in as many steps as it takes.
+/// Proposes the commands in as many batches as needed.
 pub(crate) async fn propose(
     engine: &EngineHandle,
     mut commands: Vec<Command>,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Belonging, Membership};
 
-/// Files of another version are not read.
+/// Files of another version are rejected.
 const VERSION: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
@@ -18,7 +18,7 @@ struct File {
     removed: bool,
     #[serde(default)]
     member: Option<Member>,
-    /// The root key of a member that asks to be let in anew.
+    /// The cluster's root key, for a member that asks to be admitted again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     root: Option<String>,
 }

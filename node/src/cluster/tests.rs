@@ -100,7 +100,7 @@ fn the_root_key_makes_its_host_an_admin_and_is_kept_when_the_host_leaves() {
     assert!(!path.exists());
     let kept = dir.path().join(format!("root-{}.key", founder.cluster));
     assert!(kept.exists());
-    // The root key of another cluster is not taken for ours.
+    // The root key of another cluster is rejected.
     write_root(dir.path(), &root).unwrap();
     assert!(matches!(
         settle(dir.path(), Some(&ticket(7))),
@@ -122,20 +122,20 @@ fn what_was_made_while_the_clock_was_ahead_is_made_anew() {
     assert!(!is_valid(&node));
     assert!(node.renew(NOW), "the clock is right again");
     assert!(is_valid(&node) && !node.renew(NOW));
-    // The same for the certificate of an admin, at the host of the root key.
+    // The same applies to an admin certificate on the host with the root key.
     let root = read_root(dir.path()).unwrap().unwrap();
     let member = node.membership.as_mut().unwrap();
     member.role = Some(issue_admin(&root, key().public(), ahead));
     node.remember(dir.path()).unwrap();
     let admin = settle(dir.path(), None).unwrap().admin().unwrap();
     assert!(admin.verified().check_time(NOW).is_ok());
-    // Also while its daemon runs, and once.
+    // Renewal also works while the daemon runs, and happens only once.
     assert!(node.renew_role(dir.path(), NOW) && !node.renew_role(dir.path(), NOW));
     let admin = node.admin().unwrap();
     assert!(admin.verified().check_time(NOW).is_ok());
 }
 
-/// A host without a battery boots in 1970, until it has asked for the time.
+/// A host without a clock battery boots in 1970 until it has synchronised its time.
 #[test]
 fn what_is_made_in_1970_is_good_once_the_clock_is_set() {
     let dir = tempfile::tempdir().unwrap();
@@ -145,7 +145,8 @@ fn what_is_made_in_1970_is_good_once_the_clock_is_set() {
         let verified = chain.unwrap().verify(&member.root).unwrap();
         assert!(verified.check_time(100).is_ok() && verified.check_time(1_800_000_000).is_ok());
     }
-    // A member of later that boots there once more is still let in by the others, and lets them in.
+    // A member that joined at the correct time and then boots in 1970 is still accepted by the others, and accepts
+    // them.
     let mut node = settle(dir.path(), None).unwrap();
     node.renew(NOW);
     node.renew(200);
@@ -161,17 +162,17 @@ fn an_admin_replaces_a_keyring_that_is_not_good_for_long() {
     let mut node = settle(dir.path(), None).unwrap();
     let half = NOW + ADMISSION_SECONDS / 2;
     assert!(!node.outlives_keyring(half - 1));
-    // The admin's own certificate ends with it.
+    // The admin's own certificate expires together with the keyring's, so a new keyring gains nothing.
     assert!(!node.outlives_keyring(half));
     let admin = Belonging::settle(dir.path(), None, &key(), half).unwrap();
     assert!(admin.outlives_keyring(half));
-    // Made while the clock was ahead.
+    // A keyring issued while the clock was ahead.
     let ahead = NOW + 3_600;
     let secret = dunlin_trust::KeyringSecret([9; 32]);
     let admin = node.admin().unwrap();
     let early = dunlin_trust::issue_admission(node.cluster, &admin, secret, 2, ahead);
     assert!(node.rotate(early, ahead));
     assert!(!node.outlives_keyring(ahead) && node.outlives_keyring(NOW));
-    // A certificate by it can begin no earlier, so that none is made anew again and again.
+    // A certificate from this keyring cannot start earlier, so the node must not renew in a loop.
     assert!(!node.renew(NOW));
 }

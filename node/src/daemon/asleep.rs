@@ -1,5 +1,5 @@
-//! The ports of services that have no replica until somebody connects, on disk: after a restart of the host
-//! nobody runs who would show them.
+//! Saves the ports of services that are scaled to zero until a client connects. After a host restart, no replica is
+//! running to report those ports.
 
 use std::fs;
 use std::io;
@@ -20,8 +20,8 @@ pub(super) struct SleepersPorts {
 }
 
 impl SleepersPorts {
-    /// Reads what an earlier life has written. A file that cannot be read costs no more than a service that
-    /// is asleep: it is woken by its declared ports, or by a person.
+    /// Reads the file of an earlier run. An unreadable file is not fatal: a sleeping service is still woken through its
+    /// declared ports, or by a user.
     pub(super) fn open(data_dir: &Path) -> Self {
         let path = data_dir.join(FILE);
         let text = fs::read(&path).unwrap_or_default();
@@ -59,9 +59,9 @@ impl SleepersPorts {
         stop.cancelled().await;
     }
 
-    /// Deletes what belongs to a cluster that the node has left.
+    /// Deletes the file when the node has left its cluster.
     pub(super) fn forget(data_dir: &Path) {
-        // There is none where no service sleeps.
+        // The file does not exist if no service sleeps.
         let _none = fs::remove_file(data_dir.join(FILE));
     }
 }

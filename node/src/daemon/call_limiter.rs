@@ -1,15 +1,15 @@
-//! How many strangers on the local network are called.
+//! Rate-limits calls to unknown peers on the local network.
 //!
-//! Anyone there can announce itself, and daemons of other clusters do: each announcement costs a
-//! datagram that only members of this cluster can read.
+//! Any host there can announce itself, and daemons of other clusters do. Each announcement costs one datagram, which
+//! only members of this cluster can read.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Calls in one window: an office full of clusters, all seen at once after the start.
+/// Maximum calls per window: enough for an office full of clusters that are all discovered at startup.
 const CALLS: u32 = 32;
-/// Length of a window: short against the minutes after which an announcement is repeated.
+/// Length of a window. It is short compared to the minutes between repeated announcements.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// Limits calls to unknown hosts on the local network.

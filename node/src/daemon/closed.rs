@@ -1,4 +1,4 @@
-//! Published ports that this node cannot open, for all nodes to know.
+//! Published ports that this node cannot open, which it reports to all nodes.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use rustix::io::Errno;
 #[derive(Debug)]
 pub(crate) struct ClosedPorts {
     proxies: Views,
-    /// The listeners at the last look: their maker replaces them when one has changed.
+    /// The listeners at the last check. The publisher replaces the `Arc` when any of them changes.
     seen: Arc<Listeners>,
     reported: Vec<ClosedPort>,
 }
@@ -54,7 +54,7 @@ fn closed(listeners: &Listeners) -> Vec<ClosedPort> {
     let refused = listeners.refused.iter().map(|refusal| ClosedPort {
         service: refusal.service.clone(),
         port: refusal.published,
-        // It is refused for its address, which says nothing of the protocol.
+        // The refusal is about the address, so the protocol is unknown.
         protocol: Protocol::default(),
         fault: match refusal.reason {
             Unpublishable::BadAddress(_) | Unpublishable::OtherFamily { .. } => {
@@ -70,8 +70,7 @@ fn closed(listeners: &Listeners) -> Vec<ClosedPort> {
     closed
 }
 
-/// What the system's words for a failure mean. The standard library ends them with the number of the
-/// error.
+/// Classifies an OS error message by the error number that the standard library appends to it.
 fn fault(failure: &str) -> PortFault {
     let number = failure
         .rsplit_once("(os error ")

@@ -1,4 +1,4 @@
-//! Which replicas of this node have connections through proxies, of this node and of others.
+//! Finds this node's replicas that have connections through the proxies of any node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ impl Connections {
         }
     }
 
-    /// Those of these replicas of this node that have any. Of TCP: when a UDP client has finished cannot
-    /// be known.
+    /// Returns the slots that have open connections. Only TCP counts, because there is no way to tell when a UDP client
+    /// has finished.
     pub(super) fn among(&self, mut slots: BTreeSet<SlotId>) -> BTreeSet<SlotId> {
         slots.retain(|slot| self.node_link.is_used(slot) || self.has_own(slot));
         slots

@@ -1,7 +1,7 @@
-//! The task that owns the engine: what happens goes in, what the engine asks for is performed.
+//! The task that owns the engine: it feeds the engine inputs and performs its effects.
 //!
-//! It never waits for anything slow. Disk, runtimes, peers and probes have tasks of their own
-//! behind bounded queues; their answers come back as inputs.
+//! It never waits for anything slow. Disk, runtimes, peers and probes have their own tasks behind bounded queues, and
+//! their results come back as inputs.
 
 mod discovery;
 mod perform;
@@ -48,20 +48,20 @@ use sources::Sources;
 
 pub(crate) use sources::KnownSources;
 
-/// How often to look for room on the disk, and to try again one that has refused a write.
+/// Interval for checking free disk space, and for retrying a disk that has failed a write.
 const DISK_TICK: Duration = Duration::from_secs(5);
-/// The engine sleeps at most so long, so that a lost timer cannot stop a node.
+/// Maximum time between engine wake-ups, so that a lost timer cannot stall a node.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
-/// How often certificates and keyrings are looked at without a reason.
+/// Interval of the periodic check of certificates and keyrings.
 const TRUST_TICK: Duration = Duration::from_secs(1);
 /// Maximum members asked for the keyring at the same time.
 const MAX_CONTACTS: usize = 4;
-/// Addresses of the local network that a newcomer remembers until it is let in.
+/// Maximum discovered local addresses that a joining node remembers until it is admitted.
 const MAX_DISCOVERED: usize = 32;
-/// The id of a write that only asks whether the disk works. The engine never gives it out.
+/// The id of a write that only tests the disk. The engine never uses this id.
 const DISK_CHECK: PersistId = PersistId(u64::MAX);
 
-/// Why the driver ended on its own. The node cannot go on without that part.
+/// Why the driver stopped by itself. The node cannot run without it.
 #[derive(Debug, Error)]
 pub enum DriverError {
     #[error("{0} has ended unexpectedly")]
@@ -104,7 +104,7 @@ pub(crate) struct Outbox {
     pub(crate) handovers: mpsc::Sender<handover::Task>,
 }
 
-/// A question from another node, to be answered outside the engine.
+/// A request from another node that is answered outside the engine.
 #[derive(Debug)]
 pub(crate) struct PeerRequest {
     pub(crate) from: NodeId,
@@ -130,13 +130,13 @@ pub(crate) struct Driver {
     call_limiter: CallLimiter,
     elsewhere: Elsewhere,
     trust_manager: TrustManager,
-    /// Seen on the local network before this node was let in.
+    /// Addresses discovered on the local network before this node was admitted.
     discovered: BTreeSet<SocketAddr>,
     /// Whether desired state changed since the trust manager last checked it.
     look: bool,
     numbers: ReplicaNumbers,
     ports: LastingPorts,
-    /// Takes messages for receivers of alerts.
+    /// The queue of outgoing alert messages.
     alerts: Option<mpsc::Sender<Message>>,
 }
 
@@ -170,12 +170,12 @@ impl Driver {
             ports: LastingPorts::default(),
             alerts: None,
         };
-        // Names of before are known from the first query on, which may have waited for this daemon.
+        // Publish the recovered routes at once: a DNS query may already be waiting for this daemon.
         driver.publish_routes();
         driver
     }
 
-    /// Ports at which services are woken that have no replica now.
+    /// Restores the ports that wake services which are scaled to zero.
     pub(super) fn remember(&mut self, ports: SavedPorts) {
         self.ports = LastingPorts::recovered(ports);
         self.publish_routes();
@@ -199,8 +199,7 @@ impl Driver {
         });
     }
 
-    /// Runs until `stop` is cancelled or a part of the node ends. Then everything that was to be
-    /// written is on disk.
+    /// Runs until `stop` is cancelled or a part of the node exits. All pending writes are on disk when it returns.
     pub(crate) async fn run(
         mut self,
         first: Vec<Effect>,
@@ -208,7 +207,7 @@ impl Driver {
     ) -> Result<(), DriverError> {
         let result = self.turn(first, &stop).await;
         self.probes.shutdown().await;
-        // Joining the disk thread waits for its last sync: away from the runtime's workers.
+        // Joining the disk thread waits for its last fsync, so do it off the async workers.
         let mut store = self.outbox.store;
         if tokio::task::spawn_blocking(move || store.close())
             .await
@@ -241,7 +240,7 @@ impl Driver {
                     let datagram = datagram.ok_or(DriverError::Ended("the membership socket"))?;
                     let is_stale = datagram.is_stale();
                     let Datagram { from, sender, bytes, .. } = datagram;
-                    // A member speaks in its own name only.
+                    // Accept a datagram only if it names its authenticated sender.
                     if !is_stale && membership::sender(&bytes) == Some(sender) {
                         self.sources.note(sender, from, &self.outbox.control);
                         self.input(Input::Datagram { from, bytes })?;
@@ -292,7 +291,8 @@ impl Driver {
             .map_or(longest, |mono| self.clock.instant(mono).min(longest))
     }
 
-    /// Who is to stop is asked to by the time, unless it has connections just now.
+    /// Fires the engine's timer. First reports which draining replicas still have connections, so that the engine does
+    /// not stop those yet.
     fn time_has_passed(&mut self) -> Result<(), DriverError> {
         let draining: BTreeSet<SlotId> = self.engine.draining().cloned().collect();
         if !draining.is_empty() {
@@ -307,7 +307,7 @@ impl Driver {
         self.input(Input::Timeout)
     }
 
-    /// Published ports may have been closed or opened since the last look.
+    /// Reports published ports that were closed or opened since the last check.
     fn look_at_ports(&mut self) -> Result<(), DriverError> {
         match self.inbox.closed_ports.changed() {
             Some(closed) => self.input(Input::ClosedPorts(closed)),
@@ -422,7 +422,7 @@ impl Driver {
                 used
             }
             ControlEvent::RpcRequest { from, bytes, reply } => {
-                // A full queue drops the reply, which the asker sees as a refusal.
+                // A full queue drops the reply sender, which the peer sees as a refusal.
                 if self
                     .outbox
                     .peer_requests
@@ -438,7 +438,7 @@ impl Driver {
                     from: Some(from),
                     stream: Box::new(stream),
                 };
-                // Dropping it notifies the opener.
+                // Dropping the stream notifies the peer that opened it.
                 if self.outbox.streams.try_send(incoming).is_err() {
                     tracing::debug!(%from, "too many streams from peers");
                 }
@@ -474,7 +474,8 @@ impl Driver {
         })
     }
 
-    /// A full disk takes no new replicas: they would wait here for room while others have some.
+    /// Checks the disk. A node with a full disk takes no new replicas, which would wait here while other nodes have
+    /// room.
     fn look_at_disk(&mut self) -> Result<(), DriverError> {
         if !self.disk_ok {
             self.try_disk();
@@ -487,7 +488,7 @@ impl Driver {
         Ok(())
     }
 
-    /// What is connected while the daemon runs is there for services that wait for it.
+    /// Detects devices that are plugged in while the daemon runs, for services that wait for them.
     fn look_at_devices(&mut self) -> Result<(), DriverError> {
         let services = self.engine.desired().services.values();
         let options = services.filter_map(|service| service.spec.container.as_deref());
@@ -509,7 +510,7 @@ impl Driver {
     fn input(&mut self, input: Input) -> Result<(), DriverError> {
         let effects = self.engine.handle(input, self.clock.now());
         match self.engine.superseded() {
-            // What it still wants would be done in the name of the later life.
+            // Drop the effects: they would be attributed to the later boot epoch.
             Some(boot) => Err(DriverError::Superseded(boot)),
             None => self.perform(effects),
         }

@@ -1,4 +1,4 @@
-//! How the rest of the daemon speaks with the engine.
+//! The handle through which the rest of the daemon talks to the engine.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,22 +17,21 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::rights::NotAllowed;
 
-/// Requests that may wait for the engine. It answers within milliseconds; a longer queue would
-/// only hide that it does not.
+/// Capacity of the request queue. The engine answers within milliseconds; a longer queue would only hide a stall.
 const QUEUE: usize = 256;
 
-/// How long a write may take. It waits for the disk, and a disk may be slow; then the caller is
-/// notified that the outcome is unknown.
+/// Timeout of a write, which waits for a disk that may be slow. After a timeout the caller gets an error saying that
+/// the outcome is unknown.
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(15);
 
-/// A question to the engine, answered from its own memory with no copy of the whole state.
+/// A query that runs on the engine's state in place, without copying all of it.
 pub(crate) type Question = Box<dyn FnOnce(&Engine) + Send>;
 
 pub(crate) enum Request {
     Propose {
         commands: Vec<Command>,
         author: String,
-        /// What the change was decided on; it is not made if that is over.
+        /// The precondition of the change. The change is dropped if it no longer holds.
         basis: Option<Basis>,
         reply: oneshot::Sender<Result<bool, Rejection>>,
     },
@@ -42,9 +41,9 @@ pub(crate) enum Request {
     Copies(Vec<StandbyCopy>),
     /// Measured load of autoscaled services.
     Measured(BTreeMap<ServiceKey, Load>),
-    /// What this node finds wrong at itself.
+    /// The problems that this node has detected on its own host.
     Problems(Vec<Problem>),
-    /// Whether a message about what is wrong has reached its receiver.
+    /// Whether an alert message reached its receiver.
     Notified {
         id: u64,
         delivered: bool,
@@ -56,19 +55,19 @@ pub(crate) enum Request {
     Pause,
 }
 
-/// The revisions of services at some moment; none for those that were not there.
+/// The revisions of services at some moment; `None` for a service that did not exist.
 pub(crate) type Revisions = BTreeMap<ServiceKey, Option<String>>;
 
-/// What a change was decided on.
+/// The revisions on which a change was decided.
 #[derive(Debug)]
 pub(crate) struct Basis {
     revisions: Revisions,
-    /// Gets the service that has changed since.
+    /// Receives the key of a service that has changed since.
     outdated: oneshot::Sender<ServiceKey>,
 }
 
 impl Basis {
-    /// Whether the services are still the same. If one is not, the asker learns which.
+    /// Whether all services still have these revisions. If not, sends the first changed service to the caller.
     pub(super) fn holds(self, engine: &Engine) -> bool {
         let known = &engine.desired().services;
         let is_other = |(key, revision): &(ServiceKey, Option<String>)| {
@@ -77,7 +76,7 @@ impl Basis {
         let other = self.revisions.into_iter().find(is_other);
         let holds = other.is_none();
         if let Some((key, _)) = other {
-            // The asker may have gone.
+            // The caller may have gone.
             let _gone = self.outdated.send(key);
         }
         holds
@@ -117,7 +116,7 @@ impl EngineHandle {
         (Self { requests }, queue)
     }
 
-    /// Makes a change of desired state. Answers when it is durable here: whether anything changed.
+    /// Changes the desired state. Returns once the change is durable on this node, with whether anything changed.
     pub(crate) async fn propose(
         &self,
         commands: Vec<Command>,
@@ -126,7 +125,7 @@ impl EngineHandle {
         self.propose_on(Revisions::new(), commands, author).await
     }
 
-    /// The same, unless one of these services has another revision by then.
+    /// Like [`Self::propose`], but fails if one of these services has a different revision by then.
     pub(crate) async fn propose_on(
         &self,
         revisions: Revisions,
@@ -171,7 +170,7 @@ impl EngineHandle {
     ) -> Result<T, Unanswered> {
         let (reply, answer) = oneshot::channel();
         self.send(Request::Ask(Box::new(move |engine| {
-            // The asker may have gone; then nobody misses the answer.
+            // The caller may have gone, and then the answer is not needed.
             let _gone = reply.send(question(engine));
         })))?;
         answer.await.map_err(|_dropped| Unanswered::Closing)
@@ -189,12 +188,12 @@ impl EngineHandle {
         self.send(Request::Volume(event))
     }
 
-    /// Reports what has become of data that goes to another node.
+    /// Reports the progress of a volume's move to another node.
     pub(crate) fn handover(&self, change: Change) -> Result<(), Unanswered> {
         self.send(Request::Handover(change))
     }
 
-    /// Reports the whole copies that this node has of volumes whose data counts elsewhere.
+    /// Reports this node's consistent standby copies of volumes that are active on other nodes.
     pub(crate) fn copies(&self, copies: Vec<StandbyCopy>) -> Result<(), Unanswered> {
         self.send(Request::Copies(copies))
     }

@@ -1,9 +1,8 @@
-//! Knocks at the members' doors while nobody hears this node: when it holds a ticket and has not
-//! been let in, and when it has lost sight of everybody. Warns when no member answers.
+//! Contacts members while this node is isolated: when it has a ticket and is not admitted yet, or when it has lost
+//! contact with all peers. Warns when no member answers.
 //!
-//! Membership itself calls for ever, but in datagrams, which only those can read who share the
-//! keyring. A node that was away while the keyring was replaced, or that was removed meanwhile,
-//! learns it at the gate of the control plane.
+//! Membership also retries forever, but with datagrams that only nodes with the same keyring can read. A node that
+//! missed a keyring rotation, or was removed while it was away, finds that out only at the control plane's gate.
 
 mod address;
 
@@ -23,14 +22,13 @@ use super::peers::ask_for_calls;
 use crate::api::{EventLog, alone};
 use crate::daemon::handle::EngineHandle;
 
-/// How long members may take to answer before that is reported: several calls are made in that
-/// time.
+/// Time for members to answer before a warning. Several attempts are made in this time.
 const PATIENCE: Duration = Duration::from_secs(8);
 /// Interval between repeated warnings that no member answers.
 const REMINDER: Duration = Duration::from_secs(60);
 /// Interval between join attempts of a new node.
 const KNOCK: Duration = Duration::from_secs(2);
-/// How often a member knocks that hears nobody: the others may be gone for days.
+/// Interval between attempts of an isolated member. The others may be down for days.
 const KNOCK_ALONE: Duration = Duration::from_secs(10);
 /// Maximum addresses tried in one round.
 const MAX_CONTACTS: usize = 8;
@@ -45,7 +43,7 @@ pub(super) struct Joining {
     follows: bool,
     /// Addresses where members are expected; if empty, no warning is given.
     asked: Vec<SocketAddr>,
-    /// Nodes that do not let this one in, when it has something for their replicas.
+    /// Nodes to which the node link cannot connect although it has traffic for their replicas.
     unreached: Option<mpsc::Receiver<NodeId>>,
 }
 
@@ -118,7 +116,7 @@ impl Joining {
                 }
             };
             missed &= alone;
-            // A member gives membership's own calls the first chance.
+            // A member first gives membership's own retries a chance.
             if invited || (alone && started.elapsed() > PATIENCE) {
                 self.knock(&known, own, round);
                 round += 1;

@@ -1,7 +1,8 @@
-//! What the replicas of this node use and what its proxies see, of services that follow their load.
+//! Measures the load of autoscaled services: the resource usage of this node's replicas, and the traffic at its
+//! proxies.
 //!
-//! Without such services it sleeps. It measures every three seconds, and once more when a
-//! connection begins to wait for a service that has no replica.
+//! Without such services the task sleeps. Otherwise it measures every three seconds, and also when a connection starts
+//! to wait for a service that has no replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,20 +20,19 @@ use tokio_util::sync::CancellationToken;
 use super::handle::EngineHandle;
 use dunlin_runtime::{RuntimesHandle, Usage};
 
-/// Time between two measurements: four of them are averaged before anybody acts on it.
+/// Interval between measurements. Four are averaged before the autoscaler acts on them.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// Pause after a connection that waits, so that a flood of them is no flood of measurements.
+/// Delay after a waiting connection, so that a flood of connections does not cause a flood of measurements.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Replicas whose usage is read at a time.
+/// Concurrent usage reads.
 const AT_ONCE: usize = 8;
 
-/// Replicas whose usage is read at all: more than a host sensibly runs of services that follow
-/// their CPU or memory.
+/// Maximum replicas measured: more than a host should run of services that scale on CPU or memory.
 const MAX_READ: usize = 512;
 
-/// Services that follow their load, and what is to be measured of them.
+/// Autoscaled services, with the metrics to measure for each.
 pub(super) type Followed = Arc<BTreeMap<ServiceKey, BTreeSet<Metric>>>;
 
 /// Autoscaled services, and what to measure for each.
@@ -50,11 +50,11 @@ pub(super) struct Measuring {
     runtimes: RuntimesHandle,
     proxies: Views,
     followed: watch::Receiver<Followed>,
-    /// Connections and requests that each service had got at the last measurement.
+    /// Each service's connection and request counters at the last measurement.
     counted: BTreeMap<ServiceKey, [u64; 2]>,
     at: Option<Instant>,
     used: BTreeMap<WorkloadId, (Instant, Usage)>,
-    /// The last measurement, of which a connection that waits changes one word.
+    /// The last measurement. A waiting connection changes only one of its fields.
     last: BTreeMap<ServiceKey, Load>,
 }
 
@@ -164,13 +164,13 @@ impl Measuring {
     }
 
     fn report(&self, samples: BTreeMap<ServiceKey, Load>) {
-        // A busy engine hears the next one.
+        // A busy engine gets the next measurement instead.
         if let Err(error) = self.engine.measured(samples) {
             tracing::debug!(%error, "the measured load is not reported");
         }
     }
 
-    /// What ready replicas of this node use, of services for which that counts.
+    /// Resource usage of this node's ready replicas, for the services that scale on it.
     async fn usage(&mut self, followed: &Followed) -> BTreeMap<ServiceKey, Load> {
         let of_replicas = |metrics: &BTreeSet<Metric>| metrics.iter().any(|m| !m.is_of_proxies());
         let wanted: BTreeSet<ServiceKey> = followed
@@ -207,7 +207,7 @@ impl Measuring {
     }
 }
 
-/// Counts a replica only if all is known of it that counts.
+/// Adds a replica's usage, but only if all the required metrics are known.
 fn add_usage(load: &mut Load, metrics: &BTreeSet<Metric>, cpu: Option<u64>, memory: Option<u64>) {
     let known = [(Metric::Cpu, cpu), (Metric::Memory, memory)];
     let mut wanted = known.into_iter().filter(|(m, _)| metrics.contains(m));

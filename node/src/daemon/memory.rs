@@ -1,12 +1,12 @@
-//! Gives memory back that is not in use: what the allocator keeps, and code that ran once.
+//! Returns unused memory to the system: free heap that the allocator keeps, and code that ran only once.
 //!
-//! glibc's allocator returns what is freed at the top of a heap and keeps the holes below it. A
-//! daemon that once had much in its hands (a compaction, a flood of connections) would stay large
-//! for ever: 60 MB after a thousand changes of which 16 were in use.
+//! glibc's allocator returns free memory at the top of a heap but keeps the holes below it. After a peak (a compaction,
+//! a flood of connections) the daemon would stay large forever: 60 MB after a thousand changes, of which 16 MB were in
+//! use.
 //!
-//! The kernel maps sixteen pages of the program around each one that runs, and keeps them mapped: 28 MB of code
-//! after a start, of which a daemon at rest needs 6. Unmapped pages stay in the page cache as long as nobody
-//! needs the memory for something else.
+//! The kernel maps sixteen pages of the program around each page that runs, and keeps them mapped: 28 MB of code after
+//! startup, of which an idle daemon needs 6 MB. Unmapped pages stay in the page cache until the memory is needed for
+//! something else.
 #![allow(unsafe_code)]
 
 use std::time::Duration;
@@ -14,11 +14,11 @@ use std::time::Duration;
 use rustix::mm::{Advice, madvise};
 use tokio_util::sync::CancellationToken;
 
-/// When the start is over, and what only it needed can go.
+/// Delay before the first sweep, by which time startup is over.
 const FIRST: Duration = Duration::from_secs(10);
 
-/// Time between two sweeps. Each looks at every free piece: 1 ms for a heap of 30 MB, which is
-/// nothing twice a minute, and what is given back is not needed again soon.
+/// Interval between sweeps. A sweep visits every free chunk, which takes 1 ms for a 30 MB heap. That is negligible
+/// twice a minute, and the returned memory is not needed again soon.
 const EVERY: Duration = Duration::from_secs(30);
 
 /// Returns unused memory to the system until `stop` is cancelled.
@@ -26,7 +26,7 @@ pub(super) async fn give_back(stop: CancellationToken) {
     let sweeping = async {
         tokio::time::sleep(FIRST).await;
         loop {
-            // Whoever allocates meanwhile waits for the heap's lock, but no other task does.
+            // Tasks that allocate during the sweep wait for the heap's lock; no other task is blocked.
             if tokio::task::spawn_blocking(sweep).await.is_err() {
                 return;
             }
@@ -44,13 +44,13 @@ fn sweep() {
     }
 }
 
-/// Unmaps the pages of this program's code; those that are still in use come back by themselves.
+/// Unmaps the pages of this program's code. Pages that are still in use are faulted back in.
 fn unmap_code() -> std::io::Result<()> {
     let program = std::fs::read_link("/proc/self/exe")?;
     let maps = std::fs::read_to_string("/proc/self/maps")?;
     for (start, length) in code_of(&program.to_string_lossy(), &maps) {
-        // SAFETY: the range is a mapping of a file that is read and run and never written (`r-xp`), so its
-        // pages have no content of their own: the kernel reads the file again where one is missing.
+        // SAFETY: the range is a file mapping that is readable and executable but never written (`r-xp`), so it has no
+        // private data. The kernel reloads a missing page from the file.
         unsafe { madvise(start as *mut _, length, Advice::LinuxDontNeed)? };
     }
     Ok(())
@@ -75,7 +75,7 @@ fn trim() {
     unsafe { libc::malloc_trim(0) };
 }
 
-/// Other allocators give back by themselves, or cannot be made to.
+/// Other allocators return memory by themselves, or offer no way to request it.
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 fn trim() {}
 

@@ -1,4 +1,4 @@
-//! Where this node answers DNS queries, whom it answers, and how its replicas find it.
+//! The DNS server's setup: its address, the clients that it serves, and how replicas find it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,14 +15,14 @@ use super::UpError;
 use crate::config::{DnsChoice, UpConfig};
 use dunlin_runtime::{Names, Resolver, RuntimesHandle};
 
-/// The port that programs ask; a resolv.conf cannot name another one.
+/// The standard DNS port; resolv.conf cannot name another one.
 const PORT: u16 = 53;
 
-/// The port where DNS is answered when the address of virtual addresses cannot be had: it needs no
-/// rights, and nothing else uses it.
+/// The port to use if the gateway of the virtual address range cannot be bound. It needs no privileges, and nothing
+/// else uses it.
 const FALLBACK_PORT: u16 = 5300;
 
-/// What the names of sockets begin with under which daemons hand them over.
+/// Name prefixes of the DNS sockets in a handover between daemons.
 const UDP: &str = "dns udp ";
 const TCP: &str = "dns tcp ";
 
@@ -31,8 +31,8 @@ pub(super) struct Naming {
     suffix: Suffix,
 }
 
-/// Binds what was asked for, or goes on with what the daemon before has left. What nobody asked for
-/// may be missing, and then a note says so.
+/// Binds the configured address, or reuses the previous daemon's sockets. If no address was configured, a failure to
+/// bind only adds a note.
 pub(super) async fn bind(
     config: &UpConfig,
     range: VipRange,
@@ -66,8 +66,8 @@ pub(super) async fn bind(
     Ok(Some(Naming { server, suffix }))
 }
 
-/// The gateway of virtual addresses, where containers reach it too, else loopback: daemons that
-/// share a host for a trial each have a loopback address of their own.
+/// Binds the gateway of the virtual address range, which containers can reach too, or else loopback. Daemons that share
+/// a host for testing each have their own loopback address.
 async fn bind_somewhere(
     range: VipRange,
     advertise: Option<IpAddr>,
@@ -84,7 +84,7 @@ async fn bind_somewhere(
     left.or_bind((address, FALLBACK_PORT).into()).await
 }
 
-/// Sockets of the daemon before. What is not asked for is closed with this.
+/// Sockets from the previous daemon. Unclaimed ones are closed on drop.
 struct Left(Sockets);
 
 impl Left {
@@ -116,7 +116,7 @@ impl Naming {
         self.server.addresses()
     }
 
-    /// Its sockets, to hand over to the next daemon.
+    /// The server's sockets, to hand over to the next daemon.
     pub(super) fn sockets(&self) -> Sockets {
         let bound = self.server.bound().unwrap_or_else(|error| {
             tracing::warn!(%error, "DNS will not be handed over");
@@ -139,8 +139,7 @@ impl Naming {
         &self.suffix
     }
 
-    /// The server for replicas: one that answers on DNS's own port, at an address that means this
-    /// host inside a container too.
+    /// The resolver for replicas: on port 53, at an address that also refers to this host inside a container.
     pub(super) fn resolver(&self) -> Option<Resolver> {
         let reachable =
             |a: &&SocketAddr| a.port() == PORT && !a.ip().is_loopback() && !a.ip().is_unspecified();
@@ -152,7 +151,7 @@ impl Naming {
         })
     }
 
-    /// The server for programs of this host: on DNS's own port, if it has that anywhere.
+    /// The resolver for host processes: on port 53, if the server listens on that port at any address.
     pub(super) fn for_processes(&self) -> Option<Names> {
         let addresses = self.server.addresses();
         let usual = addresses.iter().find(|a| a.port() == PORT);

@@ -1,4 +1,4 @@
-//! Who a node is, which cluster it is in, and where it listens.
+//! A node's identity, its cluster and its listening sockets.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -20,7 +20,7 @@ pub(super) struct Own {
     pub(super) name: String,
     pub(super) belonging: Belonging,
     pub(super) seed: [u8; 32],
-    /// Whether its address is found out, and to be followed when it changes.
+    /// Whether the node's address is detected and may change.
     pub(super) follows: bool,
     pub(super) publish_ip: IpAddr,
     /// Receives connections from peers to this node's replicas.
@@ -28,8 +28,8 @@ pub(super) struct Own {
     pub(super) identity: Identity,
 }
 
-/// Who this node is, which cluster it is in, and its bound membership socket. `found` is this host's
-/// address, if it has one yet.
+/// Loads this node's identity and cluster, and binds its membership socket. `found` is this host's address, if it has
+/// one yet.
 pub(super) fn settle(
     config: &UpConfig,
     invitation: Option<&Ticket>,
@@ -72,23 +72,24 @@ pub(super) fn settle(
     ))
 }
 
-/// Whether nobody beyond this host could be a peer, so that asking the network only finds strangers.
+/// Whether all peers must be on this host, so that discovery on the network would only find unrelated nodes.
 pub(super) fn of_this_host_only(config: &UpConfig) -> bool {
     let at_loopback = config.advertise.is_some_and(|ip| ip.is_loopback());
     at_loopback || matches!(config.profile, Profile::Local)
 }
 
-/// Whether this host's address is found out, and followed when it changes.
+/// Whether this host's address is detected, and tracked as it changes.
 pub(super) fn is_found(config: &UpConfig) -> bool {
     config.advertise.is_none() && !of_this_host_only(config)
 }
 
-/// Supervisors are given paths below it, and a later life may start in another folder.
+/// Makes the data directory absolute. Supervisors get paths inside it, and a later run may start in another working
+/// directory.
 pub(super) fn absolute(data_dir: PathBuf) -> Result<PathBuf, IdentityError> {
     std::path::absolute(&data_dir).map_err(io_error("resolve", &data_dir))
 }
 
-/// The ticket, given as such or as the path of a file that holds it.
+/// Parses the ticket, given either directly or as the path of a file.
 pub(super) fn invitation(join: Option<&str>) -> Result<Option<Ticket>, UpError> {
     let Some(text) = join.map(str::trim).filter(|t| !t.is_empty()) else {
         return Ok(None);
@@ -113,7 +114,7 @@ fn name(config: &UpConfig) -> Result<String, UpError> {
     Ok(name)
 }
 
-/// This host's address, if it is to be found out and is there yet.
+/// This host's address, if detection is on and the host has one yet.
 pub(super) async fn found(config: &UpConfig, invitation: Option<&Ticket>) -> Option<IpAddr> {
     if !is_found(config) {
         return None;
@@ -124,8 +125,8 @@ pub(super) async fn found(config: &UpConfig, invitation: Option<&Ticket>) -> Opt
     found.map(|found| found.ip)
 }
 
-/// Binds the advertised address itself, so that several daemons share a host; where it is found out, all
-/// addresses, unless another daemon has the port at one of them.
+/// Binds only the advertised address, so that several daemons can share a host. If the address is detected, binds all
+/// addresses instead, unless another daemon has the port on one of them.
 fn bind_membership(
     config: &UpConfig,
     found: Option<IpAddr>,

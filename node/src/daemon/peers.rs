@@ -1,5 +1,5 @@
-//! Answers what other nodes ask outside of the engine: pieces of logs, what replicas use, what happened,
-//! and to be connected to for the sake of replicas, by nodes that cannot reach this one.
+//! Answers peer requests outside the engine: logs, resource usage, events, and connect-back requests from nodes that
+//! cannot reach this node's replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +17,8 @@ use super::shares::{Pool, Wanted};
 use crate::api::{EventLog, GateAuthority, answer_peer};
 use dunlin_runtime::RuntimesHandle;
 
-/// Questions that are answered at a time; each reads a file or asks the container engine. A peer's
-/// share of those that wait is what one connection carries: as much as one asks for who reads the
-/// logs of many replicas of this node.
+/// Limits on concurrent requests; each reads a file or queries the container engine. A peer's share of the queue is the
+/// capacity of one connection, which it needs when a client reads the logs of many of this node's replicas.
 const QUESTIONS: Pool = Pool {
     at_once: 32,
     waiting: 256,
@@ -27,7 +26,7 @@ const QUESTIONS: Pool = Pool {
 /// Maximum requests from peers that await handling.
 pub(super) const QUEUE: usize = 64;
 
-/// Asks a node to connect to the one that asks. Earlier releases answer that they do not understand.
+/// Asks a node to connect back to the sender. Older releases reject it as unknown.
 const CALL_ME: &[u8] = b"\"call_me\"";
 
 /// Timeout for asking a node to connect.
@@ -73,7 +72,7 @@ pub(crate) struct PeerServer {
 }
 
 impl PeerServer {
-    /// Answers until `stop` is cancelled. What is being answered then is refused.
+    /// Serves requests until `stop` is cancelled. Requests still in progress are then refused.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let answer = |PeerRequest { from, bytes, reply }| {
             let (runtimes, engine) = (self.runtimes.clone(), self.engine.clone());
@@ -81,11 +80,11 @@ impl PeerServer {
             let people = Arc::clone(&self.authority);
             async move {
                 if bytes == CALL_ME {
-                    // It waits for the connection, not for this.
+                    // The peer waits for the connection, not for this reply.
                     let _gone = reply.send(Bytes::from_static(b"null"));
                     return node_link.call(from).await;
                 }
-                // The asker may have given up; then nobody misses the answer.
+                // The peer may have given up, and then the answer is not needed.
                 let answer = answer_peer(&runtimes, &engine, (&events, &*people), &bytes).await;
                 let _gone = reply.send(answer);
             }

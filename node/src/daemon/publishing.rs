@@ -1,4 +1,4 @@
-//! Published ports: what the load balancer opens on this node, and what people hear of it.
+//! Published ports: sets up the load balancer's listeners on this node and reports their events.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -11,12 +11,11 @@ use dunlin_state::model::NodeId;
 use super::clock::wall_millis;
 use crate::api::EventLog;
 
-/// How long connections through this node may go on after it was asked to stop. Shorter than the
-/// time that all parts get, so that one idle client does not make a stop look like a failure.
+/// Time for connections through this node to drain at shutdown. It is shorter than the overall shutdown timeout, so
+/// that one idle client does not make a stop look like a failure.
 pub(super) const DRAIN: Duration = Duration::from_secs(3);
 
-/// Publishes on `bind_ip`. Events go to the log that people read and to the daemon's own output;
-/// neither waits for a reader.
+/// Publishes on `bind_ip`. Events go to the event log and to the daemon's output; neither blocks on a reader.
 pub(super) fn publisher(bind_ip: IpAddr, node: NodeId, events: EventLog) -> Publisher {
     let limits = Limits {
         drain: DRAIN,
@@ -25,9 +24,8 @@ pub(super) fn publisher(bind_ip: IpAddr, node: NodeId, events: EventLog) -> Publ
     Publisher::new(bind_ip, move |event| report(&events, node, &event)).limits(limits)
 }
 
-/// Where a node publishes. A person who names the node's address means its ports to answer there
-/// and nowhere else. If that address is not this host's own (behind NAT), `membership` listens
-/// everywhere already, and so does this.
+/// The address on which the node publishes ports. If the user set the node's address, ports listen only there. If that
+/// address is not local (behind NAT), `membership` already listens on all addresses, and so do the ports.
 pub(super) fn bind_ip(advertise: Option<IpAddr>, membership: &UdpSocket) -> io::Result<IpAddr> {
     match advertise {
         Some(_) => Ok(membership.local_addr()?.ip()),

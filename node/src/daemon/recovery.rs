@@ -1,4 +1,4 @@
-//! The engine, from what an earlier life left on disk.
+//! Rebuilds the engine from the state on disk.
 
 mod found;
 
@@ -18,9 +18,9 @@ use crate::seal::NodeSeal;
 use crate::store::{Store, StoreError, Written};
 use dunlin_runtime::RuntimesHandle;
 
-/// Opens the store and makes the engine from what is in it. A damaged state is moved aside when
-/// there is someone to fetch it from, and otherwise refused: an empty cluster must never look like
-/// the old one. `returns` says whether this node may have been in its cluster before.
+/// Opens the store and builds the engine from it. A damaged state is moved aside if there is a peer to fetch the state
+/// from. Otherwise the start fails, because an empty cluster must never pass for the old one. `returns` says whether
+/// this node may have been in its cluster before.
 pub(super) fn recover(
     (config, returns): (&UpConfig, bool),
     me: &Own,

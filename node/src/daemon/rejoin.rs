@@ -1,13 +1,13 @@
-//! Going over to another cluster, on trial: what belongs to the cluster before is put aside and comes
-//! back when the new one does not let this node in.
+//! Switches to another cluster on trial. The previous cluster's files are set aside, and restored if the new cluster
+//! does not admit this node.
 //!
 //! ```text
-//! join/ticket    there is a cluster to go to; gone once the node is a member, or has given up
-//! join/before/   what the data directory held for the cluster before; complete when it has this name
-//! join/failed    why the last attempt was given up
+//! join/ticket    the ticket of the new cluster; deleted once the node is a member or has given up
+//! join/before/   the previous cluster's files; complete once the directory has this name
+//! join/failed    why the last attempt failed
 //! ```
 //!
-//! Each step can be repeated, so that a crash in between is followed by the same end.
+//! Each step is idempotent, so a crash between steps does not change the outcome.
 
 use std::fs;
 use std::io;
@@ -30,11 +30,10 @@ const FAILED: &str = "failed";
 /// Files that belong to the node and survive a change of cluster.
 const OWN: [&str; 3] = ["node.key", "boot", "lock"];
 
-/// How long members may take to let the node in. They do it in a tenth of a second when they can be
-/// reached, and are asked again every second.
+/// Timeout for admission. Reachable members admit a node in a tenth of a second, and the node retries every second.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Has the next life of this node begin in another cluster.
+/// Makes this node join another cluster at its next start.
 pub(crate) fn plan(data_dir: &Path, ticket: &Ticket) -> Result<(), IdentityError> {
     let folder = data_dir.join(FOLDER);
     fs::create_dir_all(&folder).map_err(io_error("create", &folder))?;
@@ -47,8 +46,8 @@ pub(super) fn is_planned(data_dir: &Path) -> bool {
     data_dir.join(FOLDER).join(TICKET).exists()
 }
 
-/// Whether the node of this data directory may have been a member of the cluster that it is about to be
-/// in: it has lived before, and founds none.
+/// Whether this node may have been a member of its cluster before: it has run before, and is not founding a new
+/// cluster.
 pub(super) fn returns(data_dir: &Path, invited: bool) -> bool {
     let [key, ..] = OWN;
     data_dir.join(key).exists() && (invited || matches!(cluster_of(data_dir), Ok(Some(_))))
@@ -59,7 +58,7 @@ pub(crate) fn failure(data_dir: &Path) -> Option<String> {
     fs::read_to_string(data_dir.join(FOLDER).join(FAILED)).ok()
 }
 
-/// Prepares a life in the cluster that is planned, if there is one. True when it is on trial.
+/// Prepares a start in the planned cluster, if there is one. Returns whether the start is a trial.
 pub(super) fn prepare(config: &mut UpConfig) -> Result<bool, UpError> {
     let folder = config.data_dir.join(FOLDER);
     let path = folder.join(TICKET);
@@ -75,7 +74,7 @@ pub(super) fn prepare(config: &mut UpConfig) -> Result<bool, UpError> {
     Ok(true)
 }
 
-/// Keeps what belongs to the cluster under a second name first, and then takes the first one away.
+/// Sets the cluster's files aside: first hard-links them into the backup, then removes the originals.
 fn put_aside(data_dir: &Path, folder: &Path) -> Result<(), IdentityError> {
     let (before, beginning) = (folder.join(BEFORE), folder.join("before.new"));
     if beginning.exists() {
@@ -104,7 +103,7 @@ fn files_of_cluster(data_dir: &Path) -> Result<Vec<(std::ffi::OsString, PathBuf)
     Ok(files)
 }
 
-/// Returns to the cluster before, and keeps the reason for people.
+/// Returns to the previous cluster, and saves the reason for the user.
 pub(super) fn go_back(data_dir: &Path, error: &UpError) -> Result<(), IdentityError> {
     tracing::error!(%error, "back to the cluster before");
     let folder = data_dir.join(FOLDER);
@@ -112,7 +111,7 @@ pub(super) fn go_back(data_dir: &Path, error: &UpError) -> Result<(), IdentityEr
     let before = folder.join(BEFORE);
     if before.exists() {
         for (name, path) in files_of_cluster(data_dir)? {
-            // What is not overwritten below belongs to the other cluster.
+            // A file that is not in the backup belongs to the new cluster.
             if !before.join(&name).exists() {
                 remove(&path)?;
             }
@@ -145,7 +144,7 @@ fn remove(path: &Path) -> Result<(), IdentityError> {
     }
 }
 
-/// Ends the trial when the cluster has let this node in; returns only when it does not in time.
+/// Ends the trial when the cluster admits this node. Returns only if admission times out.
 pub(super) async fn in_vain(
     on_trial: bool,
     data_dir: PathBuf,

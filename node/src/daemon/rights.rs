@@ -1,4 +1,5 @@
-//! Why this node may not make a change, where it can be made, and how this node gets the right.
+//! Permission errors: why this node may not make a change, where it can be made instead, and how this node can get the
+//! right.
 
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
@@ -11,16 +12,16 @@ pub(crate) struct NotAllowed {
     pub(crate) hint: String,
 }
 
-/// A host that may administer.
+/// An admin host.
 struct Admin {
     name: String,
-    /// Where ssh may find it.
+    /// The address for an ssh command.
     address: Option<String>,
     answers: bool,
 }
 
 impl NotAllowed {
-    /// About a key of desired state.
+    /// Builds the error for a refused write to `key` of the desired state.
     pub(crate) fn new(engine: &Engine, key: &str) -> Self {
         let me = name(engine, engine.me().node);
         let mut roles = engine
@@ -35,7 +36,7 @@ impl NotAllowed {
     }
 }
 
-/// The command, as it works from this host, that gives this node a role.
+/// The command that, run on this host, gives this node a role.
 pub(crate) fn role_command(engine: &Engine, role: &str) -> String {
     let me = name(engine, engine.me().node);
     let mut own = engine.credentials().iter().map(|c| c.verified().role());
@@ -57,7 +58,7 @@ fn admins(engine: &Engine) -> Vec<Admin> {
 }
 
 impl Admin {
-    /// Gives `node` a role there, from a host that may not.
+    /// The ssh command that gives `node` a role through this admin host.
     fn command(&self, node: &str, role: &str) -> String {
         let at = self.address.as_deref().unwrap_or(&self.name);
         format!("`ssh root@{at} dunlin node update {node} --role {role}`")
@@ -105,7 +106,7 @@ fn hint(me: &str, admins: &[Admin]) -> String {
     format!("do it on {}, or let {me}: {command}", names(true))
 }
 
-/// What is done by writing a key, in words.
+/// Describes the action that writing `key` amounts to.
 fn deed(key: &str, is_confined: bool) -> String {
     let mut parts = key.split('/');
     let (kind, second, third) = (parts.next(), parts.next(), parts.next());

@@ -1,5 +1,5 @@
-//! What this node may do beside running workloads: it takes the role that an admin has written down for it, gives up
-//! one that has ended, and, as an admin's, vouches for the other admins.
+//! This node's role. The node adopts the role that an admin has recorded for it, drops an invalidated one and, if it is
+//! an admin, certifies the other admins.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use tokio::time::Instant;
 use super::trust::{TrustAction, TrustManager, report};
 use crate::cluster::read_root;
 
-/// How long a record may take to be there before it is proposed again.
+/// Time for a proposed record to appear before it is proposed again.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The record of a role that this node has proposed last.
+/// The role record that this node proposed last.
 pub(super) type Recorded = Option<(TrustCommand, Instant)>;
 
-/// Which of two certificates of a node for a role is the newer; of two made at once the one with fewer before it.
+/// Sort key for a node's role certificates: the newer wins, and on a tie the shorter chain.
 fn order(chain: &Chain) -> (Seconds, Reverse<usize>) {
     (chain.begins(), Reverse(chain.length()))
 }
 
 impl TrustManager {
-    /// Takes the role on record, or gives up the one that this node has.
+    /// Adopts the recorded role, or drops this node's current one.
     pub(super) fn follow_role(&mut self, records: &TrustRecords, now: Seconds) -> Vec<TrustAction> {
         let Some(member) = &self.belonging.membership else {
             return Vec::new();
@@ -65,8 +65,8 @@ impl TrustManager {
         actions
     }
 
-    /// As an admin's, has the record say what this node may do, and whether the root key lies here. It may have
-    /// become an admin's before there were such records.
+    /// On an admin node, keeps the record of this node's role and root key up to date. The node may have become an
+    /// admin before such records existed.
     pub(super) fn keep_records(
         &mut self,
         records: &TrustRecords,
@@ -83,7 +83,7 @@ impl TrustManager {
         if !is_known {
             return self.record(me, admin.chain(), root.is_some());
         }
-        // Whose right hangs by fewer others, depends less on who is removed.
+        // Shorten other admins' chains: a shorter chain is less likely to break when a node is removed.
         let before = root.as_ref().map_or(admin.chain().length(), |_root| 0);
         let is_far = |chain: &Chain| chain.length() > before + 1;
         let mut others = records.roles.iter().filter(|(key, _)| **key != me);

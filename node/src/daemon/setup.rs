@@ -1,4 +1,4 @@
-//! Building the parts of a node, in the order in which they depend on each other.
+//! Builds the parts of a node in dependency order.
 
 mod servers;
 
@@ -53,7 +53,7 @@ use dunlin_runtime::supervisor;
 use dunlin_runtime::{Runtimes, RuntimesConfig, RuntimesHandle, VolumeRoot};
 use servers::Servers;
 
-/// Commands that may wait for the runtimes: a node with thousands of replicas starts them all.
+/// Capacity of the runtimes' command queue. A node with thousands of replicas starts them all at once.
 const COMMANDS: usize = 8_192;
 /// Maximum runtime events that may wait for the engine.
 const MAX_EVENTS: usize = 1_024;
@@ -113,7 +113,7 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
     let (vault, key_writer) = vault(&config, &me);
     let transparent = Transparent::new(vips.range);
     let (runtimes, runtimes_handle) = Runtimes::open(RuntimesConfig {
-        // The rules for it are one daemon's of a host.
+        // Only one daemon per host can own the rules for transparent proxying.
         transparent: vips.has_routes().then(|| transparent.clone()),
         vault: Some(Arc::clone(&vault)),
         resolver: naming.as_ref().and_then(Naming::resolver),
@@ -188,7 +188,7 @@ struct Built {
     http_proxy: HttpProxyConfig,
 }
 
-/// What the daemon before has left, and what is left to the next one.
+/// The sockets inherited from the previous daemon, and the handover to the next one.
 struct Succession {
     inherited: Sockets,
     handover: Arc<Handover>,
@@ -313,7 +313,7 @@ fn assemble(
     })
 }
 
-/// What the engine's driver reads: what comes from the network, and from this node.
+/// The driver's input channels, from the network and from this node.
 fn inbox(
     node: NodeId,
     (datagrams, control, gate): (
@@ -373,7 +373,7 @@ fn listeners(
     })
 }
 
-/// The HTTP proxy, which leads where this publisher does, and the certificates that it shows.
+/// Creates the HTTP proxy, which shares this publisher's backends, and its certificate store.
 fn start_http_proxy(
     (node, seed, publish_ip): (NodeId, [u8; 32], IpAddr),
     (config, cluster, dir): (&HttpProxyConfig, String, &Path),
@@ -407,7 +407,7 @@ fn dns_status(naming: &Naming) -> DnsStatus {
     }
 }
 
-/// The proxies of this node, and the way to those of others.
+/// Creates this node's proxies and its node link.
 fn proxies(
     (node, seed, publish_ip): (NodeId, [u8; 32], IpAddr),
     socket: UdpSocket,
@@ -435,7 +435,7 @@ fn proxies(
     Ok((publisher, task, traffic))
 }
 
-/// Where other members should be: at the ticket's addresses, and where they were before.
+/// The addresses at which members are expected: those in the ticket, and those known from before.
 fn asked(engine: &Engine, invitation: Option<&Ticket>, own: SocketAddr) -> Vec<SocketAddr> {
     let invited = invitation.iter().flat_map(|t| t.addresses.iter().copied());
     let mut asked: Vec<SocketAddr> = invited.chain(engine.known_addresses()).collect();
@@ -445,7 +445,7 @@ fn asked(engine: &Engine, invitation: Option<&Ticket>, own: SocketAddr) -> Vec<S
     asked
 }
 
-/// A handle whose first requests are to join through the ticket's addresses.
+/// Creates an engine handle with join requests for the ticket's addresses already queued.
 fn handle_that_joins(
     invitation: Option<&Ticket>,
     own: SocketAddr,
@@ -453,7 +453,7 @@ fn handle_that_joins(
     let (engine, requests) = EngineHandle::new();
     let addresses = invitation.iter().flat_map(|t| &t.addresses);
     for address in addresses.filter(|a| **a != own) {
-        // The queue is empty and larger than a ticket, so this is not refused.
+        // The queue is empty and has room for all of a ticket's addresses, so this cannot fail.
         if let Err(error) = engine.join(*address) {
             tracing::warn!(%error, "cannot ask to join");
         }
@@ -496,7 +496,7 @@ fn info(
     }
 }
 
-/// Takes what the daemon before has left. Only now that nobody else has the data directory.
+/// Takes over the previous daemon's sockets. Call it only once this daemon has locked the data directory.
 async fn succeed(config: &UpConfig, me: &Own) -> Result<(Vips, Succession), UpError> {
     let mut inherited = handover::take(&config.data_dir);
     let vips = settle_vips(config, me, &mut inherited).await?;
@@ -545,7 +545,7 @@ fn vault(config: &UpConfig, me: &Own) -> (Arc<SecretVault>, KeyWriter) {
 }
 
 fn runtimes_config(config: &UpConfig, me: &Own) -> RuntimesConfig {
-    // A daemon whose file was deleted (an upgrade in progress) still finds itself.
+    // The fallback works even if the executable was deleted by an upgrade in progress.
     let own = std::env::current_exe().unwrap_or_else(|_gone| PathBuf::from("/proc/self/exe"));
     RuntimesConfig {
         node: me.member.node,

@@ -1,7 +1,7 @@
-//! Serves what peers ask for side by side, so that no single one keeps the others waiting.
+//! Serves peer requests concurrently and fairly, so that one peer cannot starve the others.
 //!
-//! A peer gets at most a quarter of the places, and of the room to wait for one. What it wants beyond
-//! its places is passed over until one of them is free.
+//! A peer gets at most a quarter of the concurrency limit and a quarter of the queue. Its further requests are skipped
+//! until one of its running requests ends.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,8 +27,8 @@ pub(crate) trait Wanted {
 }
 
 impl Pool {
-    /// Serves what arrives until `stop` is cancelled or nothing can arrive any more. Returns what is
-    /// under way then. What a peer wants beyond its share is dropped, which has to notify the peer.
+    /// Serves requests until `stop` is cancelled or the channel closes, then returns those still running. A request
+    /// beyond its peer's share is dropped, and dropping it must notify the peer.
     pub(crate) async fn serve<T: Wanted, W: Future<Output = ()> + Send + 'static>(
         self,
         arriving: &mut mpsc::Receiver<T>,
@@ -67,7 +67,7 @@ struct Line<T> {
     places: BTreeMap<NodeId, Place>,
 }
 
-/// Is dropped with what it is for, also if that panics.
+/// A permit that is dropped with its request, even on a panic.
 type Place = Arc<()>;
 
 impl<T: Wanted> Line<T> {
@@ -93,7 +93,7 @@ impl<T: Wanted> Line<T> {
         self.waiting.push_back(wanted);
     }
 
-    /// The first request whose peer is below its limit.
+    /// The first request from a peer that is below its limit.
     fn next(&mut self) -> Option<(T, Option<Place>)> {
         self.places.retain(|_, place| Arc::strong_count(place) > 1);
         let most = self.pool.at_once / PARTS;
@@ -139,8 +139,8 @@ pub(crate) mod tests {
         Some(NodeId::from_bytes([number; 32]))
     }
 
-    /// One peer wants more than there is, without an end, and then another one wants something. Once
-    /// that is served: how much of the first one's is served, and how much waits.
+    /// One peer floods the pool with requests that never finish, then a second peer sends one. Once that has started,
+    /// returns how many of the first peer's requests are running and how many are queued.
     pub(crate) async fn flood(pool: Pool) -> (usize, usize) {
         let all = pool.at_once + pool.waiting + 10;
         let (ask, mut arriving) = mpsc::channel(all + 1);

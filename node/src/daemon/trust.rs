@@ -1,6 +1,6 @@
-//! What the daemon does about trust: keeps the gate, the engine and the disk in step with what
-//! this node is, lets the cluster know whom it has let in, follows removals and changes of the
-//! keyring, and, where it is an admin's, makes a new keyring when a member was removed.
+//! The daemon's trust management. It keeps the gate, the engine and the disk in sync with this node's credentials,
+//! records the nodes that it has admitted, and follows removals and keyring changes. On an admin node it rotates the
+//! keyring after a member is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,17 +22,16 @@ use tokio_util::sync::CancellationToken;
 use super::roles::{Recorded, role_record};
 use crate::cluster::Belonging;
 
-/// How long another admin's daemon is given to replace the keyring after a removal that it has
-/// ordered, before this one does.
+/// Time for the admin that ordered a removal to rotate the keyring, before this admin does it.
 const ROTATION_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How often a node asks for a keyring that it has no box of.
+/// Interval at which a node asks for a keyring that was not encrypted for it.
 const ASK_EVERY: Duration = Duration::from_secs(3);
 
-/// How long a node that was removed through itself goes on, so that the others hear of it.
+/// How long a node that removed itself keeps running, so that the removal reaches the others.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// Why the next start would find an older state than this one has: the file cannot be written.
+/// Reported when the cluster file cannot be written, so that the next start would find outdated credentials.
 const UNSAVED: &str = "the certificates of this node cannot be saved";
 
 #[derive(Debug)]
@@ -41,10 +40,9 @@ pub(super) enum TrustAction {
     Propose(Command),
     /// Close all connections with a node.
     Expel(NodeId),
-    /// This node was let in: call the members that are known.
+    /// This node was admitted: contact the known members.
     Joined,
-    /// There is a newer keyring, and none of its boxes is for this node: who is asked at the gate
-    /// hands it over.
+    /// A newer keyring exists but was not encrypted for this node: ask for it at a member's gate.
     AskForKeyring,
     Removed,
     Report {
@@ -61,16 +59,16 @@ pub(super) struct TrustManager {
     revoked: BTreeSet<PublicKey>,
     proposed: Option<(KeyringOrder, Instant)>,
     pub(super) recorded: Recorded,
-    /// Since when the newest keyring has been due to be replaced.
+    /// The time since which the newest keyring has been due for rotation.
     stale: Option<Instant>,
     /// When this node last asked for a keyring.
     asked: Option<Instant>,
-    /// When this removed node stops; until then it spreads the news.
+    /// When this removed node stops. Until then it gossips its removal.
     ends: Option<Instant>,
     last_refusal: Option<String>,
     /// Cancelled when this node is removed from the cluster.
     removal: CancellationToken,
-    /// Gets the reason why this node will not be let in with the ticket that it has.
+    /// Receives the reason if this node's ticket is definitively refused.
     barred: watch::Sender<Option<String>>,
 }
 
@@ -106,7 +104,7 @@ impl TrustManager {
         ticket.map_or_else(Vec::new, |ticket| ticket.addresses.clone())
     }
 
-    /// Whether it holds a ticket and has not been let in.
+    /// Whether the node has a ticket and is not admitted yet.
     pub(super) fn is_invited(&self) -> bool {
         self.belonging.membership.is_none()
     }
@@ -215,13 +213,13 @@ impl TrustManager {
             actions.push(TrustAction::AskForKeyring);
         }
         actions.extend(self.consider_rotation(&desired.trust, now));
-        // Who has joined again has a role on record, and no certificate for it.
+        // A node that has joined again has a role on record but no certificate for it.
         actions.extend(self.follow_role(&desired.trust, now));
         actions.extend(self.keep_records(&desired.trust, now));
         actions
     }
 
-    /// Whether the newest keyring is newer than ours, for longer than it takes to open a box.
+    /// Whether the newest keyring is still newer than ours after the attempt to decrypt it.
     fn is_behind(&self, records: &TrustRecords) -> bool {
         let member = self.belonging.membership.as_ref();
         let ours = member.map(|member| member.keyring.order());
@@ -248,8 +246,8 @@ impl TrustManager {
         }
     }
 
-    /// An admin's daemon records the first keyring, and replaces one that a removed member has or
-    /// whose certificate is no good for long.
+    /// On an admin node, records the first keyring, and rotates a keyring that a removed member knows or that has a
+    /// certificate close to expiry.
     fn consider_rotation(&mut self, records: &TrustRecords, now: Seconds) -> Option<TrustAction> {
         let (Some(admin), Some(member)) = (self.belonging.admin(), &self.belonging.membership)
         else {
@@ -265,7 +263,7 @@ impl TrustManager {
         let waited = self.stale.get_or_insert_with(Instant::now).elapsed();
         let me = self.belonging.key().public();
         let ordered_here = records.revoked.values().any(|order| order.by == Some(me));
-        // Until the one that was proposed last is there, or seems to be lost.
+        // Wait until the last proposed keyring appears or seems to be lost.
         let under_way = self.proposed.is_some_and(|(order, at)| {
             newest.is_none_or(|(newest, _)| *newest < order) && at.elapsed() < ROTATION_PATIENCE
         });
@@ -288,7 +286,7 @@ impl TrustManager {
         )?))
     }
 
-    /// Brings the gate, the engine and the disk in step with what this node is now.
+    /// Updates the gate, the engine and the disk with this node's current credentials.
     pub(super) fn changed(&mut self) -> Vec<TrustAction> {
         let (admission, admin) = (self.belonging.admission(), self.belonging.admin());
         self.trust.update(|gate| {
@@ -318,9 +316,9 @@ impl TrustManager {
     }
 }
 
-/// Whether no member will say anything else to the same ticket. The other side says it in words, and is
-/// believed only where the ticket says that members are: on the local network there are strangers too, whose
-/// clusters do not know the ticket.
+/// Whether a refusal is final, so that no member would accept the same ticket. The refusal is plain text, and is
+/// trusted only from an address in the ticket: the local network may have nodes of other clusters, which do not know
+/// the ticket.
 fn is_final(refusal: &str, at: Option<SocketAddr>, members: &[SocketAddr]) -> bool {
     const WORDS: [&str; 3] = [
         "the ticket has been used",
@@ -330,7 +328,7 @@ fn is_final(refusal: &str, at: Option<SocketAddr>, members: &[SocketAddr]) -> bo
     let Some(at) = at.filter(|at| members.contains(at)) else {
         return false;
     };
-    // Where one of several members was, another cluster may be by now.
+    // If the ticket has several addresses, one of them may belong to another cluster by now.
     let is_foreign = refusal.starts_with("the ticket is for another cluster");
     (is_foreign && members == [at]) || WORDS.iter().any(|words| refusal.starts_with(words))
 }
@@ -359,7 +357,7 @@ fn keyring_command(
     let text = keyring.encode();
     let mut boxes = BTreeMap::new();
     for member in members {
-        // A key that is none was never a member's.
+        // An invalid key never belonged to a member.
         if let Ok(sealed) = seal_box(member, random()?, &text) {
             boxes.insert(member.to_string(), data_encoding::BASE64.encode(&sealed));
         }
@@ -394,8 +392,7 @@ fn knowledge(records: &TrustRecords) -> Knowledge {
     }
 }
 
-/// Writes what this node is to disk, away from the driver. When it falls behind, only the newest
-/// is written.
+/// Writes this node's credentials to disk, outside the driver's task. If it falls behind, it writes only the newest.
 pub(crate) struct CertificateWriter {
     pub(super) belonging: watch::Receiver<Belonging>,
     pub(super) dir: PathBuf,

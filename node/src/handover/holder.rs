@@ -18,17 +18,17 @@ use super::packets::{Head, acknowledge, patient, receive, receive_all, send_all}
 use super::{PATIENCE, SOCKET};
 use crate::vips;
 
-/// How long the daemon may take to end after it has handed its sockets over: its parts get 5 s.
+/// Time for the daemon to exit after the handover. Its parts get 5 s to stop.
 const ENDING: Duration = Duration::from_secs(20);
 
-/// How often it is looked whether the data directory is still there. A daemon that begins anew in its place
-/// needs what is held here, and does not know whom to ask.
+/// Interval for checking that the data directory still exists. A daemon that starts in a recreated directory needs the
+/// held ports but cannot find this holder.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Holds the sockets that come through standard input until the next daemon of this data directory
-/// asks for them, or the time is over.
+/// Holds the sockets received on standard input until the next daemon of this data directory asks for them, or until
+/// the timeout.
 pub fn main(data_dir: &Path) -> ExitCode {
-    // Fails only for who leads a session already.
+    // Fails only if the process already leads a session.
     let _ = rustix::process::setsid();
     let _ = rustix::thread::set_name(c"dunlin-hold");
     match hold(data_dir) {
@@ -70,7 +70,7 @@ struct HandoverSocket {
 
 impl HandoverSocket {
     fn open(path: PathBuf) -> io::Result<Self> {
-        // That of a holder which was killed.
+        // Remove the socket file of a holder that was killed.
         let _none = std::fs::remove_file(&path);
         let (family, kind) = (AddressFamily::UNIX, SocketType::SEQPACKET);
         let socket = socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
@@ -80,7 +80,7 @@ impl HandoverSocket {
         Ok(Self { path, socket })
     }
 
-    /// Whether a daemon has taken the sockets before the time was over.
+    /// Returns whether a daemon took the sockets before the timeout.
     fn serve(&self, daemon: &OwnedFd, head: &Head, sockets: &Sockets) -> bool {
         let mut until = Instant::now() + ENDING;
         let mut ended = false;
@@ -102,7 +102,7 @@ impl HandoverSocket {
                 Err(_) => return false,
             }
             let asked = !watched[0].revents().is_empty();
-            // Nothing more is said on the link: that it can be read means that it has ended.
+            // The daemon sends nothing more on the link, so readability means that it has exited.
             if !ended && !watched[1].revents().is_empty() {
                 ended = true;
                 until = Instant::now() + Duration::from_millis(head.hold_ms);

@@ -1,4 +1,4 @@
-//! Packets with sockets and their names, over Unix sockets that keep packets apart.
+//! Packets that carry sockets and their names, over `SOCK_SEQPACKET` Unix sockets.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -16,21 +16,21 @@ use rustix::net::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The version of these packets. A daemon that meets another one begins without sockets.
+/// The packet format's version. A daemon that receives another version starts without inherited sockets.
 const VERSION: u32 = 1;
 
 /// Sockets in one packet; the kernel allows 253.
 const PER_PACKET: usize = 64;
 
-/// Bytes of a packet: names have at most a hundred each.
+/// Maximum packet size. A name has at most a hundred bytes.
 const MAX_PACKET: usize = 32 * 1024;
 
-/// Packets that are read: four times as many as listeners need.
+/// Maximum packets read: four times as many as the listeners need.
 const MAX_PACKETS: usize = 2_048;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
-    /// Milliseconds for which they are held after the daemon has ended.
+    /// Milliseconds for which the sockets are held after the daemon exits.
     pub(super) hold_ms: u64,
     /// The range of virtual addresses.
     v4: Option<Ipv4Addr>,
@@ -112,7 +112,7 @@ fn strange() -> io::Error {
     io::Error::other("what was sent is of another version of this program")
 }
 
-/// Receives one packet. The end of the other side is an error.
+/// Receives one packet. End of file is an error.
 pub(super) fn receive(from: &OwnedFd) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
     let mut text = vec![0; MAX_PACKET];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(PER_PACKET))];

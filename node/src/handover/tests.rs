@@ -31,7 +31,7 @@ fn sockets_arrive_with_their_names_and_go_on_listening() {
         .map(|(listener, address)| (address.to_string(), OwnedFd::from(listener)))
         .collect();
     send_all(&from, &head(), &sockets).unwrap();
-    // Who connects before anybody has taken them waits.
+    // A client that connects before the sockets are taken over is queued.
     let mut client = TcpStream::connect(addresses[149]).unwrap();
     drop(sockets);
     let (received, mut taken) = receive_all(&to).unwrap();

@@ -1,4 +1,4 @@
-//! One hour: what was used in each of its minutes, and all of it together.
+//! One hour of resource usage: per minute, and as a summary.
 
 use dunlin_state::model::{ServiceKey, SlotId};
 use serde::{Deserialize, Serialize};
@@ -7,20 +7,20 @@ use super::{HOUR_MS, InUse};
 
 const MINUTE_MS: u64 = 60_000;
 
-/// Replicas of which an hour has the minutes: more than a host sensibly runs.
+/// Maximum replicas recorded per hour: more than a host should run.
 const MAX_REPLICAS: usize = 1_000;
 
-/// What was used in a minute.
+/// Resource usage in one minute.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Minute {
     pub(super) cpu_millis: u64,
-    /// Bytes, as the others.
+    /// In bytes, like `received` and `sent`.
     pub(super) memory: u64,
     pub(super) received: u64,
     pub(super) sent: u64,
 }
 
-/// Requests of a service, one number for each minute from the first on.
+/// A service's request counts, one per minute starting at `first`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Requests {
@@ -30,7 +30,7 @@ struct Requests {
     counts: Vec<u64>,
 }
 
-/// One value for each minute, from the first on. Memory and traffic are in KiB.
+/// One value per minute, starting at `first`. Memory and traffic are in KiB.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Series {
@@ -52,7 +52,7 @@ pub(super) struct Hour {
     /// Hours since the Unix epoch.
     pub(super) number: u64,
     host: Series,
-    /// Size of the disk, and what is in use at the end, in MiB.
+    /// Disk size, and disk usage at the end of the hour, in MiB.
     disk_size: u64,
     disk: u64,
     #[serde(with = "slots")]
@@ -60,7 +60,7 @@ pub(super) struct Hour {
     requests: Vec<(ServiceKey, Requests)>,
 }
 
-/// A whole hour, or several.
+/// The totals of one or more hours.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Summary {
@@ -123,7 +123,7 @@ impl From<Totals> for [u64; 7] {
     }
 }
 
-/// Writes replicas by short names: a month has 72,000 of a hundred.
+/// Serializes replicas with short names. A month of a hundred replicas has 72,000 entries.
 mod slots {
     use dunlin_state::model::{Slot, SlotId};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -164,7 +164,7 @@ mod slots {
 }
 
 impl Summary {
-    /// As [`Hour::processors`], with the middle of the hour and what is usual in it.
+    /// Like [`Hour::processors`], with one sample per hour: the average, at the middle of the hour.
     pub(super) fn processors(&self) -> impl Iterator<Item = (u64, Option<&SlotId>, u64)> {
         let replicas = self.replicas.iter();
         let replicas = replicas.map(|(slot, used)| (Some(slot), used));
@@ -184,18 +184,18 @@ impl Totals {
         self.sent += more.sent;
     }
 
-    /// Thousandths of a core in the middle.
+    /// Average millicores.
     pub(crate) fn cpu(&self) -> u64 {
         self.cpu_sum / self.minutes.max(1)
     }
 
-    /// Bytes in the middle.
+    /// Average bytes.
     pub(crate) fn memory(&self) -> u64 {
         (self.memory_sum / self.minutes.max(1)) << 10
     }
 }
 
-/// Sets the value of a minute. One is missing when the host slept, and comes twice when its clock is put back.
+/// Sets a minute's value. A minute is skipped if the host was suspended, and repeats if the clock is set back.
 fn set(values: &mut Vec<u64>, first: u64, minute: u64, value: u64) {
     let at = usize::try_from(minute.saturating_sub(first)).unwrap_or(0);
     let at = at.min(59);
@@ -205,7 +205,7 @@ fn set(values: &mut Vec<u64>, first: u64, minute: u64, value: u64) {
     values[at] = value;
 }
 
-/// The values from a minute on.
+/// The values from `minute` on.
 fn rest(values: &[u64], first: u64, minute: u64) -> Vec<u64> {
     let skip = usize::try_from(minute.saturating_sub(first)).unwrap_or(usize::MAX);
     values.get(skip..).unwrap_or_default().to_vec()
@@ -294,7 +294,7 @@ impl Hour {
         }
     }
 
-    /// The part of it from an instant on.
+    /// The part of this hour from `since` on.
     pub(super) fn since(&self, since: u64) -> Self {
         if self.number * HOUR_MS >= since {
             return self.clone();
@@ -319,7 +319,7 @@ impl Hour {
         }
     }
 
-    /// What the processors did in each minute: when, for whom (the host, if for no replica), and how much.
+    /// CPU samples per minute: the time, the replica (`None` for the host) and the millicores.
     pub(super) fn processors(&self) -> impl Iterator<Item = (u64, Option<&SlotId>, u64)> {
         let replicas = self.replicas.iter();
         let replicas = replicas.map(|(slot, series)| (Some(slot), series));

@@ -1,4 +1,4 @@
-//! An hour as a line of a journal: JSON, compressed, in base 64. That is a third of its size.
+//! Encodes an hour as a journal line: compressed JSON in base64, a third of the original size.
 
 use std::io::{Read as _, Write as _};
 
@@ -7,7 +7,7 @@ use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use serde::{Deserialize, Serialize};
 
-/// Bytes of one hour in JSON. More is no hour of ours.
+/// Maximum JSON size of one hour. Anything larger was not written by Dunlin.
 const MAX: u64 = 8 * 1024 * 1024;
 
 pub(super) fn line(value: &impl Serialize) -> Vec<u8> {
@@ -20,7 +20,7 @@ pub(super) fn line(value: &impl Serialize) -> Vec<u8> {
     line.into_bytes()
 }
 
-/// The hours of a journal. Lines that a power cut has spoilt are left out.
+/// Decodes a journal. Skips lines that a power cut has corrupted.
 pub(super) fn lines<T: for<'a> Deserialize<'a>>(text: &[u8]) -> impl Iterator<Item = T> + '_ {
     let lines = text.split(|byte| *byte == b'\n');
     lines.filter_map(|line| {

@@ -1,4 +1,4 @@
-//! Looks once a minute what is used.
+//! Samples resource usage once a minute.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::host;
 
 const EVERY: Duration = Duration::from_secs(60);
 
-/// Replicas whose usage is read at a time.
+/// Concurrent usage reads.
 const AT_ONCE: usize = 8;
 
-/// Counters at the last look: what was used is their difference.
+/// The counters at the previous sample. Usage is the difference from these.
 #[derive(Default)]
 struct Before {
     host: Option<host::CpuTicks>,
@@ -30,7 +30,7 @@ struct Before {
     requests: BTreeMap<ServiceKey, u64>,
 }
 
-/// Records until `stop` is cancelled, and writes what is not written yet then.
+/// Records until `stop` is cancelled, then writes the current hour.
 pub(crate) async fn record(context: Context, stop: CancellationToken) {
     let history = context.events.history().clone();
     let recording = async {
@@ -46,7 +46,7 @@ pub(crate) async fn record(context: Context, stop: CancellationToken) {
     close(&history, Hour::default()).await;
 }
 
-/// Puts a new hour in the place of the present one, and that into the files.
+/// Replaces the current hour with `next`, and writes the finished hour to disk.
 async fn close(history: &History, next: Hour) {
     let over = std::mem::replace(&mut *history.hour(), next);
     let history = history.clone();
@@ -70,7 +70,7 @@ async fn look(context: &Context, history: &History, before: &mut Before) {
     before.host = ticks;
     let requests = requests(context, before);
     let mut hour = history.hour();
-    // The first look has nothing to compare with.
+    // The first sample has no predecessor to compare with.
     if let Some(cpu_millis) = cpu_millis {
         let (_, memory) = host::memory_size_and_use();
         let used = Minute {

@@ -1,4 +1,4 @@
-//! Adds up hours: how much was used, by whom, and how that has changed.
+//! Aggregates hours into totals and trends for the host and each replica.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,20 +8,20 @@ use dunlin_state::model::{ServiceKey, SlotId};
 use super::hour::{Summary, Totals};
 use super::{Disk, PastQuery, PastUsage, Used};
 
-/// Parts into which a span of time is cut at most, to show how use has changed: as many as fit into a table.
+/// Maximum intervals in a trend: as many as fit into a table.
 const PARTS: u64 = 24;
 
 const MINUTE_MS: u64 = 60_000;
 
-/// Replicas in an answer: those that have used most.
+/// Maximum replicas in a response. Those with the highest usage are kept.
 const MAX_SHOWN: usize = 1_000;
 
-/// Sum and number of values in each part.
+/// Sum and count of the values in each interval.
 type Trend = Vec<(u64, u64)>;
 
 pub(super) struct Sum<'a> {
     query: &'a PastQuery,
-    /// Length of a part, and how many there are.
+    /// The length of an interval, and the number of intervals.
     part: u64,
     parts: usize,
     host: (Totals, Trend),
@@ -43,7 +43,7 @@ impl<'a> Sum<'a> {
         }
     }
 
-    /// Adds an hour, and what the processors did in it.
+    /// Adds an hour's totals and CPU samples.
     pub(super) fn add<'h>(
         &mut self,
         hour: &Summary,

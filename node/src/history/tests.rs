@@ -21,7 +21,7 @@ fn used(cpu_millis: u64) -> Minute {
     }
 }
 
-/// An hour in which the disk has so many MiB in use, and a replica does more each minute.
+/// An hour with `disk` MiB in use, and a replica with a load that rises each minute.
 fn hour(number: u64, disk: u64) -> Hour {
     let start = number * HOUR_MS;
     let mut hour = Hour::at(start);
@@ -72,7 +72,7 @@ fn a_day_is_there_by_the_minute_and_a_month_by_the_hour() {
     assert_eq!(history.look_back(&since(0), now).replicas.len(), 0);
 }
 
-/// A busy host: values that do not repeat are larger than those of an idle one.
+/// Simulates a busy host, because varying values compress worse than those of an idle one.
 #[test]
 fn a_month_of_a_hundred_replicas_fits() {
     let mut random = ChaCha8Rng::seed_from_u64(1);

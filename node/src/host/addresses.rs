@@ -1,9 +1,8 @@
-//! The address at which others reach this host, as it comes, goes and changes.
+//! Detects the address at which other nodes reach this host, and tracks its changes.
 //!
-//! A host may have no address when the daemon starts, get another one by DHCP, or lose the interface that it
-//! was reached by. The kernel reports each change over netlink. What it reports is not read: whenever
-//! something has changed, the whole list is asked for again, so that nothing depends on having heard
-//! everything.
+//! A host may have no address when the daemon starts, get a new one by DHCP, or lose an interface. The kernel reports
+//! each change over netlink. This module ignores the content of those messages and queries the whole list again after
+//! any change, so a lost message does no harm.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,14 +22,14 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 
-/// An interface that comes up causes some ten messages within this time, and the address that it has at
-/// first may not be the one that it keeps.
+/// Debounce time. An interface that comes up causes about ten messages within this time, and its first address may not
+/// be its final one.
 const CALM: Duration = Duration::from_millis(200);
 
-/// Poll interval where the kernel reports no changes.
+/// Poll interval if netlink notifications are unavailable.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Interfaces between this host and its own containers and virtual machines, by the beginning of their names.
+/// Name prefixes of the interfaces between this host and its own containers and virtual machines.
 const INNER: [&str; 15] = [
     "docker", "dunlin", "br-", "veth", "virbr", "cni", "podman", "lxcbr", "lxdbr", "incusbr",
     "flannel", "cali", "kube", "vnet", "tap",
@@ -42,9 +41,9 @@ struct Candidate {
     ip: IpAddr,
     device: String,
     linked: bool,
-    /// To how many of the other members the kernel sends from it.
+    /// The number of members for which the kernel picks it as the source address.
     to_members: usize,
-    /// Whether a default route leads through its interface.
+    /// Whether its interface has a default route.
     leads_out: bool,
     /// Whether the kernel picks it as source address for outside traffic.
     usual: bool,
@@ -56,11 +55,12 @@ pub(crate) struct Found {
     pub(crate) linked: bool,
 }
 
-/// How many members are asked for: each costs a socket for a moment, and all mostly say the same.
+/// Maximum members for which the source address is looked up. Each lookup briefly needs a socket, and the results
+/// mostly agree.
 const ASKED: usize = 16;
 
-/// The address of this host for `members`; `None` while it has none. The present one stays as long as it is as
-/// good as any: a VPN that comes up changes nothing, also when it takes the default route, unless members are
+/// The best address of this host for reaching `members`; `None` while it has none. The current address is kept as long
+/// as no other is better. A VPN that comes up changes nothing, even if it takes the default route, unless members are
 /// behind it.
 pub(crate) async fn find(now: Option<IpAddr>, members: &[IpAddr]) -> Option<Found> {
     match candidates(members).await {
@@ -116,7 +116,7 @@ impl Changes {
             tokio::time::sleep(LOOK).await;
             return;
         };
-        // An error means that messages were lost, and so that something has changed.
+        // An error means that messages were lost, so something has changed.
         let _anything = socket.recv(&mut Vec::with_capacity(4_096)).await;
         let calm = tokio::time::sleep(CALM);
         tokio::pin!(calm);
@@ -163,7 +163,7 @@ async fn candidates(members: &[IpAddr]) -> io::Result<Vec<Candidate>> {
     Ok(all.collect())
 }
 
-/// The name of an interface that is up, and whether it has a link. Loopback is none that others use.
+/// The name of an interface that is up, and whether it has a carrier. Loopback is skipped, because peers cannot use it.
 fn link(message: &LinkMessage) -> Option<(u32, (String, bool))> {
     let flags = message.header.flags;
     if flags.contains(LinkFlags::Loopback) || !flags.contains(LinkFlags::Up) {
@@ -179,13 +179,13 @@ fn link(message: &LinkMessage) -> Option<(u32, (String, bool))> {
     ))
 }
 
-/// The address of a message, if others can use it and it is to stay.
+/// The address in a netlink message, if it is global and not temporary.
 fn lasting(message: &AddressMessage) -> Option<IpAddr> {
     let (mut flags, mut local, mut address) = (AddressFlags::empty(), None, None);
     for attribute in &message.attributes {
         match attribute {
             AddressAttribute::Flags(all) => flags = *all,
-            // With a peer's address beside it, this is the own one.
+            // If the message also has a peer address, `Local` is this host's.
             AddressAttribute::Local(ip) => local = Some(*ip),
             AddressAttribute::Address(ip) => address = Some(*ip),
             _ => {}
@@ -195,14 +195,14 @@ fn lasting(message: &AddressMessage) -> Option<IpAddr> {
     let mut temporary =
         AddressFlags::Tentative | AddressFlags::Dadfailed | AddressFlags::Deprecated;
     if ip.is_ipv6() {
-        // Of IPv6 this marks addresses that change every day, for privacy.
+        // For IPv6 this flag marks privacy addresses, which change daily.
         temporary |= AddressFlags::Secondary;
     }
     let is_global = message.header.scope == AddressScope::Universe;
     (is_global && !flags.intersects(temporary)).then_some(ip)
 }
 
-/// The interfaces through which default routes lead, by the tables of `/proc/net`.
+/// The interfaces with a default route, according to the tables in `/proc/net`.
 fn ways_out(v4: &str, v6: &str) -> BTreeSet<String> {
     let v4 = v4.lines().skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -212,15 +212,15 @@ fn ways_out(v4: &str, v6: &str) -> BTreeSet<String> {
     let v6 = v6.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let is_default = fields.first()?.bytes().all(|b| b == b'0') && fields.get(1) == Some(&"00");
-        // Where there is none, a route to nowhere stands at the loopback device.
+        // Without a default route, the table has an unreachable route on the loopback device.
         let device = fields.last().filter(|device| **device != "lo")?;
         is_default.then(|| (*device).to_owned())
     });
     v4.chain(v6).collect()
 }
 
-/// The address from which this host would send to anywhere, of the family of `any` (RFC 5737 and RFC 3849 have
-/// addresses that stand for anywhere).
+/// The source address for outside traffic in the family of `any`. The documentation addresses of RFC 5737 and RFC 3849
+/// stand in for an outside host.
 fn usual(any: IpAddr) -> Option<IpAddr> {
     let anywhere: IpAddr = match any {
         IpAddr::V4(_) => Ipv4Addr::new(192, 0, 2, 1).into(),
@@ -229,8 +229,7 @@ fn usual(any: IpAddr) -> Option<IpAddr> {
     source(anywhere)
 }
 
-/// The address from which this host would send there. Connecting a UDP socket sends nothing; it only asks the
-/// kernel.
+/// The source address for traffic to `to`. Connecting a UDP socket sends nothing; it only queries the kernel.
 fn source(to: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = match to {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -1,4 +1,4 @@
-//! Devices that replicas may want, found by the names of their nodes in `/dev`.
+//! Detects the devices that replicas may need, by the names of their device nodes in `/dev`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,17 +8,17 @@ use dunlin_state::model::devices::{
     MAX_DEVICE_PATHS, REPORTS_PATHS, is_reported, reported_folders,
 };
 
-/// Paths named by services that are reported at most.
+/// Maximum number of service-requested paths that are reported.
 const MAX_ASKED: usize = 64;
 
-/// The longest path that is reported: the names of serial adapters have some 80 characters.
+/// Maximum length of a reported path. The names of serial adapters have about 80 characters.
 const MAX_PATH: usize = 200;
 
-/// The driver of NVIDIA in Linux below Windows.
+/// The NVIDIA driver under WSL.
 const WSL_DRIVER: &str = "/usr/lib/wsl/lib/libcuda.so.1";
 
-/// Kinds of devices: what they are called in constraints, the folder below `/dev`, and how the
-/// names of their nodes begin. After that comes nothing or a number; `/dev/nvidiactl` is no card.
+/// Device kinds: the name in constraints, the folder below `/dev`, and the prefix of the device nodes. Only a number
+/// may follow the prefix, so `/dev/nvidiactl` is not a card.
 const KINDS: [(&str, &str, &str); 6] = [
     ("dri", "dri", "renderD"),
     ("fuse", "", "fuse"),
@@ -28,9 +28,9 @@ const KINDS: [(&str, &str, &str); 6] = [
     ("tun", "net", "tun"),
 ];
 
-/// Devices below `dev` that placement looks at: how many there are of each kind, and those that only some hosts
-/// have by their paths. `asked` are paths that some service names; of these it is also reported that they are not
-/// there. `sys` says whose the cards are.
+/// The devices below `dev` that matter for placement: a count for each kind, and the paths of devices that only some
+/// hosts have. `asked` are paths that services refer to; these are reported even if they are absent. `sys` is used to
+/// find a card's vendor.
 pub(crate) fn all<'a>(
     dev: &Path,
     sys: &Path,
@@ -76,7 +76,7 @@ fn paths(dev: &Path) -> BTreeSet<String> {
     paths
 }
 
-/// Cards of AMD that compute: each has a node for rendering, and the driver for computing is loaded.
+/// Counts AMD GPUs that can compute: each has a render node, and the compute driver is loaded.
 fn amd_gpus(dev: &Path, sys: &Path) -> u32 {
     const AMD: &str = "0x1002";
     if !dev.join("kfd").exists() {
@@ -92,13 +92,13 @@ fn amd_gpus(dev: &Path, sys: &Path) -> u32 {
     u32::try_from(cards.count()).unwrap_or(u32::MAX)
 }
 
-/// Whether there is a card of NVIDIA that has no node of the usual name: on a Jetson, or below Windows.
+/// Whether there is an NVIDIA GPU without the usual device node, as on a Jetson or under WSL.
 fn has_hidden_nvidia(dev: &Path) -> bool {
     let below_windows = dev.join("dxg").exists() && Path::new(WSL_DRIVER).exists();
     below_windows || dev.join("nvhost-gpu").exists()
 }
 
-/// How many there are of each kind; kinds without any are left out.
+/// Counts the devices of each kind. Kinds with none are left out.
 fn kinds(dev: &Path) -> BTreeMap<String, u32> {
     let counted = KINDS.iter().map(|(kind, folder, prefix)| {
         let entries = fs::read_dir(dev.join(folder)).into_iter().flatten();

@@ -1,4 +1,4 @@
-//! Where a daemon listens for other nodes.
+//! Binds the sockets on which a daemon listens for other nodes.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -9,8 +9,8 @@ use tokio::net::{TcpListener, TcpSocket};
 
 const BACKLOG: u32 = 1_024;
 
-/// Binds an address, so that several daemons share a host. One that is not this host's own, as behind NAT or
-/// before the network is up, means all of them.
+/// Binds one address, so that several daemons can share a host. Falls back to all addresses if it is not local, as
+/// behind NAT or before the network is up.
 pub(crate) fn at(address: SocketAddr) -> io::Result<UdpSocket> {
     match UdpSocket::bind(address) {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => everywhere(address.port()),
@@ -18,7 +18,7 @@ pub(crate) fn at(address: SocketAddr) -> io::Result<UdpSocket> {
     }
 }
 
-/// Binds a port on all addresses that this host has and will have, of both families where it has IPv6.
+/// Binds a port on all current and future addresses, dual-stack if the host has IPv6.
 pub(crate) fn everywhere(port: u16) -> io::Result<UdpSocket> {
     match both_families(port) {
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
@@ -28,7 +28,7 @@ pub(crate) fn everywhere(port: u16) -> io::Result<UdpSocket> {
     }
 }
 
-/// Listens for TCP at an address that this host has, or will have: a network may come after the daemon.
+/// Listens for TCP on an address that this host may not have yet, because the network may come up after the daemon.
 pub(crate) async fn tcp(address: SocketAddr) -> io::Result<TcpListener> {
     match TcpListener::bind(address).await {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
@@ -51,7 +51,7 @@ fn early(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 fn both_families(port: u16) -> io::Result<UdpSocket> {
-    // Programs that this one starts must not hold the port.
+    // Child processes must not inherit the port.
     let flags = SocketFlags::CLOEXEC;
     let both = socket_with(AddressFamily::INET6, SocketType::DGRAM, flags, None)?;
     set_ipv6_v6only(&both, false)?;

@@ -1,5 +1,5 @@
-//! The PROXY protocol on the ports of the door: a load balancer in front of this host says whose connection it
-//! carries (haproxy's `doc/proxy-protocol.txt`). Only balancers are asked that the host's owner trusts.
+//! The PROXY protocol on the HTTP proxy's ports: a load balancer in front of this host sends the client's address
+//! (haproxy's `doc/proxy-protocol.txt`). The header is read only from balancers that are configured as trusted.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -12,26 +12,26 @@ use tokio::time::sleep;
 const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 const LINE: &[u8] = b"PROXY ";
 
-/// Bytes of a line with its end, and of the binary header with what balancers add to it.
+/// Maximum bytes of a text header including its line ending, and of a binary header including extensions.
 const MAX_LINE: usize = 107;
 const MAX_HEADER: usize = 4_096;
 
-/// Pause until more of a header is looked for: nearly all come in one piece.
+/// Delay before checking for the rest of a header. Nearly all headers arrive in one piece.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Whom a connection is from, and where it was received.
+/// A connection's source and destination addresses.
 pub(super) type Ends = (SocketAddr, SocketAddr);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
-    /// So many bytes; the balancer's own connections name nobody.
+    /// A header of this length. The balancer's own connections have no addresses.
     Header(usize, Option<Ends>),
     Nothing,
-    /// More must come to know.
+    /// More bytes are needed to decide.
     Part,
 }
 
-/// Takes the header off a connection that begins with one.
+/// Consumes the header if the connection starts with one.
 pub(super) async fn ends(stream: &mut TcpStream) -> io::Result<Option<Ends>> {
     let mut seen = vec![0; MAX_HEADER];
     loop {
@@ -82,7 +82,7 @@ fn found(seen: &[u8]) -> io::Result<Found> {
     }
 }
 
-/// Version 2; `None` when it is broken.
+/// Parses a version 2 header; `None` if it is malformed.
 fn binary(seen: &[u8]) -> Option<Found> {
     let Some((&[command, family, high, low], body)) = seen[SIGNATURE.len()..].split_first_chunk()
     else {
@@ -133,7 +133,7 @@ mod tests {
         header.extend_from_slice(&[
             0x21, 0x11, 0, 15, 192, 0, 2, 7, 10, 0, 0, 1, 0x13, 0x88, 1, 0xbb,
         ]);
-        // What balancers add.
+        // An extension that balancers append.
         header.extend_from_slice(&[4, 0, 0]);
         assert_eq!(found(&header).unwrap(), Found::Header(31, expected));
         assert_eq!(found(&header[..30]).unwrap(), Found::Part);

@@ -1,14 +1,14 @@
-//! The certificates of the HTTP proxy, on every node.
+//! The HTTP proxy's certificates, replicated on every node.
 //!
-//! One node makes a certificate ([`plan`] says which), and the others ask it for it and keep it too: in memory,
-//! and on disk sealed to each node's own key ([`store`]). So each of them serves each host, and what one node
-//! has is enough to give it to all again. Nothing of this is in desired state, which nodes may not write.
+//! One node obtains a certificate ([`plan`] decides which). The others fetch it from that node and keep it in memory,
+//! and on disk sealed with their own key ([`store`]). So every node can serve every host, and one node is enough to
+//! restore the certificates on all. None of this is in the desired state, which ordinary nodes may not write.
 //!
-//! A host has a certificate of one of these sources:
+//! A host's certificate comes from one of these sources:
 //!
-//! - a secret of its service's namespace,
-//! - a public authority, asked by ACME ([`acme`]),
-//! - the cluster's own authority ([`internal`]), for names that nobody else can vouch for.
+//! - a secret in its service's namespace,
+//! - a public certificate authority, through ACME ([`acme`]),
+//! - the cluster's own authority ([`internal`]), for names that no public authority can certify.
 
 mod acme;
 mod alpn;
@@ -62,16 +62,16 @@ use crate::daemon::clock::wall_millis;
 use crate::streams::Streams;
 use dunlin_runtime::secrets::SecretVault;
 
-/// How long a client may take for its part of the handshake.
+/// Timeout of a client's TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// Seconds that a certificate has to be valid for if `doctor` is to be content.
+/// `doctor` warns about a certificate that expires within this many seconds.
 const LASTS: u64 = 14 * 86_400;
 
-/// Hosts that `doctor` names.
+/// Maximum hosts that `doctor` lists.
 const MOST_NAMED: usize = 5;
 
-/// Questions about tokens that are passed on to other nodes at a time.
+/// Maximum concurrent challenge lookups on other nodes.
 const MAX_UNKNOWN_HOSTS: usize = 8;
 
 pub(crate) struct Setup {
@@ -91,11 +91,11 @@ pub(crate) struct Certificates {
     http: AtomicBool,
     state: RwLock<State>,
     config: Arc<ServerConfig>,
-    /// The same for HTTP/3.
+    /// The TLS configuration for HTTP/3.
     quic: Arc<ServerConfig>,
     /// Set once this node can open streams to others.
     streams: OnceLock<Streams>,
-    /// Set at the same time.
+    /// Set together with `streams`.
     records: OnceLock<Arc<dyn Members>>,
     /// Limits queries to other nodes that outside clients can trigger.
     asking: Semaphore,
@@ -105,21 +105,21 @@ pub(crate) struct Certificates {
 struct State {
     /// Certificates that are also saved on disk.
     bundles: Bundles,
-    /// From when on there should be others, in seconds since 1970.
+    /// When each certificate is due for renewal, in seconds since 1970.
     renewals: BTreeMap<String, u64>,
     /// Counts changes of `bundles`.
     edition: u64,
     /// Certificates to present, by host; `*.example.org` covers its subdomains.
     shown: BTreeMap<String, Shown>,
     fallback: Option<Arc<CertifiedKey>>,
-    /// Tokens that an authority will ask for, and what it wants to read.
+    /// Pending ACME challenges: the response for each token.
     challenges: BTreeMap<String, String>,
-    /// How names stand that have no certificate yet, or an old one.
+    /// The status of names that have no certificate yet, or one that is due for renewal.
     troubles: BTreeMap<String, Trouble>,
     /// Hosts that services name.
     needs: Arc<Needs>,
     membership: Membership,
-    /// When this node heard of the last removal, in seconds since 1970.
+    /// When this node learned of the latest node removal, in seconds since 1970.
     removal_heard: u64,
 }
 
@@ -128,7 +128,7 @@ pub(crate) struct Shown {
     ready: Ready,
     /// The issuer, such as `acme` or `internal`.
     pub(crate) by: String,
-    /// Whether clients are sent to HTTPS: not where most would be warned of it.
+    /// Whether clients are redirected to HTTPS. They are not if most would get a certificate warning.
     trusted: bool,
 }
 
@@ -145,10 +145,10 @@ struct Trouble {
     order: OrderState,
     /// Time of the next attempt, in seconds since 1970.
     again: u64,
-    /// No node orders before this time, since this node has failed to.
+    /// After this node's order has failed, no node orders before this time.
     barred: u64,
     reason: Option<String>,
-    /// How often a node has not answered that should make the certificate.
+    /// How often the node that should obtain the certificate has not answered.
     unanswered: u32,
 }
 
@@ -164,7 +164,7 @@ fn now() -> u64 {
 }
 
 impl Certificates {
-    /// Those that this node has from before.
+    /// Loads the certificates that this node has stored.
     ///
     /// # Errors
     /// When TLS cannot be set up at all.
@@ -189,7 +189,7 @@ impl Certificates {
         Ok(Arc::new_cyclic(|own: &Weak<Self>| {
             let mut config = builder.with_cert_resolver(Arc::new(Resolver(own.clone())));
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-            // Clients that come back need no whole handshake, and this node remembers none of them.
+            // Session tickets spare returning clients a full handshake, without state on this node.
             if let Ok(tickets) = Ticketer::new() {
                 config.ticketer = tickets;
             }
@@ -234,24 +234,24 @@ impl Certificates {
         let _once = self.streams.set(streams);
     }
 
-    /// Sets who knows whose nodes are admins', and which were removed.
+    /// Sets the source that says which nodes are admins and which were removed.
     pub(crate) fn ask_about_members(&self, records: Arc<dyn Members>) {
         let _once = self.records.set(records);
     }
 
-    /// Where HTTPS is served now, if it is, and whether HTTP is.
+    /// Sets the current HTTPS port, if any, and whether HTTP is served.
     pub(super) fn set_ports(&self, https: Option<u16>, http: bool) {
         self.port
             .store(https.unwrap_or_default(), Ordering::Relaxed);
         self.http.store(http, Ordering::Relaxed);
     }
 
-    /// Whether an authority has to check names by TLS: nobody answers HTTP here.
+    /// Whether ACME must validate names over TLS, because this node does not serve HTTP.
     fn only_tls(&self) -> bool {
         self.port.load(Ordering::Relaxed) != 0 && !self.http.load(Ordering::Relaxed)
     }
 
-    /// Takes over a client's connection, unless it breaks the handshake off.
+    /// Performs the TLS handshake. Returns `None` if it fails or was only an ACME validation.
     pub(super) async fn accept(&self, stream: TcpStream) -> Option<TlsStream<TcpStream>> {
         let accepting = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
@@ -261,7 +261,7 @@ impl Certificates {
             };
             let proof = self.proof(&host, &alpn::key(&host)).await;
             if let Some(config) = proof.and_then(|proof| alpn::config(&host, &proof)) {
-                // The handshake is all that the authority wants.
+                // The authority needs only the handshake.
                 start.into_stream(config).await?.shutdown().await?;
             }
             Ok::<_, io::Error>(None)
@@ -272,7 +272,7 @@ impl Certificates {
             .ok()?
     }
 
-    /// What an authority wants to see for a host, by its token or by [`alpn::key`].
+    /// The response to a host's ACME challenge, by its token or by [`alpn::key`].
     async fn proof(&self, host: &str, key: &str) -> Option<String> {
         let own = self.with_state(|state| state.challenges.get(key).cloned());
         match own {
@@ -286,7 +286,7 @@ impl Certificates {
         find(&state.shown, host).cloned()
     }
 
-    /// Why a host has no new certificate, if that is so.
+    /// Why a host has no new certificate, if it has a problem.
     pub(crate) fn trouble(&self, host: &str) -> Option<String> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let signed = format!("{}{host}", authority::SIGNED);
@@ -295,7 +295,8 @@ impl Certificates {
         troubles.find_map(|trouble| trouble.reason.clone())
     }
 
-    /// Hosts without a certificate that lasts, each with the reason; nothing where no service names a host.
+    /// The hosts that have no certificate or one that expires soon, each with the reason; `None` if no service names a
+    /// host.
     pub(crate) fn lacking(&self) -> Option<Vec<String>> {
         let hosts = self.with_state(|state| Arc::clone(&state.needs));
         let lasts = |host: &str| {
@@ -307,8 +308,8 @@ impl Certificates {
         (!hosts.is_empty()).then(|| lacking.take(MOST_NAMED).collect())
     }
 
-    /// The certificates of the cluster's own authorities, for people who want their devices to trust them. The one for
-    /// all names is left out where no host needs it.
+    /// The certificates of the cluster's own authorities, for users to install on their devices. The authority for all
+    /// names is left out if no host needs it.
     pub(crate) fn authority(&self) -> Option<String> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let first = state.bundles.get(authority::AUTHORITY)?;
@@ -333,7 +334,7 @@ impl Certificates {
     }
 }
 
-/// What is known for a name, or for all names one label below its parent.
+/// Looks up a host by its exact name, then by the wildcard of its parent domain.
 fn find<'a, T>(all: &'a BTreeMap<String, T>, host: &str) -> Option<&'a T> {
     all.get(host).or_else(|| {
         let (_, rest) = host.split_once('.')?;

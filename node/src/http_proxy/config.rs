@@ -11,7 +11,7 @@ pub struct HttpProxyConfig {
     /// Address for HTTP; opened once a service names a host.
     pub http: ListenOn,
     pub https: ListenOn,
-    /// Proxies in front of this host, which are believed when they say who asks.
+    /// Proxies in front of this host that are trusted to report the client's address.
     pub trusted: Vec<Cidr>,
     /// Authority for public certificates; none are ordered if `None`.
     pub acme: Option<AcmeConfig>,
@@ -46,11 +46,11 @@ pub struct AcmeConfig {
     pub directory: String,
     /// Email address for the authority; setting it accepts the authority's terms.
     pub contact: Option<String>,
-    /// A program that changes records in DNS, for names that are to be checked there.
+    /// A program that changes DNS records, for names that are validated through DNS.
     pub dns: Option<PathBuf>,
-    /// A file with the certificate that its own web server is to be known by; the system's when absent.
+    /// A file with the root certificate of the authority's HTTPS server; the system's roots when absent.
     pub root: Option<PathBuf>,
-    /// What binds an account to a customer, for authorities that want it (RFC 8555, 7.3.4).
+    /// External account binding, for authorities that require it (RFC 8555, 7.3.4).
     pub binding: Option<AccountBinding>,
 }
 

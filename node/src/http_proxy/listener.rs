@@ -1,4 +1,4 @@
-//! One port of the door: open while it is wanted and can be had.
+//! One port of the HTTP proxy. It is open while it is needed and available.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdTcpListener};
@@ -16,19 +16,19 @@ use tokio_util::sync::CancellationToken;
 use super::{Certificates, Kind, PortState, announced, quic};
 use crate::handover::Handover;
 
-/// Pause before a port is tried again that somebody else has.
+/// Delay before retrying a port that another program has.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Clients that wait to be looked at, as many as the kernel usually allows.
+/// The listen backlog: the kernel's usual maximum.
 const BACKLOG: u32 = 4_096;
 
 /// Pause after a failed accept, which usually means that there is no free descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a balancer may take to say whom a connection is from, as for a request.
+/// Timeout for a balancer's PROXY header, the same as for a request.
 const ANNOUNCEMENT: Duration = Duration::from_secs(60);
 
-/// How long a socket of the daemon before is kept that no service needs yet.
+/// How long to keep an inherited socket that no service needs yet.
 const INHERITANCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(super) enum Outcome {
     Same,
     Opened,
     Closed,
-    /// The port was given up to this service, which publishes it.
+    /// The port was released to this service, which publishes it.
     Left(String),
     Failed(String),
 }
@@ -53,12 +53,12 @@ pub(super) struct Listener {
     succession: Succession,
 }
 
-/// What the daemon before has left for the door, and what is left to the next one: so that no client is refused
-/// in an upgrade.
+/// The socket inherited from the previous daemon, and the handover to the next one, so that an upgrade refuses no
+/// client.
 pub(crate) struct Succession {
     handover: Arc<Handover>,
     inherited: Option<OwnedFd>,
-    /// Until then it is kept: at first this node does not know its services yet.
+    /// The inherited socket is kept until then, because at startup this node does not know its services yet.
     until: Instant,
 }
 
@@ -71,7 +71,7 @@ impl Succession {
         }
     }
 
-    /// The socket of the daemon before, if it is at this address.
+    /// The inherited socket, if it is bound to this address.
     fn socket(&mut self, address: SocketAddr) -> Option<TcpListener> {
         let listener = StdTcpListener::from(self.inherited.take()?);
         let own = listener.local_addr().ok()?;
@@ -83,7 +83,7 @@ impl Succession {
     }
 
     fn keep(&self, kind: Kind, listener: &TcpListener) {
-        // One that cannot be duplicated is refused between the two daemons.
+        // If the socket cannot be duplicated, connections are refused between the two daemons.
         if let Ok(socket) = listener.as_fd().try_clone_to_owned() {
             self.handover
                 .keep([(kind.name().to_owned(), socket)].into());
@@ -122,8 +122,8 @@ impl Listener {
         }
     }
 
-    /// Opens or closes it. `holder` is a service that publishes the port: a file that brings its own web
-    /// server means that one.
+    /// Opens or closes the port. `holder` is a service that publishes it: a Compose file with its own web server takes
+    /// precedence.
     pub(super) fn follow(
         &mut self,
         wanted: bool,
@@ -178,7 +178,7 @@ impl Listener {
         }
     }
 
-    /// Notes why it is not open. `false` when that is known already.
+    /// Records why the port is not open. Returns `false` if the reason is unchanged.
     fn fail(&mut self, why: String) -> bool {
         let known = self.failure.as_ref().is_some_and(|(old, _)| *old == why);
         self.failure = Some((why, Instant::now() + RETRY));
@@ -195,7 +195,7 @@ impl Listener {
         Ok(listener)
     }
 
-    /// Takes no new client; those that are there are served to their end. `false` when it was closed before.
+    /// Stops accepting; existing connections are served until they end. Returns `false` if the port was already closed.
     fn close(&mut self) -> bool {
         let was_open = self.stop();
         if was_open {
@@ -204,7 +204,7 @@ impl Listener {
         was_open
     }
 
-    /// The same when the daemon stops: further clients wait for the next one.
+    /// Stops accepting at shutdown. New clients are queued for the next daemon.
     pub(super) fn stop(&mut self) -> bool {
         let open = self.open.take();
         if let Some(stop) = &open {
@@ -214,7 +214,7 @@ impl Listener {
     }
 }
 
-/// Listens there. All addresses of a host are those of IPv6 too, where it has any.
+/// Binds a listener. The unspecified IPv4 address includes IPv6 if the host has it.
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     if address.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED) {
         match bind(SocketAddr::new(
@@ -230,7 +230,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    // Else connections of the daemon before would bar the port for a minute.
+    // Otherwise the previous daemon's connections would block the port for a minute.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -309,7 +309,7 @@ impl Serving {
         let (proxy, certificates) = (Arc::clone(&self.proxy), Arc::clone(&self.certificates));
         let (kind, stop) = (self.kind, self.stop.clone());
         async move {
-            // Small answers must not wait for the acknowledgement of those before them.
+            // Small responses must not wait for the acknowledgement of earlier ones.
             let _gone = stream.set_nodelay(true);
             let Some((stream, (from, to))) = ends(stream, from, &proxy).await else {
                 return;
@@ -328,8 +328,8 @@ impl Serving {
     }
 }
 
-/// Who a connection is from, and where it was received: as a trusted balancer says, or as it is. `None` for one that
-/// says it wrongly or too late.
+/// A connection's source and destination, from a trusted balancer's PROXY header or else from the socket. `None` if the
+/// header is malformed or late.
 async fn ends(
     mut stream: TcpStream,
     from: SocketAddr,

@@ -1,5 +1,5 @@
-//! HTTP/3, on the UDP port with the number of that for HTTPS. It is a bonus: where the port cannot be had, clients stay
-//! with HTTP/2.
+//! HTTP/3, on the UDP port with the same number as the HTTPS port. It is optional: if the port is unavailable, clients
+//! keep using HTTP/2.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Certificates, holder};
 
-/// Pause before a port is tried again.
+/// Delay before retrying the port.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Answers until `stop` is cancelled, while no service publishes the port.
+/// Serves HTTP/3 whenever no service publishes the port, until `stop` is cancelled.
 pub(super) async fn run(
     address: SocketAddr,
     proxy: Arc<HttpProxy>,

@@ -1,4 +1,4 @@
-//! The state of the HTTP proxy, as it is shown to people.
+//! The state of the HTTP proxy, for display.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(crate) struct HttpProxyView {
 }
 
 impl HttpProxyView {
-    /// Has the HTTP proxy answer requests for the panel, until this is called with `None`.
+    /// Makes the HTTP proxy serve the panel, until this is called with `None`.
     pub(crate) fn publish(&self, site: Option<Arc<dyn Site>>) {
         self.proxy.set_site(site);
     }
@@ -30,7 +30,7 @@ impl HttpProxyView {
         let faults = ports.iter().filter(|port| !port.left);
         let faults: Vec<String> = faults
             .filter_map(|port| {
-                // What to do about it follows.
+                // Drop the advice that follows the semicolon.
                 let why = port.failure.as_ref()?.split(';').next()?;
                 Some(format!("{} at {}: {why}", port.kind.word(), port.address))
             })
@@ -53,7 +53,7 @@ impl HttpProxyView {
         })
     }
 
-    /// Checks that every host has a certificate, and will have one.
+    /// Checks that every host has a certificate that does not expire soon.
     pub(crate) fn check_certificates(&self) -> Option<Check> {
         let lacking = self.certificates.lacking()?;
         let fine = lacking.is_empty();
@@ -82,7 +82,7 @@ impl HttpProxyView {
         self.proxy.tallies()
     }
 
-    /// The door as far as somebody may see it; nothing when none of these services names a host.
+    /// The HTTP proxy's status for the services that the caller may see; `None` if none of them names a host.
     pub(crate) fn show(
         &self,
         table: &RouteTable,

@@ -6,7 +6,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-/// A registry that wants a token for `ann`, and lists the tags in two parts.
+/// A registry that requires a token for `ann`, and lists the tags in two pages.
 async fn serve(listener: TcpListener) {
     let address = listener.local_addr().unwrap();
     loop {

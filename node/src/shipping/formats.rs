@@ -1,4 +1,4 @@
-//! Lines of logs in the words of each service.
+//! Formats log lines for each kind of target.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ const NANOS: u64 = 1_000_000;
 const ERROR: u8 = 3 * 8 + 3;
 const INFO: u8 = 3 * 8 + 6;
 
-/// Characters of a program's name in syslog.
+/// Maximum length of syslog's APP-NAME field.
 const APP_NAME: usize = 48;
 
 const fn stream(line: &LogLine) -> &'static str {
@@ -27,7 +27,8 @@ fn text(line: &LogLine) -> String {
     String::from_utf8_lossy(&line.text).into_owned()
 }
 
-/// Loki's push API. It takes equal lines of one time for one line, so that each gets a nanosecond of its own.
+/// A body for Loki's push API. Loki deduplicates equal lines with the same timestamp, so each line gets its own
+/// nanosecond.
 pub(super) fn loki(node: &str, lines: &[(SlotId, LogLine)]) -> Value {
     let mut streams: BTreeMap<(&SlotId, &str), Vec<[String; 2]>> = BTreeMap::new();
     let mut last: BTreeMap<(&SlotId, &str), u64> = BTreeMap::new();
@@ -51,7 +52,7 @@ pub(super) fn loki(node: &str, lines: &[(SlotId, LogLine)]) -> Value {
     json!({ "streams": streams.collect::<Vec<_>>() })
 }
 
-/// `ExportLogsServiceRequest` in JSON, with names of OpenTelemetry's conventions.
+/// `ExportLogsServiceRequest` in JSON, with attribute names from OpenTelemetry's semantic conventions.
 pub(super) fn opentelemetry(node: &str, lines: &[(SlotId, LogLine)]) -> Value {
     let word = |key: &str, value: &str| json!({ "key": key, "value": { "stringValue": value } });
     let mut records: BTreeMap<&SlotId, Vec<Value>> = BTreeMap::new();

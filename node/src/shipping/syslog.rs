@@ -1,4 +1,4 @@
-//! Sends messages of syslog over UDP (RFC 5426), TCP (RFC 6587, with counted bytes) and TLS (RFC 5425).
+//! Sends syslog messages over UDP (RFC 5426), TCP (RFC 6587, with octet counting) and TLS (RFC 5425).
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use tokio::time::timeout;
 
 use crate::post::{Connection, Undelivered, connect, host_and_port, secure};
 
-/// Bytes of a datagram that receivers should take.
+/// The datagram size that receivers should accept.
 const MAX_DATAGRAM: usize = 2_048;
 
-/// How long the other side may take to close the connection after us. Some wait for more.
+/// Time to wait for the server to close the connection after us. Some servers keep it open.
 const GOODBYE: Duration = Duration::from_secs(1);
 
 pub(super) async fn send(url: &Url, messages: &[String]) -> Result<(), Undelivered> {
@@ -38,9 +38,10 @@ pub(super) async fn send(url: &Url, messages: &[String]) -> Result<(), Undeliver
 async fn write(stream: &mut impl Connection, bytes: &[u8]) -> std::io::Result<()> {
     stream.write_all(bytes).await?;
     stream.shutdown().await?;
-    // There is no answer. Who closes after us has read everything; who has gone before resets the connection.
+    // Syslog has no acknowledgement. A server that closes after us has read everything; one that went away earlier
+    // resets the connection.
     match timeout(GOODBYE, stream.read(&mut [0; 64])).await {
-        // Many close without the goodbye of TLS.
+        // Many servers close without a TLS `close_notify`.
         Ok(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
         Ok(Err(error)) => Err(error),
         Ok(Ok(_)) | Err(_) => Ok(()),
@@ -79,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes everything, and ends in this way.
+    /// A stream that accepts all writes and fails reads with this error.
     struct Ends(ErrorKind);
 
     impl AsyncRead for Ends {

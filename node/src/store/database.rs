@@ -1,4 +1,4 @@
-//! The tables.
+//! The database tables.
 
 mod salvage;
 
@@ -36,7 +36,7 @@ const CACHE_BYTES: usize = 1 << 20;
 const CHECKSUM_BYTES: usize = 8;
 
 pub(super) struct Database {
-    /// Absent after a failed write: the library wants the file opened anew.
+    /// `None` after a failed write, because the library requires reopening the file.
     db: Option<redb::Database>,
     path: PathBuf,
     next_change: u64,
@@ -144,9 +144,8 @@ impl Database {
         })
     }
 
-    /// Writes all in one transaction and syncs. On an error nothing of it will be found again, and
-    /// the next call starts with a freshly opened file: the library refuses everything after an
-    /// error of the disk, also once there is space again.
+    /// Writes everything in one transaction and syncs. After an error none of it will be found again, and the next call
+    /// reopens the file. The library refuses all operations after a disk error, even once there is free space again.
     pub(super) fn write<'a>(
         &mut self,
         writes: impl Iterator<Item = &'a Write>,
@@ -243,8 +242,8 @@ impl Database {
     }
 }
 
-/// Opens a file that is there: the library would take one without content for a new one, and the cluster's
-/// state for an empty one.
+/// Opens an existing file without creating a database. The library would treat an empty file as a new database, and the
+/// cluster's state would look empty.
 fn open_file(path: &Path) -> Result<redb::Database, redb::DatabaseError> {
     builder().open(path)
 }
@@ -255,7 +254,7 @@ fn builder() -> redb::Builder {
     builder
 }
 
-/// Makes a new file beside its place: the power may go before it is whole.
+/// Creates the file under a temporary name and then renames it, because the power may fail before it is complete.
 fn create_file(path: &Path) -> Result<(), redb::Error> {
     let beside = path.with_extension("new");
     match std::fs::remove_file(&beside) {
@@ -271,8 +270,8 @@ fn create_file(path: &Path) -> Result<(), redb::Error> {
     }
 }
 
-/// Opens the file after a failed write. A write that failed at its very end may be there all the
-/// same: its changes, from `next` on, were refused and are removed.
+/// Reopens the file after a failed write. A write that failed at its very end may have been stored anyway. Its changes,
+/// from `next` on, were reported as refused, so they are removed.
 fn reopen(path: &Path, next: u64) -> Result<redb::Database, redb::Error> {
     let db = open_file(path)?;
     let transaction = db.begin_write()?;
@@ -315,8 +314,8 @@ fn checksum(content: &[u8]) -> [u8; CHECKSUM_BYTES] {
     sum
 }
 
-/// These types have string keys and no fallible serialisers, so this cannot fail; should it ever,
-/// the checksum over an empty value makes the next start say so instead of losing it quietly.
+/// These types have string keys and no fallible serialisers, so this cannot fail. If it ever does, the stored value is
+/// empty and the next start reports that instead of losing it silently.
 fn json<T: serde::Serialize>(value: &T) -> Vec<u8> {
     serde_json::to_vec(value).unwrap_or_default()
 }

@@ -1,17 +1,16 @@
-//! Lines that are only ever added, in two files of bounded size: when one is full, it takes the place of the
-//! older one.
+//! An append-only log of lines, in two files of bounded size. When the current file is full, it replaces the older one.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// A journal's files. Nothing is open between two writes, and nothing is synced: the kernel writes back within half a
-/// minute, which is all that a power cut can take.
+/// A journal's files. They are closed between writes and never synced. The kernel writes back within half a minute, so
+/// a power cut loses at most that much.
 #[derive(Debug)]
 pub(crate) struct Journal {
     path: PathBuf,
-    /// Bytes after which a file is put aside.
+    /// The size in bytes at which the file is rotated.
     max: u64,
 }
 
@@ -24,7 +23,7 @@ impl Journal {
         self.path.with_extension("older")
     }
 
-    /// Adds whole lines, each with its end.
+    /// Appends complete lines, each with its newline.
     pub(crate) fn append(&self, lines: &[u8]) -> io::Result<()> {
         if lines.is_empty() {
             return Ok(());
@@ -37,7 +36,7 @@ impl Journal {
             .open(&self.path)?;
         let length = file.metadata()?.len();
         if length > 0 && !ends_a_line(&mut file)? {
-            // A power cut or a full disk has left a part of one.
+            // A power cut or a full disk has left a partial line.
             file.write_all(b"\n")?;
         }
         file.write_all(lines)?;
@@ -47,12 +46,12 @@ impl Journal {
         Ok(())
     }
 
-    /// All that is kept, oldest first. What cannot be read is left out.
+    /// Reads both files, oldest first. Skips a file that cannot be read.
     pub(crate) fn read(&self) -> Vec<u8> {
         let mut all = Vec::new();
         for path in [self.older(), self.path.clone()] {
             let read = File::open(&path).and_then(|file| {
-                // An append may have gone past the bound by one batch.
+                // A file may exceed the limit by one batch.
                 file.take(self.max.saturating_mul(2)).read_to_end(&mut all)
             });
             match read {

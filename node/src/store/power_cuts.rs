@@ -1,4 +1,4 @@
-//! The power goes at every write of the state file: what was acknowledged is there afterwards.
+//! Simulates a power cut at every write to the state file, and checks that acknowledged writes survive.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,11 +19,11 @@ struct Disk(Arc<Mutex<Content>>);
 
 #[derive(Debug, Default)]
 struct Content {
-    /// What the kernel has, some of it in memory only.
+    /// The content as the kernel sees it, including unsynced changes.
     cached: Vec<u8>,
     synced: Vec<u8>,
     unsynced: Vec<Change>,
-    /// Changes until the power goes.
+    /// The number of changes left until the power cut.
     power: usize,
 }
 
@@ -70,7 +70,7 @@ impl Disk {
         Ok(())
     }
 
-    /// What is found after the cut: of changes that were not synced any sectors may be there.
+    /// The content after the power cut. Any subset of the unsynced sectors may have reached the disk.
     fn after_the_cut(&self, chance: &mut ChaCha8Rng) -> Vec<u8> {
         let content = self.lock();
         let mut found = content.synced.clone();
@@ -131,7 +131,7 @@ impl StorageBackend for Disk {
 }
 
 fn change(number: usize) -> Write {
-    // Of several pages.
+    // Large enough to span several pages.
     Write::Change(Bytes::from(vec![number as u8; 9_000]))
 }
 

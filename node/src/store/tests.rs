@@ -63,7 +63,7 @@ fn claims_and_peers_are_replaced() {
     assert_eq!(recovered.peers, ["10.0.0.2:7400".parse().unwrap()]);
 }
 
-/// What a voter has given away must not be given again in its next life.
+/// A voter must not give the same grant again after a restart.
 #[test]
 fn what_a_voter_has_given_away_is_remembered() {
     let dir = tempfile::tempdir().unwrap();

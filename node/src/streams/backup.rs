@@ -1,4 +1,4 @@
-//! Backups of volumes of this node, restored ones, and repositories that it keeps for others.
+//! Backs up and restores this node's volumes, and serves the repositories that it hosts for other nodes.
 
 mod part;
 mod recover;
@@ -31,9 +31,9 @@ use dunlin_runtime::{Snapshot, times_are_reliable};
 
 pub(super) use schedule::follow;
 
-/// Time for a command before or after a copy: a dump of a large database.
+/// Timeout of a command before or after a snapshot: enough to dump a large database.
 const COMMAND: Duration = Duration::from_secs(3_600);
-/// Milliseconds within which two changes of a file may have the same time.
+/// Two changes of a file within this many milliseconds may have the same timestamp.
 const UNSETTLED: u64 = 2_000;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,20 +48,20 @@ pub(crate) enum BackupRequest {
         target: String,
         all: bool,
     },
-    /// Take up where a lost cluster has ended.
+    /// Recover a lost cluster from a backup target.
     Recover {
         target: String,
     },
-    /// Serve the files of the repository that this node keeps.
+    /// Serve the files of a repository that this node hosts.
     Files {
         target: String,
     },
-    /// Say what is kept of removed volumes.
+    /// List the retained data of removed volumes.
     Removed {
         namespace: String,
     },
     PutBack(KeptData),
-    /// Delete what is kept of a removed volume.
+    /// Delete the retained data of a removed volume.
     Forget(VolumeId),
 }
 
@@ -102,7 +102,7 @@ pub(super) async fn serve(
     let last = match refused {
         Some(body) => ExecFrame::Failed(body),
         None => {
-            // Go ahead.
+            // The first ping signals that the request is accepted.
             if frames::write(&mut to, &ExecFrame::Ping).await.is_err() {
                 return;
             }
@@ -127,7 +127,8 @@ pub(super) async fn serve(
     let _gone = to.shutdown().await;
 }
 
-/// Every member may use the repository of a target that the cluster has; a new one needs the right to add it.
+/// Serves a hosted repository. Every member may use the repository of an existing target; a new target requires the
+/// right to add one.
 async fn files(
     server: &StreamServer,
     stream: Stream,
@@ -217,7 +218,7 @@ async fn act(
     answer.map_err(|error| failed(&error))
 }
 
-/// Gives signs of life until something is done. It goes on when the other side has gone.
+/// Sends pings until `work` is done. The work continues if the other side disconnects.
 async fn patiently<T>(to: &mut (impl AsyncWrite + Unpin), work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     loop {
@@ -230,7 +231,7 @@ async fn patiently<T>(to: &mut (impl AsyncWrite + Unpin), work: impl Future<Outp
     }
 }
 
-/// Saves a volume of this node as it is at one moment. `due` is when the schedule has asked for it.
+/// Backs up a point-in-time view of a local volume. `due` is the scheduled time, for a scheduled backup.
 async fn save(
     server: &StreamServer,
     volume: &VolumeId,
@@ -257,7 +258,7 @@ async fn save(
             open.save(folder, &Subject { name, tag, settled })
         });
         let saved = patiently(to, work).await?;
-        // It was read where it is, and may have changed meanwhile.
+        // The volume was read in place, so a replica that started in the meantime may have changed it.
         if writers.is_empty() && !copies::writers(&server.engine, volume).await?.is_empty() {
             let id = saved.id;
             let work = server.backups.with(&opened, move |open| open.forget(&id));
@@ -270,14 +271,14 @@ async fn save(
     }
 }
 
-/// Before when changes of this directory can be told by the times of its files; never where some do not show.
+/// The time before which file timestamps reliably show changes in this directory; `None` if they can miss changes.
 async fn settled(directory: &Path) -> Result<Option<u64>, ErrorBody> {
     let (directory, before) = (
         directory.to_owned(),
         wall_millis().saturating_sub(UNSETTLED),
     );
     let reported = spawn_blocking(move || {
-        // What was written through memory may show only then.
+        // Writes through a memory mapping may update the timestamps only after a sync.
         sync(&directory)?;
         times_are_reliable(&directory)
     });
@@ -285,7 +286,7 @@ async fn settled(directory: &Path) -> Result<Option<u64>, ErrorBody> {
     Ok(reported.map_err(|error| failed(&error))?.then_some(before))
 }
 
-/// The backup that another node has made for this time, before the data came here.
+/// Finds a backup that another node made for this due time before the volume moved here.
 async fn made_elsewhere(
     server: &StreamServer,
     target: &Target,
@@ -302,7 +303,7 @@ async fn made_elsewhere(
     Ok(found.and_then(|found| shown(found, &target.name)))
 }
 
-/// Copies what replicas write to, between the commands that the service has for that.
+/// Takes a snapshot of a volume that is in use, between the service's `before` and `after` commands.
 async fn take(
     server: &StreamServer,
     volume: &VolumeId,
@@ -325,7 +326,7 @@ async fn take(
     after.map(|()| copy)
 }
 
-/// Runs a command that a service has for its backups.
+/// Runs one of a service's backup commands.
 async fn run(
     server: &StreamServer,
     beside: &WorkloadId,
@@ -372,7 +373,8 @@ async fn restore(
         copies.any(|copy| copy.node == me && copy.held.volume == asked && copy.held.used)
     });
     let here = here.await.map_err(unanswered)?;
-    // Nothing is lost, whatever was meant: all of the old data is kept for a day, and a part of it is saved.
+    // A mistaken restore loses nothing: a full restore keeps the old data for a day, and a partial one makes a backup
+    // first.
     let part = path.as_ref().filter(|_| here);
     let before = match part {
         Some(_) => Some(save(server, volume, &backup.target, None, to).await?),
@@ -414,7 +416,7 @@ async fn restore(
     })
 }
 
-/// Writes what is to be restored to a new folder beside the volumes.
+/// Restores the data into a new folder next to the volumes.
 async fn fetch(
     server: &StreamServer,
     target: &Target,
@@ -433,7 +435,7 @@ async fn fetch(
         match restored.and_then(|done| sync(&new).map(|()| done).map_err(broken)) {
             Ok(done) => Ok((new, done)),
             Err(fault) => {
-                // What cannot be deleted goes with the next start.
+                // Leftovers are deleted at the next start.
                 let _left = discard(&new);
                 Err(fault)
             }
@@ -457,7 +459,7 @@ fn record<T>(server: &StreamServer, what: &str, done: &Result<T, ErrorBody>) {
     });
 }
 
-/// Says why a target cannot be used by this name.
+/// The error for an unknown target.
 pub(crate) fn unknown(target: &str) -> ErrorBody {
     let text = format!("there is no backup target '{target}'");
     let hint = "`dunlin backup target ls` lists them";

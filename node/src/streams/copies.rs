@@ -1,4 +1,4 @@
-//! Consistent copies of volumes to which replicas of this node write.
+//! Consistent snapshots of volumes that this node's replicas write to.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use super::server::StreamServer;
 use super::volume::{failed, unanswered};
 use crate::daemon::handle::EngineHandle;
 
-/// How long a replica may be about to start or to end, during which it cannot be frozen.
+/// How long to wait for a replica that is starting or stopping, during which it cannot be frozen.
 const UNSETTLED: Duration = Duration::from_secs(15);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// The replicas of this node that may write to a volume, once all of them run.
+/// Waits until all local replicas that may write to a volume are running, and returns them.
 pub(super) async fn writers(
     engine: &EngineHandle,
     volume: &VolumeId,
@@ -34,7 +34,7 @@ pub(super) async fn writers(
                 let mounts = spec.iter().flat_map(|spec| &spec.volumes);
                 let own = mounts.filter(|mount| mount.volume(slot).as_ref() == Some(&volume));
                 let read_only: Vec<bool> = own.map(|mount| mount.read_only).collect();
-                // Unknown ones, and those that only its image names, are written to.
+                // Assume write access if the specification is unknown or only the image declares the volume.
                 read_only.is_empty() || read_only.contains(&false)
             });
             let writers = writers.map(|slot| engine.running(&slot).ok_or(slot));
@@ -55,7 +55,7 @@ pub(super) async fn writers(
     }
 }
 
-/// Copies a directory of a volume, and tells the other side how long replicas were paused for it.
+/// Snapshots a directory of a volume, and reports to the client how long replicas were paused.
 pub(super) async fn take(
     server: &StreamServer,
     volume: &VolumeId,
@@ -73,7 +73,7 @@ pub(super) async fn take(
     let taken = loop {
         match timeout(PING_EVERY, &mut taking).await {
             Ok(taken) => break taken,
-            // When the other side has gone, so does the copy.
+            // If the client has gone, the snapshot is abandoned.
             Err(_elapsed) => frames::write(to, &ExecFrame::Ping)
                 .await
                 .map_err(|e| failed(&e))?,

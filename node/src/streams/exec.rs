@@ -1,4 +1,4 @@
-//! A command beside a replica of this node, with somebody at the other end of a stream.
+//! Runs a command in a local replica for the client at the other end of a stream.
 
 use dunlin_api::{
     self as api, ErrorBody, ErrorCode, EventRecord, ExecFrame, ExecStart, ExecStarted, PING_EVERY,
@@ -18,7 +18,7 @@ use super::{Stream, files};
 use crate::daemon::clock::wall_millis;
 use dunlin_runtime::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
 
-/// Pieces of input or output that wait on the way: with pieces of 16 KiB, 128 KiB each.
+/// Capacity of the input and output queues. With chunks of 16 KiB, each holds 128 KiB.
 const PIECES: usize = 8;
 /// Maximum characters of a command shown in events.
 const MAX_SHOWN: usize = 200;
@@ -31,7 +31,7 @@ pub(super) struct Order {
     pub(super) author: String,
 }
 
-/// Runs the command to its end, or until the other side or the daemon has gone.
+/// Runs the command until it exits, the client disconnects or the daemon stops.
 pub(super) async fn serve(
     server: &StreamServer,
     stream: Stream,
@@ -104,8 +104,8 @@ async fn find(server: &StreamServer, order: &Order) -> Result<WorkloadId, ErrorB
     }
 }
 
-/// Whether somebody who is limited to namespaces may run commands beside a replica: one that an
-/// admin has deployed may be a process of the host, or have its files.
+/// Checks that a caller who is confined to namespaces may run commands in a replica. A replica that an admin deployed
+/// may be a host process, or may mount the host's files.
 fn check(slot: &SlotId, spec: Option<&ServiceSpec>) -> Result<(), ErrorBody> {
     let why = match spec.map(check_confined) {
         Some(Ok(())) => return Ok(()),
@@ -169,7 +169,7 @@ async fn converse(
                 listens = false;
                 cut.cancel();
             }
-            // While the command runs this ends only when nobody reads.
+            // While the command runs, the writer ends only if the client has stopped reading.
             () = &mut writing, if writes => {
                 writes = false;
                 cut.cancel();
@@ -178,7 +178,7 @@ async fn converse(
         }
     };
     if writes {
-        // What it said last, unless nobody reads.
+        // Flush the remaining output, unless the client has gone.
         tokio::select! {
             () = &mut writing => {}
             () = &mut listening, if listens => {}
@@ -216,17 +216,17 @@ async fn listen(from: impl AsyncRead + Unpin, to: &mpsc::Sender<ExecInput>) {
             Ok(Ok(Some(ExecFrame::InputEnd))) => ExecInput::End,
             Ok(Ok(Some(ExecFrame::Resize(size)))) => ExecInput::Resize(size.rows, size.columns),
             Ok(Ok(Some(ExecFrame::Ping))) => continue,
-            // Gone, silent for too long, or nobody of ours.
+            // The client has disconnected, timed out or violated the protocol.
             Ok(Ok(_) | Err(_)) | Err(_) => return,
         };
         if to.send(input).await.is_err() {
-            // The command reads no more; the end of the connection still counts.
+            // The command no longer reads input, but the end of the connection still counts.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Passes on what the command prints, and shows the other side that this node is there.
+/// Forwards the command's output, and sends pings while there is none.
 async fn print(from: &mut mpsc::Receiver<ExecOutput>, to: &mut (impl AsyncWrite + Unpin)) {
     loop {
         let frame = match timeout(PING_EVERY, from.recv()).await {

@@ -1,6 +1,6 @@
-//! Directories of volumes that people copy out of replicas: as they are at one moment, as in exports.
+//! Copies directories of volumes out of replicas as point-in-time snapshots, like an export.
 //!
-//! All other files are read by the replica's runtime, while programs may write to them.
+//! The replica's runtime reads all other files, and programs may write to those during the copy.
 
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Component, Path, PathBuf};
@@ -20,11 +20,11 @@ use super::volume::{failed, send};
 struct Place {
     volume: VolumeId,
     directory: OwnedFd,
-    /// What it is called in the archive; empty when only its content is wanted.
+    /// The directory's name in the archive; empty if only its content is requested.
     name: PathBuf,
 }
 
-/// Sends a directory of a volume, and returns the last frame; `None` when something else is wanted.
+/// Sends a directory of a volume and returns the last frame; `None` if the request is for something else.
 pub(super) async fn read(
     server: &StreamServer,
     id: &WorkloadId,
@@ -51,7 +51,7 @@ async fn copy(
     place: &Place,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
-    // The directory itself, wherever its name leads by now.
+    // Use the open descriptor, because the name may point elsewhere by now.
     let path = PathBuf::from(format!("/proc/self/fd/{}/.", place.directory.as_raw_fd()));
     if copies::writers(&server.engine, &place.volume)
         .await?
@@ -79,7 +79,7 @@ async fn find(server: &StreamServer, id: &WorkloadId, path: &str) -> Option<Plac
     })?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let root = rustix::fs::open(server.volumes.path(&volume), flags, Mode::empty()).ok()?;
-    // A link means something in the replica alone.
+    // Do not follow symlinks: they are only meaningful inside the replica.
     let mut parts = below.components();
     let directory = parts.try_fold(root, |above, part| {
         openat(&above, part.as_os_str(), flags, Mode::empty())
@@ -92,7 +92,7 @@ async fn find(server: &StreamServer, id: &WorkloadId, path: &str) -> Option<Plac
     })
 }
 
-/// The volume that a path is in, and the rest of the path. Processes find their volumes at places of the host.
+/// The volume that contains a path, and the path within it. Host processes see their volumes at host paths.
 fn within(
     spec: &ServiceSpec,
     id: &WorkloadId,
@@ -105,7 +105,7 @@ fn within(
         (own.unwrap_or_else(|| PathBuf::from(&mount.target)), volume)
     });
     let mounts: Vec<(PathBuf, Option<VolumeId>)> = mounts.collect();
-    // What is mounted below belongs to the copy, and is in no single volume.
+    // A mount below the path would be part of the copy, which then spans more than one volume.
     if mounts
         .iter()
         .any(|(at, _)| at != path && at.starts_with(path))

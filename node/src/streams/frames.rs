@@ -1,4 +1,4 @@
-//! Frames of commands on a stream.
+//! Reads and writes command frames on a stream.
 
 use std::io;
 
@@ -24,7 +24,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
-    /// The next frame; `None` at the end. Nothing is lost when the wait is given up.
+    /// The next frame; `None` at the end. This is cancel-safe.
     pub(crate) async fn next(&mut self) -> io::Result<Option<ExecFrame>> {
         loop {
             if let Some(frame) = self.reader.take().map_err(io::Error::other)? {
@@ -45,7 +45,7 @@ pub(crate) async fn write(to: &mut (impl AsyncWrite + Unpin), frame: &ExecFrame)
     to.flush().await
 }
 
-/// Tells the person at the other end something that is no part of the answer.
+/// Sends the user a progress message that is not part of the response.
 pub(crate) async fn note(to: &mut (impl AsyncWrite + Unpin), mut text: String) -> io::Result<()> {
     text.push('\n');
     write(to, &ExecFrame::Error(text.into())).await

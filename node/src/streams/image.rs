@@ -1,8 +1,8 @@
-//! Images that no registry has, from the node that has one to a node with a replica of it.
+//! Transfers images that no registry has from a node that has one to a node that needs it for a replica.
 //!
-//! The asked node answers by what it knows itself: the asker must hold a slot whose specification names the image.
-//! So an image goes where its services go, and nowhere else. The first frame says whether it is private, the others
-//! hold its archive.
+//! The serving node authorizes a request from its own state: the requester must hold a slot with a specification that
+//! names the image. So an image goes only where its services go. The first frame says whether the image is private, and
+//! the others carry its archive.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -36,23 +36,23 @@ mod arriving;
 /// Bytes of an archive in one frame.
 const PIECE: usize = 32 * 1024;
 
-/// Time for another node to say whether it has an image: a person waits for it.
+/// Timeout for another node to say whether it has an image. A user is waiting.
 const ASK: Duration = Duration::from_secs(2);
 
-/// Nodes that are asked at the same time.
+/// Nodes queried concurrently.
 const AT_ONCE: usize = 32;
 
-/// Nodes that are asked what an image holds.
+/// Maximum nodes asked to describe an image.
 const MAX_ASKED: usize = 100;
 
 /// First frame: whether the image is private to a namespace.
 const PRIVATE: &[u8] = b"private";
 const FOR_ALL: &[u8] = b"for all";
 
-/// The same where an archive goes on after a break.
+/// First frame of an archive that resumes after a broken connection.
 const REST: &[u8] = b"rest";
 
-/// How often a node is asked for the rest of an archive, and the time between: it may restart.
+/// Attempts to resume an archive, and the delay between them. The other node may be restarting.
 const TRIES: u32 = 10;
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -62,7 +62,7 @@ pub(super) struct Order {
     pub(super) image: String,
 }
 
-/// Sends the image, to its end, or until the other side or the daemon has gone.
+/// Sends the image until it is complete, the peer disconnects or the daemon stops.
 pub(super) async fn serve(
     server: &StreamServer,
     mut stream: Stream,
@@ -81,7 +81,7 @@ pub(super) async fn serve(
     let _gone = stream.shutdown().await;
 }
 
-/// Checks that the asking node needs the image of its order, and returns the namespace for which it does.
+/// Checks that the requesting node needs the image, and returns the namespace for which it does.
 async fn check(server: &StreamServer, order: &Order) -> Result<String, ErrorBody> {
     let Order { from, slot, image } = order;
     let (from, slot, image) = (*from, slot.clone(), image.clone());
@@ -110,7 +110,7 @@ fn refused(not: ImageNotLent) -> ErrorBody {
     }
 }
 
-/// Answers what an image holds.
+/// Replies with an image's description.
 pub(super) async fn describe(server: &StreamServer, mut stream: Stream, order: Order) {
     let described = async {
         let namespace = check(server, &order).await?;
@@ -172,7 +172,7 @@ async fn send(
         while !piece.is_empty() {
             let part = piece.split_to(piece.len().min(PIECE));
             let frame = ExecFrame::Output(part).encode();
-            // What is written after the last piece takes it along.
+            // No flush is needed: the frame after the last chunk flushes it.
             stream.write_all(&frame).await.map_err(gone)?;
         }
     }
@@ -189,7 +189,7 @@ pub(super) async fn find(server: &StreamServer, mut stream: Stream, image: &str)
     let _gone = stream.shutdown().await;
 }
 
-/// Answers what became of a service whose tag may mean something else by now.
+/// Checks a service's tag for a newer image, and replies with the result.
 pub(super) async fn look_at_tag(
     server: &StreamServer,
     mut stream: Stream,
@@ -206,7 +206,7 @@ pub(super) async fn look_at_tag(
     let _gone = stream.shutdown().await;
 }
 
-/// Whether another node may have an image under this name: one has it, or does not say.
+/// Whether another node may have an image with this name: one has it, or one does not answer.
 pub(crate) async fn may_be_elsewhere(
     streams: &Streams,
     engine: &EngineHandle,
@@ -239,7 +239,8 @@ pub(crate) async fn may_be_elsewhere(
     false
 }
 
-/// Gives the archive that comes to the engine, to its end, or until the other side or the daemon has gone.
+/// Loads the uploaded archive into the container engine until it is complete, the client disconnects or the daemon
+/// stops.
 pub(super) async fn load(
     server: &StreamServer,
     (stream, namespace): (Stream, String),
@@ -255,7 +256,7 @@ pub(super) async fn load(
                 .load_image(offered(Frames::new(from)), &namespace);
             let mut loading = std::pin::pin!(loading);
             loop {
-                // The first one says to go ahead.
+                // The first ping signals the client to start sending.
                 if frames::write(&mut to, &ExecFrame::Ping).await.is_err() {
                     return;
                 }
@@ -306,7 +307,7 @@ fn needs(engine: &Engine, node: NodeId, slot: &SlotId, image: &str) -> bool {
         .map(|register| &register.report.claims);
     let holds = claims.is_some_and(|claims| claims.iter().any(|claim| claim.slot == *slot));
     let names = |spec: &ServiceSpec| spec.image == image;
-    // What moves there gets its image before it stops here.
+    // The destination of a move gets the image before the replica stops here.
     (holds || engine.gives_to(node) || spares::spare(engine, &slot.service) == Some(node))
         && engine
             .desired()
@@ -354,7 +355,7 @@ impl Peers {
         })
     }
 
-    /// Asks all that may have an image, and returns what those say that do.
+    /// Asks the nodes that may have an image, and returns their descriptions of it.
     async fn describe(&self, image: &str, slot: &SlotId) -> Vec<ImageDescription> {
         let wanted = slot.clone();
         let others = self.engine.ask(move |engine| {
@@ -394,7 +395,7 @@ impl Peers {
         }
     }
 
-    /// Asks one after the other: those that lack it say so at once.
+    /// Asks the candidates one after the other. A node without the image says so at once.
     async fn find(
         &self,
         (image, slot): (&str, &SlotId),
@@ -451,7 +452,7 @@ impl Peers {
         })
     }
 
-    /// The archive after the bytes that have arrived, from a node that lives.
+    /// Resumes the archive at byte `after`, as long as the other node is alive.
     async fn rest(&self, asked: &Asked, after: u64) -> Option<Frames<Stream>> {
         let node = asked.0.node;
         for _ in 0..TRIES {
@@ -471,7 +472,7 @@ impl Peers {
         None
     }
 
-    /// The first frame, and those that follow.
+    /// Opens the stream, and returns the first frame and a reader for the rest.
     async fn open(
         &self,
         (other, image, slot, there): &Asked,
@@ -522,7 +523,7 @@ fn candidates(
     nodes.map(destination).collect()
 }
 
-/// Whether another node gets the same image for a digest of several platforms.
+/// Whether another node has this node's platform, so that a multi-platform digest resolves to the same image.
 fn alike(engine: &Engine) -> impl Fn(&NodeRegister) -> bool {
     let me = engine.register(engine.me().node);
     let platform = |facts: &Facts| (facts.os.clone(), facts.arch.clone());
@@ -530,7 +531,7 @@ fn alike(engine: &Engine) -> impl Fn(&NodeRegister) -> bool {
     move |other| own.as_ref() == Some(&platform(&other.report.facts))
 }
 
-/// The other nodes that have a container engine and answer.
+/// The other live nodes that have a container engine.
 fn lenders(engine: &Engine) -> impl Iterator<Item = &Arc<NodeRegister>> {
     let me = engine.me().node;
     engine.observed().filter(move |register| {

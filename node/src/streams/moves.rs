@@ -1,5 +1,5 @@
-//! Moves volumes to other nodes, with what uses them: does what the engine decides ([`dunlin_core::handover`]), and
-//! reports to the users who wait.
+//! Moves volumes to other nodes, together with the replicas that use them. This module carries out the engine's
+//! decisions ([`dunlin_core::handover`]) and reports progress to the waiting users.
 
 mod drain;
 mod plan;
@@ -25,21 +25,21 @@ use crate::daemon::clock::wall_millis;
 use drain::Drain;
 pub(super) use session::{Request, serve};
 
-/// Tasks of the engine that wait: a few for each move.
+/// Capacity of the queue of engine tasks. Each move needs a few.
 pub(crate) const QUEUE: usize = 64;
-/// What is reported of one move at the most.
+/// Capacity of a move's progress queue.
 const REPORTS: usize = 64;
-/// How often data is looked for that was given away long ago.
+/// Interval between checks for expired data of volumes that have moved away.
 const CLEAN_EVERY: Duration = Duration::from_secs(600);
-/// Milliseconds for which data that was given away is kept.
+/// Milliseconds for which the old data of a moved volume is kept.
 const KEEP_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Pause after a round that found little while services end: they need the processor and the disk.
+/// Delay after a round that copied little while services are stopping. They need the CPU and the disk.
 const PAUSE: Duration = Duration::from_millis(100);
-/// That many bytes are little.
+/// The threshold in bytes for a round that copied little.
 const LITTLE: u64 = 1 << 20;
 
-/// What a user who waits for a move hears of it.
+/// A progress report for the user who waits for a move.
 #[derive(Debug)]
 enum Progress {
     /// A round of copying has ended.
@@ -50,17 +50,17 @@ enum Progress {
     Ended(Result<(), String>),
 }
 
-/// Somebody who waits for a move.
+/// A client that waits for a move.
 #[derive(Debug)]
 struct Waiting {
     progress: mpsc::Sender<Progress>,
-    /// Bytes a second.
+    /// Rate limit in bytes per second.
     limit: Option<u64>,
-    /// Whether the other node has been asked to make itself ready.
+    /// Whether the destination has been asked to prepare.
     is_prepared: bool,
 }
 
-/// The moves that this node was asked for.
+/// The moves that clients have requested from this node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Moves(Arc<Mutex<BTreeMap<u64, Waiting>>>);
 
@@ -71,7 +71,7 @@ impl Moves {
 
     fn report(&self, id: u64, progress: Progress) {
         if let Some(waiting) = self.lock().get(&id) {
-            // Whoever waited may have gone.
+            // The client may have gone.
             let _gone = waiting.progress.try_send(progress);
         }
     }
@@ -80,9 +80,9 @@ impl Moves {
 /// The rounds of copying of one move.
 #[derive(Debug, Clone, Default)]
 struct Rounds {
-    /// Cancelled with the move: what it still sends would only keep the next one waiting.
+    /// Cancelled when the move ends. A round that kept sending would only delay the next move.
     over: CancellationToken,
-    /// Each round begins with what the one before has sent.
+    /// Serializes the rounds, because each builds on the previous one.
     turn: Arc<Turn<()>>,
 }
 
@@ -155,7 +155,7 @@ impl Worker {
             }
         };
         if let Err(error) = self.server.engine.handover(change) {
-            // The engine asks again, or gives up in time.
+            // The engine retries or times out.
             tracing::warn!(%error, "the engine did not hear of a move");
         }
     }
@@ -181,7 +181,7 @@ impl Worker {
         }
     }
 
-    /// Returns how long it took, and how many bytes.
+    /// Runs one round of copying. Returns its duration and the bytes sent.
     async fn try_copy(&self, order: &Order, round: Round) -> Result<(Duration, u64), ErrorBody> {
         let node = order.to;
         let to = self
@@ -270,7 +270,7 @@ fn in_words(body: &ErrorBody) -> String {
     }
 }
 
-/// Deletes data that was given away a day ago.
+/// Deletes the old data of volumes that moved away a day ago.
 async fn clean(server: &StreamServer) {
     let (me, now) = (server.node, wall_millis());
     let old = server.engine.ask(move |engine| {

@@ -1,4 +1,4 @@
-//! Data of removed volumes: this node keeps it for a day, so that it can come back.
+//! Keeps the data of removed volumes for a day, so that a removal can be undone.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::daemon::clock::wall_millis;
 const AGE: u64 = 24 * 3_600_000;
 const LOOK: Duration = Duration::from_secs(600);
 
-/// What this node calls a copy of a volume that it gives up now.
+/// The identifier under which this node keeps a volume's data if it is removed now.
 pub(super) async fn name(server: &StreamServer, volume: &VolumeId) -> Result<KeptData, ErrorBody> {
     let (asked, me) = (volume.clone(), server.node);
     let generation = server.engine.ask(move |engine| {
@@ -33,7 +33,7 @@ pub(super) async fn name(server: &StreamServer, volume: &VolumeId) -> Result<Kep
     })
 }
 
-/// Keeps data that has left its place.
+/// Keeps data that has been moved out of its volume's directory.
 pub(super) async fn put_away(
     server: &StreamServer,
     data: PathBuf,
@@ -45,7 +45,7 @@ pub(super) async fn put_away(
     done.map_err(|e| failed(&format!("its data cannot be kept: {e}")))
 }
 
-/// What this node keeps of a namespace.
+/// Lists the retained data of a namespace.
 pub(super) async fn list(
     server: &StreamServer,
     namespace: &str,
@@ -59,7 +59,7 @@ pub(super) async fn list(
     Ok(found)
 }
 
-/// Makes removed data the data of its volume again. What is there now is kept in its stead.
+/// Restores retained data to its volume. The volume's current data is retained instead.
 pub(super) async fn put_back(
     server: &StreamServer,
     copy: &KeptData,
@@ -79,7 +79,7 @@ pub(super) async fn put_back(
     }
 }
 
-/// Deletes what is kept of a volume. Returns whether there was anything.
+/// Deletes a volume's retained data. Returns whether there was any.
 pub(super) async fn delete(server: &StreamServer, volume: &VolumeId) -> Result<bool, ErrorBody> {
     let (root, volume) = (server.volumes.root().to_owned(), volume.clone());
     let deleted = spawn_blocking(move || forget(&root, &volume)).await;
@@ -87,7 +87,7 @@ pub(super) async fn delete(server: &StreamServer, volume: &VolumeId) -> Result<b
     deleted.map_err(|e| failed(&format!("not all of it could be deleted: {e}")))
 }
 
-/// Deletes what is too old, for as long as it is polled.
+/// Deletes expired data for as long as it is polled.
 pub(super) async fn follow(server: &StreamServer) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

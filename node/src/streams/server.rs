@@ -24,7 +24,7 @@ use crate::http_proxy::{self, Certificates};
 use dunlin_runtime::transfer::Copies;
 use dunlin_runtime::{ImagePiles, RuntimesHandle, VolumeRoot};
 
-/// Streams served at a time: tens of people with a shell each. Each may hold some 200 KB.
+/// Maximum concurrent streams: tens of users with a shell each. A stream may use about 200 KB.
 const STREAMS: Pool = Pool {
     at_once: 64,
     waiting: 16,
@@ -33,7 +33,7 @@ const STREAMS: Pool = Pool {
 pub(crate) const QUEUE: usize = 16;
 /// Time limit for the opening message of a stream.
 const OPENING: Duration = Duration::from_secs(10);
-/// Time for what is under way to be ended when the daemon stops.
+/// Time for running streams to end when the daemon stops.
 const FAREWELL: Duration = Duration::from_secs(2);
 
 pub(crate) struct StreamServerTask {
@@ -58,7 +58,7 @@ pub(crate) struct StreamServer {
 }
 
 impl StreamServerTask {
-    /// Serves until `stop` is cancelled. What is under way then is ended.
+    /// Serves until `stop` is cancelled, then ends the running streams.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let Self {
             incoming_streams,
@@ -152,7 +152,7 @@ impl StreamServer {
                 let request = moves::Request::new((volume, to), limit, opening.author);
                 moves::serve(&self, stream, request, refused, stop).await;
             }
-            // By who has the data, not by its certificates.
+            // Authorized by ownership of the data, not by the peer's certificates.
             StreamRequest::Copy { volume, act } => {
                 let from = from.unwrap_or(self.node);
                 let order = standby::Order { from, volume, act };
@@ -161,7 +161,7 @@ impl StreamServer {
             StreamRequest::LoadImage { namespace } => {
                 image::load(&self, (stream, namespace), refused, stop).await;
             }
-            // By the slots of the node, not by its certificates.
+            // Authorized by the peer's slots, not by its certificates.
             StreamRequest::Image {
                 image,
                 slot,
@@ -187,7 +187,7 @@ impl StreamServer {
         }
     }
 
-    /// Who another node is, if it may have what it wants; else why not.
+    /// Authenticates a peer and checks that it may make this request.
     fn judge(&self, node: NodeId, opening: &Opening) -> Result<Caller, ErrorBody> {
         let refuse = |message: String| Err(ErrorBody::new(ErrorCode::Forbidden, message));
         let now = wall_millis() / 1_000;

@@ -1,7 +1,7 @@
-//! Copies of images on a second node, while only one runs a service.
+//! Keeps a spare copy of a service's image on a second node while only one node runs the service.
 //!
-//! Should that host be lost while the registry is down, or does not take the login any more, the service starts
-//! elsewhere all the same. Which node has the copy follows from what all nodes know, so nobody has to be told.
+//! If that host is lost while the registry is down or rejects the credentials, the service can still start elsewhere.
+//! Every node derives the spare's location from shared state, so no messages are needed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,17 +15,17 @@ use super::server::StreamServer;
 
 const LOOK: Duration = Duration::from_secs(60);
 
-/// Time after which it is looked again whether a copy is still there.
+/// Interval for checking that a copy still exists.
 const RECHECK: Duration = Duration::from_secs(3_600);
 
-/// Constraints that name a host: the service runs nowhere else anyway.
+/// Constraints that pin a service to a host. Such a service needs no spare.
 const HOSTS: [&str; 2] = ["node.id", "node.hostname"];
 
-/// Gets the copies that this node should have, for as long as it is polled.
+/// Fetches the spare images that this node should have, for as long as it is polled.
 pub(super) async fn follow(server: &StreamServer) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // What has just begun may move yet.
+    // Skip the first tick, because placement may still change right after startup.
     ticks.tick().await;
     let (mut seen, mut since) = (BTreeSet::new(), Instant::now());
     loop {
@@ -59,7 +59,7 @@ fn wanted(engine: &Engine) -> Vec<(String, SlotId)> {
     let contained = services.filter(|(_, service)| {
         let spec = &service.spec;
         let constraints = &spec.placement.constraints;
-        // What a tag means without its content is for the registry to say.
+        // An image without a digest needs the registry to resolve its tag, so a spare would not help.
         spec.runtime != RuntimeKind::Process
             && ImageRef::new(&spec.image).digest.is_some()
             && !constraints.iter().any(|one| HOSTS.contains(&one.key()))
@@ -71,7 +71,7 @@ fn wanted(engine: &Engine) -> Vec<(String, SlotId)> {
     wanted.collect()
 }
 
-/// The only node that runs a service, and a slot that it has.
+/// The only node that runs a service, and one of its slots.
 fn holder(engine: &Engine, service: &ServiceKey) -> Option<(NodeId, SlotId)> {
     let holders = engine.observed().filter_map(|register| {
         let mut claims = register.report.claims.iter();
@@ -82,7 +82,7 @@ fn holder(engine: &Engine, service: &ServiceKey) -> Option<(NodeId, SlotId)> {
     holders.next().filter(|_| holders.next().is_none())
 }
 
-/// The node that has a copy of a service's image, if only one other runs it.
+/// The node that keeps a spare of a service's image, if exactly one node runs the service.
 pub(super) fn spare(engine: &Engine, service: &ServiceKey) -> Option<NodeId> {
     let (holder, _) = holder(engine, service)?;
     let platform = |register: &NodeRegister| {

@@ -1,7 +1,7 @@
-//! Copies that this node has of volumes whose data counts on another one.
+//! This node's standby copies of volumes that are active on other nodes.
 //!
-//! The node that has the data lists its copy here, sends what differs, and hands the data over when its replicas have
-//! ended. That node decides about the data anyway, so it needs no other right for that.
+//! The node with the active data lists the copy here, sends the differences, and hands the volume over once its
+//! replicas have stopped. That node controls the data anyway, so it needs no further permission.
 
 mod keep;
 mod send;
@@ -30,30 +30,30 @@ use super::{Stream, frames};
 pub(crate) use keep::{report, run as keep};
 pub(crate) use send::{Pace, Sender, destination};
 
-/// Time for the disk to take note of data that has come.
+/// Time for the record of newly received data to reach the disk.
 const SAVED: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-/// What a node with the data of a volume wants of one that has a copy, or shall have one.
+/// A request from the node with a volume's data to a node that has, or should get, a standby copy.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum CopyAct {
-    /// Get the images of the services that use the volume.
+    /// Fetch the images of the services that use the volume.
     Prepare,
-    /// Say what the copy has; this content has the mark from now on. Its state comes first.
+    /// List the copy's content, which gets the given mark from now on. The copy's state follows the list.
     List(CopyState),
-    /// Change the copy from one content to the next by the differences that follow.
+    /// Update the copy from content `base` to `next` with the differences that follow.
     Update { base: String, next: CopyState },
-    /// The copies are the data from now on, each in place of an original of this generation.
+    /// Make the copies active. Each replaces an original of the given generation.
     Take { generations: Vec<(VolumeId, u64)> },
 }
 
-/// What a node says of its copy at the end of the list.
+/// The state of a copy, sent at the end of its listing.
 #[derive(Debug, Serialize, Deserialize)]
 struct Listed {
     #[serde(flatten)]
     state: CopyState,
-    /// Whether it can rename files. Earlier releases do not say this.
+    /// Whether the node can rename files. Older releases do not send this.
     #[serde(default)]
     renames: bool,
 }
@@ -94,8 +94,8 @@ pub(super) async fn serve(
     let _gone = to.shutdown().await;
 }
 
-/// Whether the asking node has the data, and this one none that would be lost. Returns whether data lies here that
-/// was given away once, and is older than all of the other's.
+/// Checks that the requesting node has the active data, and that this node has none that would be lost. Returns whether
+/// this node has old data from an earlier move, which is older than all of the requester's.
 async fn allows(server: &StreamServer, order: &Order) -> Result<bool, ErrorBody> {
     if let CopyAct::List(state) | CopyAct::Update { next: state, .. } = &order.act
         && state.from != order.from
@@ -112,7 +112,7 @@ async fn allows(server: &StreamServer, order: &Order) -> Result<bool, ErrorBody>
         let own = copies.iter().find(|copy| copy.node == me);
         let home = copies.iter().find(|copy| copy.counts).map(|copy| copy.node);
         if home == Some(me) && taking {
-            // It has been taken already, and the answer was lost.
+            // The copy was already made active, and the reply was lost.
             return Ok(false);
         }
         if home != Some(from) {
@@ -151,7 +151,7 @@ async fn act(
     }
 }
 
-/// Gets the images of services that are to run here, so that they need not wait for them.
+/// Fetches the images of the services that will move here, so that they start without delay.
 async fn prepare(
     server: &StreamServer,
     volume: &VolumeId,
@@ -217,7 +217,7 @@ async fn list(
     let volume = order.volume.clone();
     let place = server.volumes.path(&volume);
     if has_given {
-        // From now on it is the copy.
+        // The old data becomes the standby copy.
         let event = VolumeEvent::Dropped(volume.clone());
         server.engine.volume(event).map_err(unanswered)?;
     }
@@ -240,7 +240,7 @@ async fn list(
     }
     let listed = listing.await.map_err(|panic| failed(&panic))?;
     listed.map_err(|error| refusal(&error))?;
-    // Whether it is whole decides how it may be changed.
+    // The state says whether the copy is consistent, which determines how it may be updated.
     let renames = true;
     let state = server
         .copies
@@ -292,7 +292,7 @@ async fn update(
     updated.map_err(|error| refusal(&error))
 }
 
-/// Makes the copies the data. Once the first one is in place, every other fault is one that passes.
+/// Makes the copies active. Once the first is in place, any further error is reported as transient.
 async fn put_all(
     server: &StreamServer,
     from: NodeId,
@@ -339,7 +339,7 @@ async fn put_all(
     Ok(())
 }
 
-/// Lets the copy of this node count from now on, or older data that is here.
+/// Makes this node's standby copy active, or else its older data of the volume.
 pub(super) async fn promote(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
     let (asked, me) = (volume.clone(), server.node);
     let known = server.engine.ask(move |engine| {
@@ -360,7 +360,7 @@ pub(super) async fn promote(server: &StreamServer, volume: &VolumeId) -> Result<
     server.engine.volume(event).map_err(unanswered)
 }
 
-/// Lets the copy of this node count in place of data on a lost one, if the engine still wants that.
+/// Makes this node's copy active in place of the data on a lost node, if the engine still wants that.
 pub(super) async fn take_over(server: &StreamServer, volume: &VolumeId, generation: u64) {
     let put = put(server, volume, generation, VolumeEvent::TakenOver).await;
     if let Err(body) = put {
@@ -374,7 +374,7 @@ pub(super) async fn take_over(server: &StreamServer, volume: &VolumeId, generati
     }
 }
 
-/// Makes a copy the data of its volume, in place of an original of this generation.
+/// Makes a copy the volume's active data, in place of an original of this generation.
 async fn put(
     server: &StreamServer,
     volume: &VolumeId,
@@ -388,7 +388,7 @@ async fn put(
     let (copies, taken) = (server.copies.clone(), volume.clone());
     let put = spawn_blocking(move || {
         copies.take(&taken, |data| {
-            // Nothing that counts. An exchange of the two would be undone by the next try, should a crash come now.
+            // Any data in place is superseded. Do not swap the two: after a crash here, the retry would swap them back.
             let aside = set_aside(&root, &place)?;
             put_in_place(&root, data, &place)?;
             aside.map_or(Ok(()), |aside| discard(&aside))

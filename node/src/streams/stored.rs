@@ -1,4 +1,5 @@
-//! The images on this node's disk: other nodes list and prune them for people, and what nothing needs goes by itself.
+//! The images on this node's disk. Other nodes list and prune them on behalf of users, and unused images are removed
+//! automatically.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,27 +21,27 @@ use crate::daemon::handle::EngineHandle;
 
 const LOOK: Duration = Duration::from_secs(600);
 
-/// Versions of each service whose images stay: a rollback by two needs no registry.
+/// The number of versions per service for which images are kept, so that a rollback by two needs no registry.
 const VERSIONS: usize = 3;
 
-/// Bytes of a list in one frame, and of a whole one: some thousand images.
+/// Maximum bytes of a list per frame, and in total: a few thousand images.
 const PIECE: usize = 32 * 1024;
 const MAX_LIST: usize = 4 * 1024 * 1024;
 
-/// Time for a node to answer: an engine may take long to remove an image.
+/// Timeout for a node's reply. A container engine may take long to remove an image.
 const ANSWER: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StoredAct {
     List,
-    /// Remove the images that Dunlin brought and nothing has needed for so many milliseconds.
+    /// Remove the images that Dunlin fetched and that have been unused for this many milliseconds.
     Prune {
         keep: u64,
     },
 }
 
-/// Answers with the images that are there, or that were removed.
+/// Replies with the stored images, or with the removed ones.
 pub(super) async fn serve(server: &StreamServer, mut stream: Stream, act: StoredAct) {
     let last = match answer(server, &mut stream, act).await {
         Ok(()) => ExecFrame::Exit(0),
@@ -86,11 +87,11 @@ async fn sweep(
     Ok(removed)
 }
 
-/// Removes what nothing needs, for as long as it is polled.
+/// Removes unused images for as long as it is polled.
 pub(super) async fn follow(server: &StreamServer) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The daemon has just started: services may not be known yet.
+    // Skip the first tick: right after startup the services may not be known yet.
     ticks.tick().await;
     loop {
         ticks.tick().await;
@@ -103,14 +104,14 @@ pub(super) async fn follow(server: &StreamServer) {
     }
 }
 
-/// The images of services, also of stopped ones, and of the versions before. Nothing if the daemon stops.
+/// The images of all services, including stopped services and previous versions. `None` if the daemon is stopping.
 async fn needed(engine: &EngineHandle) -> Option<BTreeSet<String>> {
     let services = engine.ask(|engine| {
         let services = &engine.desired().services;
         services.keys().cloned().collect::<Vec<_>>()
     });
     let mut needed = BTreeSet::new();
-    // One after the other: the engine has more urgent things to do.
+    // One query per service, so that the engine is not blocked for long.
     for service in services.await.ok()? {
         let images = engine.ask(move |engine| images_of(engine, &service));
         needed.extend(images.await.ok()?);
@@ -139,7 +140,7 @@ fn images_of(engine: &Engine, service: &ServiceKey) -> BTreeSet<String> {
     images
 }
 
-/// Has a node list or prune its images.
+/// Asks a node to list or prune its images.
 pub(crate) async fn ask(
     streams: &Streams,
     to: &Destination,

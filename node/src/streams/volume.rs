@@ -1,7 +1,7 @@
-//! The data of a volume of this node, with somebody at the other end of a stream.
+//! Operations on a local volume's data, for the client at the other end of a stream.
 //!
-//! An archive travels in frames, piece by piece: at no time is more of it in memory than some pieces.
-//! What comes is unpacked beside the volumes and takes its place only when it is whole.
+//! An archive is streamed in frames, so only a few chunks are in memory at a time. An incoming archive is unpacked next
+//! to the volumes, and moved into place only when it is complete.
 
 use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub(super) struct Order {
     pub(super) author: String,
 }
 
-/// Does what is wanted, to its end, or until the other side or the daemon has gone.
+/// Serves the request until it is done, the client disconnects or the daemon stops.
 pub(super) async fn serve(
     server: &StreamServer,
     stream: Stream,
@@ -47,7 +47,7 @@ pub(super) async fn serve(
     let last = match allowed {
         Err(body) => ExecFrame::Failed(body),
         Ok(()) => {
-            // Go ahead.
+            // The first ping signals that the request is accepted.
             if frames::write(&mut to, &ExecFrame::Ping).await.is_err() {
                 return;
             }
@@ -75,7 +75,7 @@ pub(super) fn unanswered(error: Unanswered) -> ErrorBody {
     ErrorBody::new(ErrorCode::Unavailable, error.to_string())
 }
 
-/// Whether this node has what is wanted, and nobody uses what would go.
+/// Checks that this node has the requested data, and that no replica uses data that would be replaced or deleted.
 pub(super) async fn allows(server: &StreamServer, order: &Order) -> Result<(), ErrorBody> {
     let (volume, me) = (order.volume.clone(), server.node);
     let asked = server.engine.ask(move |engine| {
@@ -139,7 +139,7 @@ async fn act(
     }
 }
 
-/// Sends the data as it is at one moment. While replicas write to it, that takes a copy.
+/// Sends a point-in-time view of the data. That needs a snapshot if replicas write to it.
 async fn export(
     server: &StreamServer,
     volume: &VolumeId,
@@ -148,7 +148,7 @@ async fn export(
     let path = server.volumes.path(volume);
     if copies::writers(&server.engine, volume).await?.is_empty() {
         send(Path::new(""), path, to).await?;
-        // It was read where it is.
+        // The volume was read in place, so check that no writer has started.
         return match copies::writers(&server.engine, volume).await?.first() {
             None => Ok(()),
             Some(id) => {
@@ -164,7 +164,7 @@ async fn export(
     send(Path::new(""), copy.directory().to_owned(), to).await
 }
 
-/// Sends the archive of a directory under a name, and a word now and then while a large file is read.
+/// Sends a directory as an archive under `name`, with pings while a large file is read.
 pub(super) async fn send(
     name: &Path,
     path: PathBuf,
@@ -238,13 +238,13 @@ async fn import(
         }
     });
     while timeout(PING_EVERY, &mut deleting).await.is_err() {
-        // It is imported, whether the other side hears of it or not.
+        // The import is complete whether or not the client learns of it.
         let _gone = frames::write(to, &ExecFrame::Ping).await;
     }
     Ok(())
 }
 
-/// Deletes data that is not in place; what cannot be deleted goes with the next start.
+/// Deletes data that is not a volume's current data. Leftovers are deleted at the next start.
 pub(super) async fn delete(data: PathBuf, volume: &VolumeId) {
     let deleted = spawn_blocking(move || discard(&data)).await;
     if !matches!(deleted, Ok(Ok(()))) {
@@ -268,7 +268,7 @@ async fn create(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBod
     place(server, volume, new).await.map(drop)
 }
 
-/// Makes this the data of the volume. Returns where the data is that it replaces.
+/// Makes `new` the volume's data. Returns the path of the replaced data.
 pub(super) async fn place(
     server: &StreamServer,
     volume: &VolumeId,
@@ -286,7 +286,7 @@ pub(super) async fn place(
     Ok(old)
 }
 
-/// Hands on the pieces of the archive, until all have come or the other side has gone.
+/// Forwards the archive's chunks until it is complete or the client disconnects.
 pub(super) async fn take(from: impl AsyncRead + Unpin, to: mpsc::Sender<Piece>) {
     let mut frames = Frames::new(from);
     loop {
@@ -303,7 +303,7 @@ pub(super) async fn take(from: impl AsyncRead + Unpin, to: mpsc::Sender<Piece>) 
     }
 }
 
-/// The data leaves its place at once, and is kept for a day.
+/// Moves the data out of the volume at once, and keeps it for a day.
 async fn remove(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
     let as_copy = removed::name(server, volume).await?;
     match take_out(server, volume).await? {
@@ -312,7 +312,7 @@ async fn remove(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBod
     }
 }
 
-/// The data leaves its place at once, and is deleted when this node has reported that it has none.
+/// Moves the data out of the volume at once, and deletes it after this node has reported that it has none.
 pub(super) async fn erase(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
     let Some(data) = take_out(server, volume).await? else {
         return Ok(());
@@ -322,7 +322,7 @@ pub(super) async fn erase(server: &StreamServer, volume: &VolumeId) -> Result<()
     deleted.map_err(|e| failed(&format!("not all of it could be deleted: {e}")))
 }
 
-/// Returns where the data is then.
+/// Moves the data out of the volume, and returns its new path.
 async fn take_out(server: &StreamServer, volume: &VolumeId) -> Result<Option<PathBuf>, ErrorBody> {
     let (root, place) = (
         server.volumes.root().to_owned(),

@@ -1,4 +1,4 @@
-//! Who may do what on which route.
+//! Tests of the permissions for each route.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn role(text: &str) -> Caller {
     Caller::certified(PublicKey([7; 32]), text.parse().unwrap())
 }
 
-/// What of the contract a caller may do, when every namespace in a path is `namespace`.
+/// The routes that `caller` may use, if every namespace in a path is `namespace`.
 fn allowed(caller: &Caller, namespace: &str) -> BTreeSet<(&'static str, &'static str)> {
     let routed = routes::ALL.into_iter();
     routed
@@ -22,7 +22,7 @@ fn local_users_and_admins_may_do_everything() {
     let all: BTreeSet<_> = routes::ALL.into_iter().collect();
     assert_eq!(allowed(&role("admin"), "a"), all);
     let mut local = all;
-    // It is about the key of a TLS connection.
+    // This route needs the client key of a TLS connection.
     local.remove(&("POST", routes::REDEEM));
     assert_eq!(allowed(&Caller::local("root".into()), "a"), local);
 }

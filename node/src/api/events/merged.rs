@@ -1,4 +1,4 @@
-//! Events of all nodes in one stream: each is asked for its own, again and again for those who follow.
+//! Merges the events of all nodes into one stream. For a following client, each node is polled repeatedly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -25,15 +25,15 @@ use crate::streams::Destination;
 
 const PEER_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Nodes that are asked at a time: half as many as a node keeps connections on demand.
+/// Nodes queried concurrently: half the limit of a node's on-demand connections.
 const AT_ONCE: usize = 32;
 
-/// Follower's pause for every [`AT_ONCE`] nodes, so that in a large cluster one does not make this node
-/// connect with all others without end.
+/// Poll interval per [`AT_ONCE`] nodes, so that in a large cluster a following client does not make this node reconnect
+/// to all others constantly.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
 
-/// Events in one answer, of all nodes together: the newest. A person reads less, and with a thousand
-/// nodes all that is kept would be hundreds of megabytes.
+/// Maximum events in one response, from all nodes together; the newest are kept. Users do not read more, and the full
+/// logs of a thousand nodes would be hundreds of megabytes.
 const MAX_MERGED: usize = 4_096;
 
 pub(in crate::api) async fn stream(
@@ -69,7 +69,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// The next events, in the order of their time; `None` at the end.
+    /// The next events, ordered by time; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             match self.pause {
@@ -191,8 +191,8 @@ async fn ask(
         .map_err(|error| format!("its answer is not understood: {error}"))?
 }
 
-/// Whether a caller may know of it. What is of no service may still name one in its text, so that
-/// it is only for those who may read everywhere.
+/// Whether the caller may see an event. An event without a service may still name one in its text, so it requires read
+/// access to all namespaces.
 pub(super) fn is_for(caller: &Caller, record: &EventRecord) -> bool {
     match &record.service {
         Some(service) => caller.sees(service.namespace()),

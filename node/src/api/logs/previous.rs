@@ -1,4 +1,4 @@
-//! What replicas have written that are gone.
+//! Logs of replicas that no longer exist.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use super::super::events::{line, nodes};
 use super::{Line, PEER_DEADLINE, Reader, at, filter};
 use crate::streams::Destination;
 
-/// Nodes that are asked at a time.
+/// Nodes queried concurrently.
 const AT_ONCE: usize = 32;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub(in crate::api) async fn read_kept(
 }
 
 impl Reader {
-    /// The lines of all nodes, in the order of their time.
+    /// The lines from all nodes, ordered by time.
     pub(super) async fn previous(&self) -> VecDeque<LogRecord> {
         let all = self.context.engine.ask(nodes).await.unwrap_or_default();
         let query = KeptQuery {

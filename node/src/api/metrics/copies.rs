@@ -1,4 +1,4 @@
-//! How old this node's standby copies of volumes are.
+//! Metrics for the age of this node's standby copies of volumes.
 
 use dunlin_state::model::StandbyCopy;
 

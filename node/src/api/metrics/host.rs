@@ -1,4 +1,4 @@
-//! What this host uses, the age of backups, and when certificates end.
+//! Metrics for the host's resource usage, the age of backups and certificate expiry.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ pub(super) fn of_host(text: &mut Text, context: &Context, caller: &Caller) {
     }
 }
 
-/// The newest backups of the volumes whose data is here and counts.
+/// The newest backup of each volume that has its active copy on this node.
 pub(super) async fn backups(context: &Context, caller: &Caller) -> Vec<(VolumeId, BackupMark)> {
     let find = |engine: &Engine| {
         let held = engine.report().volumes.into_iter().filter(|held| held.used);

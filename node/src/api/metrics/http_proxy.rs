@@ -1,4 +1,4 @@
-//! What the HTTP proxy has answered.
+//! Metrics of the HTTP proxy.
 
 use dunlin_lb::http::{ANSWER_BUCKETS, RouteTally};
 
@@ -6,7 +6,7 @@ use super::text::{Kind, Text};
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
-/// Answers by route: how many of which kind, and how long they took.
+/// Responses per route: counts by status class, and latency.
 pub(super) fn of_http_proxy(text: &mut Text, tallies: &[RouteTally]) {
     if tallies.is_empty() {
         return;

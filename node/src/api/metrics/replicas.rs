@@ -1,4 +1,4 @@
-//! What the replicas of this node use.
+//! Resource usage metrics of this node's replicas.
 
 use dunlin_core::engine::Engine;
 use dunlin_core::io::WorkloadId;
@@ -9,17 +9,17 @@ use futures::future::join_all;
 use super::super::{Caller, Context};
 use super::text::{Kind, Text};
 
-/// Replicas whose usage is read at a time.
+/// Concurrent usage reads.
 const AT_ONCE: usize = 8;
 
-/// Replicas that are shown: more than a host sensibly runs.
+/// Maximum replicas reported: more than a host should run.
 const MAX_SHOWN: usize = 1_000;
 
 pub(super) struct Replica {
     labels: Vec<(String, String)>,
     restarts: u32,
     ready: bool,
-    /// Bytes of memory that it may have; 0 for any.
+    /// Memory limit in bytes; 0 for no limit.
     limit: u64,
     id: Option<WorkloadId>,
     usage: Option<Usage>,
@@ -54,7 +54,7 @@ const FIGURES: [Figure; 4] = [
     ),
 ];
 
-/// The replicas of this node, with what they use now.
+/// This node's replicas with their current resource usage.
 pub(super) async fn read(context: &Context, caller: &Caller) -> Vec<Replica> {
     let chosen = context.info.metrics_labels.clone();
     let find = move |engine: &Engine| replicas(engine, &chosen);
@@ -112,7 +112,7 @@ fn replicas(engine: &Engine, chosen: &[String]) -> Vec<Replica> {
     replicas.collect()
 }
 
-/// The name of a container's label as Prometheus allows it, apart from all names of ours.
+/// Converts a container label to a valid Prometheus label name. The prefix avoids collisions with Dunlin's own labels.
 fn label(name: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
     format!("label_{}", name.chars().map(plain).collect::<String>())

@@ -159,8 +159,8 @@ fn what_a_port_has_counted_can_be_read_back() {
     }
 }
 
-/// What Prometheus refuses: a family named twice, values outside of their family, two values with
-/// the same labels.
+/// Prometheus rejects a family that is declared twice, samples outside their family, and two samples with the same
+/// labels.
 #[test]
 fn the_text_is_as_prometheus_wants_it() {
     let node = Node {

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write as _};
 
-/// Microseconds in a second: durations are counted in the one and shown in the other.
+/// Microseconds per second. Durations are counted in microseconds and exported in seconds.
 const MICROS: f64 = 1_000_000.0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub(super) enum Kind {
     Histogram,
 }
 
-/// A text in the making. Values belong to the family that was named last.
+/// A builder for the metrics text. Values belong to the most recently started family.
 #[derive(Debug, Default)]
 pub(super) struct Text {
     out: String,
@@ -50,8 +50,8 @@ impl Text {
         self.sample("", labels, Some(more), value);
     }
 
-    /// A histogram of microseconds: counts between `bounds`, the last one beyond them, and the sum
-    /// of all.
+    /// Writes a histogram of microseconds. `counts` has a bucket for each of `bounds` and a last one for larger values;
+    /// `sum` is the sum of all values.
     pub(super) fn histogram<T: AsRef<str>>(
         &mut self,
         labels: &[(&str, T)],

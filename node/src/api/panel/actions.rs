@@ -1,4 +1,4 @@
-//! What the forms of the screens do. Each is a request to the API, in the name of who has pressed the button.
+//! Form handlers. Each calls the API on behalf of the user who submitted the form.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::daemon::clock::wall_millis;
 
 const SILENCE: Duration = Duration::from_secs(2 * 3_600);
 
-/// Images in one question to the API.
+/// Maximum images in one API request.
 const MAX_QUESTIONS: usize = 500;
 
 /// The fields of all forms. Each form has some of them.
@@ -131,7 +131,7 @@ async fn deploy(api: &Api, key: &ServiceKey, spec: ServiceSpec, revision: String
     deployed.map(drop)
 }
 
-/// Starts the replicas anew, one after the other, with another image if there is one.
+/// Restarts the replicas one after the other, with a new image if one is given.
 async fn restart(api: &Api, key: &ServiceKey, image: Option<String>) -> Done {
     let now: ServiceDetail = api.get(&routes::service(routes::SERVICE, key)).await?;
     let mut spec = now.spec;
@@ -142,7 +142,7 @@ async fn restart(api: &Api, key: &ServiceKey, image: Option<String>) -> Done {
     deploy(api, key, spec, now.revision).await
 }
 
-/// Wants an earlier specification again. It stays in its project.
+/// Deploys an earlier revision again. The service stays in its project.
 async fn go_back(api: &Api, key: &ServiceKey, revision: &str) -> Done {
     let list: RevisionList = api
         .get(&routes::service(routes::SERVICE_REVISIONS, key))
@@ -162,7 +162,7 @@ async fn go_back(api: &Api, key: &ServiceKey, revision: &str) -> Done {
     deploy(api, key, spec, now.revision.clone()).await
 }
 
-/// The image that the tag of a service means now, by its registry.
+/// Resolves a service's tag at its registry and returns the pinned image.
 async fn newest(api: &Api, key: &ServiceKey) -> Result<String, ErrorBody> {
     let now: ServiceDetail = api.get(&routes::service(routes::SERVICE, key)).await?;
     let tag = ImageRef::shown(&now.spec.image).to_owned();
@@ -195,7 +195,7 @@ async fn ask(
     api.post(&path, &ImagesRequest { images }).await
 }
 
-/// Asks registries what the tags of all services mean now.
+/// Resolves the tags of all services at their registries.
 pub(super) async fn updates(
     State(panel): State<Panel>,
     reader: Reader,
@@ -212,7 +212,7 @@ pub(super) async fn updates(
 async fn look(api: &Api) -> Result<Found, ErrorBody> {
     let list: ServiceList = api.get(routes::SERVICES).await?;
     let mut namespaces: BTreeMap<&str, BTreeMap<&str, ImageQuestion>> = BTreeMap::new();
-    // What runs without a named content cannot be compared, and a digest means itself.
+    // Skip services without a known digest, which cannot be compared, and images without a tag, which cannot change.
     let tagged = list
         .services
         .iter()
@@ -230,7 +230,7 @@ async fn look(api: &Api) -> Result<Found, ErrorBody> {
     };
     for (namespace, questions) in namespaces {
         let questions: Vec<ImageQuestion> = questions.into_values().take(MAX_QUESTIONS).collect();
-        // Who may read but not write somewhere does not use its logins.
+        // A user without write access to a namespace may not use its registry credentials.
         let Ok(list) = ask(api, namespace, questions).await else {
             continue;
         };
@@ -289,7 +289,7 @@ async fn notify(api: &Api, form: &Pressed) -> Done {
     done.map(drop)
 }
 
-/// Saves or restores a volume, and shows how far it is until it is done.
+/// Backs up or restores a volume, and streams the progress.
 pub(super) async fn volume(reader: Reader, Form(form): Form<Pressed>) -> Answer<Response> {
     reader.check(&form.token)?;
     if form.act == "promote" {
@@ -301,7 +301,7 @@ pub(super) async fn volume(reader: Reader, Form(form): Form<Pressed>) -> Answer<
     progress(reader, &title, &path).await
 }
 
-/// Goes on with another copy of lost data.
+/// Promotes a standby copy to replace lost data.
 async fn promote(api: &Api, form: &Pressed) -> Done {
     let volume = volume_id(&form.volume)?;
     let target = VolumeTarget {

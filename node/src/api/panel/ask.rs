@@ -1,4 +1,4 @@
-//! Asks the API of this node in the name of a page's reader.
+//! Calls this node's API on behalf of a panel user.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,7 @@ use tokio::time::timeout_at;
 use super::super::Caller;
 use super::shell::Shells;
 
-/// Answers that are kept: some for each reader.
+/// Capacity of the response cache: a few entries per user.
 const MAX_KEPT: usize = 32;
 
 #[derive(Clone)]
@@ -32,18 +32,18 @@ pub(super) struct Api {
     kept: Arc<Kept>,
 }
 
-/// What the panel remembers between pages.
+/// State that the panel keeps between requests.
 #[derive(Default)]
 pub(super) struct Kept {
-    /// What takes other nodes or repositories their time, newest last.
+    /// Cached responses that are slow to get from other nodes or repositories, newest last.
     answers: Mutex<VecDeque<Answer>>,
-    /// What is being asked for.
+    /// The requests in flight.
     open: Mutex<BTreeSet<Question>>,
-    /// When that of something has ended.
+    /// Signalled when one of those requests ends.
     ended: Notify,
-    /// How often answers were forgotten: one that was on its way then is not kept.
+    /// Counts cache invalidations. A response that was in flight during one is not cached.
     forgotten: AtomicU64,
-    /// What registries have said.
+    /// The results of the last registry lookup.
     pub(super) found: Mutex<Option<Found>>,
     pub(super) shells: Shells,
 }
@@ -56,7 +56,7 @@ impl Kept {
     }
 }
 
-/// Who asked for what.
+/// The cache key: the caller and the request's name.
 type Question = (String, String);
 
 struct Answer {
@@ -65,7 +65,7 @@ struct Answer {
     body: Bytes,
 }
 
-/// How long an answer may be shown, and how long a page waits for a new one.
+/// How long a cached response stays fresh, and how long a page waits for a new one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Patience {
     pub(super) fresh: Duration,
@@ -81,7 +81,7 @@ impl Api {
         }
     }
 
-    /// In whose name it asks.
+    /// The user on behalf of which requests are made.
     pub(super) fn caller(&self) -> &Caller {
         &self.caller
     }
@@ -138,14 +138,14 @@ impl Api {
         read(&whole(sent.await?).await?)
     }
 
-    /// An answer of which an older one will do, for a page that does not wait long: nothing when there is none in time.
-    /// It is kept under a path without what changes from page to page.
+    /// A cached request, for pages that cannot wait long. Returns a stale response, or `None`, if no new one arrives in
+    /// time. `name` is the cache key: the path without the parts that vary between page loads.
     async fn kept(&self, name: &str, path: &str, patience: Patience) -> Option<Bytes> {
         let question = (self.caller.clone().author(), name.to_owned());
         let until = tokio::time::Instant::now() + patience.wait;
         let mut is_asked = false;
         loop {
-            // From now on, so that the end of the question is not missed.
+            // Subscribe first, so that the end of the request is not missed.
             let ended = self.kept.ended.notified();
             let known = self.kept.answer(&question);
             if let Some((at, body)) = &known
@@ -158,7 +158,7 @@ impl Api {
                 return known;
             }
             if !is_asked && lock(&self.kept.open).insert(question.clone()) {
-                // It goes on when this page has waited long enough: the next one has it.
+                // The request continues after this page stops waiting, so that the next page load has the response.
                 tokio::spawn(self.clone().renew(question.clone(), path.to_owned()));
             }
             is_asked = true;
@@ -197,7 +197,7 @@ impl Api {
         serde_json::from_slice(&body).ok()
     }
 
-    /// The same of an answer with a record on each line.
+    /// A cached request for a response with one record per line.
     pub(super) async fn lines_kept<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -208,7 +208,7 @@ impl Api {
         records(&body)
     }
 
-    /// Has the next page ask again for what an action has changed.
+    /// Invalidates the cached responses below `path` after an action has changed them.
     pub(super) fn forget(&self, path: &str) {
         let mut answers = lock(&self.kept.answers);
         self.kept.forgotten.fetch_add(1, Ordering::Relaxed);

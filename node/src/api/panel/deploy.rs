@@ -1,4 +1,4 @@
-//! Compose files: opened as they were deployed, or typed anew, planned, and deployed.
+//! Opens deployed Compose files or accepts new ones, and plans and deploys them.
 
 use std::path::Path;
 
@@ -17,10 +17,10 @@ use super::Panel;
 use super::reader::{Answer, Reader, html};
 use crate::api::projects::{self, NOWHERE};
 
-/// What a file is called that somebody has typed.
+/// The name of a file that was entered in the editor.
 const FILE: &str = "compose.yaml";
 
-/// The application that is looked at, and which of its Compose files.
+/// Selects an application and one of its Compose files.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Asked {
@@ -36,14 +36,14 @@ pub(super) struct Typed {
     #[serde(rename = "do")]
     act: String,
     compose: String,
-    /// Answers to questions that the file has left open, as a query.
+    /// Answers to the questions that the file left open, as a query string.
     answers: String,
-    /// One more of them: `parameter=value`.
+    /// One more answer: `parameter=value`.
     choice: String,
     namespace: String,
     project: String,
     file: usize,
-    /// The content that the files had when they were opened.
+    /// Identifies the content that the files had when they were opened.
     basis: String,
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn show(
     Ok(html(screen.page(&reader.frame)))
 }
 
-/// The applications whose files the reader may change.
+/// The applications that the user may change.
 async fn applications(reader: &Reader) -> Vec<Application> {
     let secrets = reader.api.get::<ItemList>(routes::SECRETS).await;
     let secrets = secrets.map(|list| list.items).unwrap_or_default();
@@ -78,7 +78,7 @@ async fn applications(reader: &Reader) -> Vec<Application> {
     found.collect()
 }
 
-/// What the cluster has of an application.
+/// The files that the cluster stores for an application.
 #[derive(Default)]
 struct Found {
     files: Kept,
@@ -161,7 +161,7 @@ pub(super) async fn deploy(
 ) -> Answer<impl IntoResponse> {
     reader.check(&typed.token)?;
     let is_done = typed.act == "deploy" && typed.choice.is_empty();
-    // Browsers send lines as mail does.
+    // Browsers submit text with CRLF line endings.
     let compose = typed.compose.replace("\r\n", "\n");
     let mut answers = typed.answers;
     if let Some((parameter, value)) = typed.choice.split_once('=') {
@@ -188,10 +188,10 @@ pub(super) async fn deploy(
     };
     let is_done = is_done && answer.is_ok();
     if let (true, Ok(done)) = (is_done, &answer) {
-        // The next change begins with what is deployed now.
+        // The next edit starts from the files that were just deployed.
         let now = Application::new(done.namespace.clone(), done.project.clone());
         found = open(&panel, &reader, &now).await.unwrap_or(found);
-        // This node is about to open what it has just sealed.
+        // This node has just sealed the files and will be able to decrypt them shortly.
         found.lack = None;
         application = Some(now);
     }
@@ -206,7 +206,7 @@ pub(super) async fn deploy(
     Ok(html(screen.page(&reader.frame)))
 }
 
-/// The files with what somebody has typed for one of them.
+/// Returns the files with one of them replaced by the user's text.
 fn written(files: &Kept, file: usize, text: &str) -> Kept {
     match files.compose.get(file) {
         Some(path) => {

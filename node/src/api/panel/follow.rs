@@ -1,4 +1,4 @@
-//! Answers that go on while a page is looked at. They end with their connection.
+//! Streaming responses for open pages. Each ends when its connection closes.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,26 +19,26 @@ use super::ask::records;
 use super::pages::{Asked, ServicePath, key, log_query};
 use super::reader::{Answer, Reader};
 
-/// How often it is looked whether anything has changed: less than people notice.
+/// Poll interval for changes, short enough that users do not notice the delay.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Something is sent at least so often, so that a browser that has gone is noticed.
+/// Keep-alive interval, to detect a browser that has disconnected.
 const QUIET: Duration = Duration::from_secs(15);
 
-/// Bytes of a log line that has no end yet. Lines are shorter.
+/// Maximum bytes buffered for an incomplete log line. Real lines are shorter.
 const MAX_LINE: usize = 1 << 20;
 
 fn events(body: Body) -> Response {
     ([(header::CONTENT_TYPE, "text/event-stream")], body).into_response()
 }
 
-/// Sends an event when the cluster looks different to this node: the page is asked for again then.
+/// Sends an event whenever this node's view of the cluster changes. The browser then fetches the page again.
 pub(super) async fn changes(State(panel): State<Panel>, _reader: Reader) -> Response {
     let first = None::<u64>;
     let stream = unfold((panel, first), |(panel, before)| async move {
         let quiet = Instant::now() + QUIET;
         loop {
-            // The daemon ends, and the answer with it.
+            // The stream ends when the daemon shuts down.
             let now = panel.context.engine.ask(look).await.ok()?;
             if before != Some(now) {
                 let event = format!("data: {now}\n\n");
@@ -53,7 +53,7 @@ pub(super) async fn changes(State(panel): State<Panel>, _reader: Reader) -> Resp
     events(Body::from_stream(stream))
 }
 
-/// A number that is another one when anything that pages show has changed.
+/// A fingerprint of all state that the pages show.
 fn look(engine: &Engine) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&engine.fingerprint());
@@ -67,11 +67,11 @@ fn look(engine: &Engine) -> u64 {
         hasher.update(&[member.state as u8]);
     }
     let [a, b, c, d, e, f, g, h, ..] = *hasher.finalize().as_bytes();
-    // Scripts read numbers of 53 bits.
+    // JavaScript numbers have 53 bits of precision.
     u64::from_le_bytes([a, b, c, d, e, f, g, h]) >> 11
 }
 
-/// Sends the lines of a log as they are written, each as the page shows it.
+/// Streams new log lines, each rendered as HTML.
 pub(super) async fn logs(
     reader: Reader,
     path: ServicePath,
@@ -96,7 +96,7 @@ pub(super) async fn logs(
         }
         let shown = records::<LogRecord>(&whole);
         let events = shown.iter().map(|record| {
-            // A line break would end the event. A page does not show one.
+            // A line break would end the event, and is not visible in HTML anyway.
             let line = log_line(record).into_string().replace(['\r', '\n'], " ");
             format!("data: {line}\n\n")
         });
@@ -108,7 +108,7 @@ pub(super) async fn logs(
     Ok(events(Body::from_stream(stream)))
 }
 
-/// The body of a request that goes on for as long as its answer.
+/// A request body that sends pings for as long as the response lasts.
 pub(super) fn pings() -> Body {
     let stream = unfold(false, |was_sent| async move {
         if was_sent {
@@ -119,7 +119,7 @@ pub(super) fn pings() -> Body {
     Body::from_stream(stream)
 }
 
-/// Has the API do what takes its time, and shows its notes until it is done. A browser that is closed ends it.
+/// Starts a long-running API operation and streams its progress messages. Closing the page cancels the operation.
 pub(super) async fn progress(reader: Reader, title: &str, path: &str) -> Answer<Response> {
     let sent = reader.api.send(Method::POST, path, EXEC_TYPE, pings());
     let response = sent.await.map_err(|error| reader.trouble(error))?;
@@ -141,7 +141,7 @@ pub(super) async fn progress(reader: Reader, title: &str, path: &str) -> Answer<
     Ok((kind, Body::from_stream(page)).into_response())
 }
 
-/// What the API says while it works.
+/// The progress messages of an API operation.
 struct Notes {
     body: BodyDataStream,
     reader: FrameReader,
@@ -155,7 +155,7 @@ impl Notes {
         }
     }
 
-    /// The next note as the page shows it, and whether it is the last.
+    /// The next message as HTML, and whether it is the last.
     async fn next(&mut self) -> (String, bool) {
         loop {
             match self.reader.take() {

@@ -1,7 +1,8 @@
-//! Logins by OpenID Connect: a provider says who somebody is, and the cluster which role they have.
+//! Login with OpenID Connect: the provider authenticates the user, and the cluster assigns the role.
 //!
-//! This is the code flow with PKCE. An admin's node turns the code into a certificate; others pass it on. The ID token
-//! comes from the provider itself, over TLS, so its signature would prove nothing more (OpenID Connect Core, 3.1.3.7).
+//! This is the authorization code flow with PKCE. An admin node exchanges the code for a certificate; other nodes
+//! forward the code to one. The ID token comes directly from the provider over TLS, so its signature need not be
+//! checked (OpenID Connect Core, 3.1.3.7).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,20 +29,20 @@ use crate::daemon::clock::wall_millis;
 use crate::daemon::handle::EngineHandle;
 use crate::https;
 
-/// Bytes of an answer. Certificates and groups of some people take tens of kilobytes.
+/// Maximum response size in bytes. The certificates and groups of some users take tens of kilobytes.
 const MAX_ANSWER: usize = 1 << 20;
 
-/// Time for a provider to answer.
+/// Timeout of a request to the provider.
 const DEADLINE: Duration = Duration::from_secs(4);
 
-/// Seconds for which the ticket of a login is good, which nobody sees.
+/// Lifetime of a login's internal ticket, in seconds. The user never sees this ticket.
 const TICKET: u64 = 60;
 
-/// How often it is looked whether the node has learned of that ticket, and the time between.
+/// Number of polls until the node knows that ticket, and the interval between them.
 const LOOKS: u32 = 20;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
 
-/// Where a provider answers.
+/// The provider's endpoints.
 #[derive(Debug, Deserialize)]
 struct Endpoints {
     issuer: String,
@@ -49,7 +50,7 @@ struct Endpoints {
     token_endpoint: String,
 }
 
-/// What the browser keeps while its user is with the provider.
+/// The state that the browser keeps while the user authenticates at the provider.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Attempt {
     state: String,
@@ -57,7 +58,7 @@ pub(super) struct Attempt {
     verifier: String,
 }
 
-/// A login that its provider has let through.
+/// A login that the provider has approved.
 #[derive(Serialize, Deserialize)]
 pub(in crate::api) struct SignIn {
     pub(super) login: PanelLogin,
@@ -71,7 +72,7 @@ pub(in crate::api) struct SignIn {
 }
 
 impl std::fmt::Debug for SignIn {
-    /// Not its secrets.
+    /// Omits the secrets.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("SignIn")
     }
@@ -91,7 +92,7 @@ impl Attempt {
         })
     }
 
-    /// As a cookie has it.
+    /// Encodes the attempt as a cookie value.
     pub(super) fn write(&self) -> String {
         format!("{}.{}.{}", self.state, self.nonce, self.verifier)
     }
@@ -106,7 +107,7 @@ impl Attempt {
         })
     }
 
-    /// Where the provider asks who somebody is.
+    /// The provider's authorization URL for this attempt.
     pub(super) async fn address(
         &self,
         login: &PanelLogin,
@@ -128,7 +129,7 @@ impl Attempt {
         Ok(format!("{endpoint}{sign}{query}"))
     }
 
-    /// What the browser has brought back, if it is of this attempt.
+    /// Checks that the returned `state` belongs to this attempt, and builds the sign-in request.
     pub(super) fn finish(
         self,
         (state, code): (&str, String),
@@ -209,7 +210,7 @@ impl SignIn {
         }
     }
 
-    /// What the provider says of whom it has let through.
+    /// Exchanges the code for an ID token and returns its claims.
     async fn claims(&self) -> Result<Value, String> {
         let login = &self.login;
         let endpoints = endpoints(login).await?;
@@ -252,8 +253,8 @@ impl SignIn {
     }
 }
 
-/// Who it is, and the role that the cluster gives them: by mail address, by group (`group:NAME`), or by the domain of
-/// the address (`@example.org`).
+/// Returns the user's name and role. The role is looked up by mail address, by group (`group:NAME`) or by the address's
+/// domain (`@example.org`).
 fn role(login: &PanelLogin, claims: &Value) -> Result<(String, String), String> {
     let mail = claims["email"]
         .as_str()
@@ -277,7 +278,7 @@ fn role(login: &PanelLogin, claims: &Value) -> Result<(String, String), String> 
         .chain(domain);
     let found = all.find_map(|name| login.roles.get(&name.to_lowercase()));
     match found {
-        // Operators write these settings, and must not make admins by them.
+        // Operators can write these settings, so the settings must not be able to grant the admin role.
         Some(role) if role == "viewer" || role.starts_with("operator") => Ok((name, role.clone())),
         Some(role) => Err(format!("a login cannot give the role {role}: use a ticket")),
         None => Err(format!(
@@ -307,7 +308,7 @@ fn form(fields: &[(&str, &str)]) -> String {
 trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Asks for JSON, by a form if there is one.
+/// Fetches JSON, with a POST of `form` if it is given.
 async fn fetch(url: &str, form: Option<String>) -> Result<Value, String> {
     let asked = timeout(DEADLINE, ask(url, form)).await;
     let asked = asked.unwrap_or_else(|_elapsed| Err("it does not answer in time".to_owned()));
@@ -324,7 +325,7 @@ async fn ask(url: &str, form: Option<String>) -> Result<Value, String> {
         .map_err(|error| error.to_string())?;
     let stream: Box<dyn Connection> = match is_secure {
         true => Box::new(secure(&host, stream).await?),
-        // Only a provider on this very host is one without TLS.
+        // Only a provider on loopback may be used without TLS.
         false if stream.peer_addr().is_ok_and(|peer| peer.ip().is_loopback()) => Box::new(stream),
         false => return Err("a provider needs https://".to_owned()),
     };

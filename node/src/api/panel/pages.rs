@@ -1,4 +1,4 @@
-//! The screens: what each asks for.
+//! Page handlers. Each fetches the data for its screen.
 
 use std::time::Duration;
 
@@ -23,16 +23,16 @@ use super::reader::{Answer, Reader, Trouble, html};
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// Lists of backups are read from their places, which may be far away and slow to open.
+/// Backup lists are read from their repositories, which may be remote and slow to open.
 const BACKUPS_FRESH: Duration = Duration::from_secs(300);
 
 /// Log lines of each replica on a page.
 const LINES: u32 = 100;
 
-/// Log lines and events of a page. More belong into a file.
+/// Maximum log lines or events on a page. Use a file for more.
 const MOST_LINES: usize = 500;
 
-/// What a page was asked for besides its path. Each screen uses some of it.
+/// The query parameters of all screens. Each screen uses some of them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Asked {
@@ -66,7 +66,7 @@ impl Reader {
         answer.map_err(|error| self.trouble(error))
     }
 
-    /// Nodes with what their hosts use, as far as those say it in time.
+    /// The nodes, with the resource usage of those that answer in time.
     async fn nodes(&self) -> Result<Vec<Node>, ErrorBody> {
         let usage = NodeQuery {
             usage: true,
@@ -87,9 +87,9 @@ impl Reader {
         Ok(nodes)
     }
 
-    /// What hosts and replicas have used in a day.
+    /// Resource usage of hosts and replicas in the last day.
     async fn used(&self, service: Option<ServiceKey>) -> Vec<StatsRecord> {
-        // All within a minute ask the same.
+        // Round to the minute, so that all requests within a minute are identical.
         let since = (self.frame.at.saturating_sub(DAY_MS) / 60_000) * 60_000;
         let name = service
             .as_ref()
@@ -289,7 +289,7 @@ pub(super) fn log_query(filter: &LogFilter, reader: &Reader, follow: bool) -> Lo
         .span()
         .map(|span| reader.frame.at.saturating_sub(span));
     let grep = is_set(&filter.grep);
-    // What is looked for may be long ago.
+    // A search has no `tail`, because its matches may be old.
     let tail = match (follow, grep.is_some() || since.is_some()) {
         (true, _) => Some(0),
         (false, true) => None,

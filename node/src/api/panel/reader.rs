@@ -1,4 +1,4 @@
-//! Who reads a page, and what proves that an action comes from one.
+//! The user of a page, and CSRF protection for actions.
 
 use std::time::Duration;
 
@@ -18,20 +18,21 @@ use crate::daemon::clock::wall_millis;
 /// The cookie of a browser's session.
 pub(super) const COOKIE: &str = "dunlin-panel";
 
-/// What the reader calls the cluster, as the one who passes the request on knows it.
+/// The header in which the forwarding proxy passes the cluster's display name.
 const CLUSTER: &str = "dunlin-cluster";
 
-/// The script says so when it asks for a page again: nobody stares at an empty window then.
+/// The header that the script sets on a background refresh. The user is not looking at a blank page then, so the
+/// response may take longer.
 const LIVE: &str = "dunlin-live";
 
 /// Longest name that is shown.
 const MAX_NAME: usize = 64;
 
-/// Says that a request has come by the host name under which the panel is published.
+/// Marks a request that came through the panel's published host name.
 #[derive(Debug, Clone)]
 pub(super) struct Published(pub(super) String);
 
-/// The reader of a page.
+/// The user who requested a page.
 pub(super) struct Reader {
     pub(super) frame: Frame,
     pub(super) api: Api,
@@ -88,7 +89,7 @@ impl FromRequestParts<Panel> for Reader {
 }
 
 impl Reader {
-    /// Refuses what does not come from a form of this session.
+    /// Refuses a request without this session's CSRF token.
     pub(super) fn check(&self, token: &str) -> Result<(), Trouble> {
         let given = blake3::Hash::from_hex(token).ok();
         let own = blake3::Hash::from_hex(&self.frame.token).ok();
@@ -102,12 +103,12 @@ impl Reader {
         }
     }
 
-    /// An answer for the reader. Nothing has to have changed.
+    /// Builds an error page for the user. The error does not imply that anything has changed.
     pub(super) fn trouble(&self, error: ErrorBody) -> Trouble {
         Trouble(Box::new(page(&error, self.frame.failure(&error))))
     }
 
-    /// How long a page waits for what other nodes say. The first view comes at once, the next one has the rest.
+    /// How long a page waits for other nodes. The first load returns at once; the next refresh brings the rest.
     pub(super) fn patience(&self, fresh: Duration) -> Patience {
         let wait = match self.is_live {
             true => Duration::from_secs(5),
@@ -117,7 +118,7 @@ impl Reader {
     }
 }
 
-/// A page that says what went wrong.
+/// An error page.
 pub(super) struct Trouble(Box<Response>);
 
 impl IntoResponse for Trouble {
@@ -139,12 +140,12 @@ pub(super) fn html(markup: Markup) -> impl IntoResponse {
     (kind, markup.into_string())
 }
 
-/// Leads back to a page after an action, so that loading it again repeats nothing.
+/// Redirects after an action, so that reloading the page does not repeat the action.
 pub(super) fn back(path: &str) -> Redirect {
     Redirect::to(path)
 }
 
-/// Made from the session, so that no node has to remember it.
+/// The CSRF token. It is derived from the session, so no node has to store it.
 fn token(headers: &HeaderMap) -> Option<blake3::Hash> {
     let cookies = headers.get_all(header::COOKIE).iter();
     let cookies = cookies.filter_map(|value| value.to_str().ok());

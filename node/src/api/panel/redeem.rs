@@ -1,4 +1,4 @@
-//! Tickets that people log in with. Any node takes one, and an admin's node turns it into a certificate.
+//! Login with a ticket. Any node accepts the ticket, and an admin node exchanges it for a certificate.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use super::SignIn;
 use crate::daemon::clock::wall_millis;
 use crate::streams::Destination;
 
-/// A provider may have to be asked twice.
+/// Long enough for two requests to an OpenID provider.
 const PEER_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Admins' nodes that are asked, one after the other.
+/// Maximum number of admin nodes tried, one after the other.
 const MOST_ASKED: usize = 5;
 
-/// Asks another node for the certificate of a key. The proof is good at that node only, as in
+/// Asks another node for the certificate of a key. The proof is valid at that node only, as in
 /// [`dunlin_api::RedeemRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::api) struct Redeem {
@@ -57,7 +57,7 @@ impl Redeem {
     }
 }
 
-/// The certificate of this key for what the ticket stands for.
+/// Gets a certificate for `key` with the ticket's role.
 pub(super) async fn redeem(
     context: &Context,
     people: &dyn Authority,
@@ -80,7 +80,8 @@ pub(super) async fn redeem(
     Err(reason)
 }
 
-/// The certificate of somebody whom a provider has let through. Its code is good once, so one node is asked.
+/// Gets a certificate for a user that the provider has authenticated. The code is single-use, so only one node is
+/// asked.
 pub(super) async fn sign_in(
     context: &Context,
     people: &dyn Authority,
@@ -100,7 +101,7 @@ pub(super) async fn sign_in(
     ask(context, to, &PeerQuestion::SignIn(Box::new(login))).await
 }
 
-/// The other nodes that can sign certificates of people.
+/// The other nodes that can sign user certificates.
 fn admins(engine: &Engine) -> Vec<Destination> {
     let own = engine.me().node;
     let others = nodes(engine).into_iter().filter(|(to, state)| {

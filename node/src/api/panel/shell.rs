@@ -1,6 +1,7 @@
-//! A shell beside a replica: what it prints is an answer that goes on, and each request with what is typed names it.
+//! A shell in a replica. Its output is one streaming response, and its input arrives in separate requests that name the
+//! shell.
 //!
-//! Both directions are frames of the API. The shell ends with the answer's connection.
+//! Both directions carry API frames. The shell ends when the response's connection closes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,19 +25,19 @@ use super::ask::lock;
 use super::pages::{ServicePath, key};
 use super::reader::{Answer, Reader};
 
-/// Names the shell in its answer.
+/// The response header with the shell's name.
 const SHELL: HeaderName = HeaderName::from_static("dunlin-shell");
 
-/// The token of a session, where there is no form to hold it.
+/// The header with the CSRF token, for requests without a form.
 const TOKEN: &str = "dunlin-token";
 
-/// Shells at a time, of all readers.
+/// Maximum concurrent shells, for all users together.
 const MAX_SHELLS: usize = 64;
 
-/// Pieces of input that wait for a replica. A browser sends one at a time.
+/// Capacity of a shell's input queue. A browser sends one chunk at a time.
 const WAITING: usize = 8;
 
-/// Open shells by their names, which are secrets.
+/// Open shells by name. The names are secret.
 #[derive(Default)]
 pub(super) struct Shells(Mutex<BTreeMap<String, mpsc::Sender<Bytes>>>);
 
@@ -98,7 +99,7 @@ impl Shells {
     }
 }
 
-/// What goes to the replica: how to begin, then what is typed, and a sign of life when nothing is.
+/// The stream to the replica: the start frame, then the user's input, with pings while idle.
 fn input(start: ExecFrame, typed: mpsc::Receiver<Bytes>) -> Body {
     let stream = unfold((Some(start), typed), |(start, mut typed)| async move {
         let next = match start {
@@ -113,7 +114,7 @@ fn input(start: ExecFrame, typed: mpsc::Receiver<Bytes>) -> Body {
     Body::from_stream(stream)
 }
 
-/// Takes frames with what was typed.
+/// Accepts input frames for a shell.
 pub(super) async fn write(
     State(panel): State<Panel>,
     reader: Reader,
@@ -130,7 +131,7 @@ pub(super) async fn write(
     };
     Ok(match is_sent {
         true => StatusCode::NO_CONTENT.into_response(),
-        // It has ended, or another node has it.
+        // The shell has ended, or belongs to another node.
         false => StatusCode::GONE.into_response(),
     })
 }

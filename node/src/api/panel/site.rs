@@ -1,7 +1,7 @@
-//! The panel by its host name: who has logged in gets the pages.
+//! Serves the panel under its published host name to users who are logged in.
 //!
-//! A session is a certificate of the cluster and its key, in a cookie. So every node can judge it, whichever others are
-//! dead, and what ends a certificate ends the session.
+//! A session is a cluster certificate and its key, stored in a cookie. Every node can therefore verify a session on its
+//! own, even if other nodes are down, and the session ends when the certificate expires or is revoked.
 
 use std::fmt;
 use std::sync::Arc;
@@ -35,16 +35,16 @@ use super::redeem::{redeem, sign_in};
 use super::{EDITION, finish};
 use crate::daemon::clock::wall_millis;
 
-/// The session's cookie. Browsers take one with this beginning from this very host by HTTPS only.
+/// The session cookie. Browsers accept a `__Host-` cookie only from this exact host, and only over HTTPS.
 const SESSION: &str = "__Host-dunlin-panel";
 
-/// The cookie of a login that is not done yet. The provider leads back, so the request that needs it comes from there.
+/// The cookie of a login in progress. The request that needs it is a cross-site redirect from the provider.
 const ATTEMPT: &str = "__Host-dunlin-login";
 
-/// Where the provider leads back to.
+/// The path to which the provider redirects.
 const RETURN: &str = "/login/return";
 
-/// How often it is checked that the reader of an answer that goes on may still have it.
+/// Interval at which a streaming response rechecks its session.
 const RECHECK: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -95,7 +95,7 @@ impl Site for PanelService {
                     let Ok(response) = service.call(request.map(Body::new)).await;
                     response
                 }
-                // A session would be open to everybody on the way.
+                // Plain HTTP would expose the session to eavesdroppers.
                 false => {
                     let text = "The panel is served by HTTPS only.\n";
                     (StatusCode::FORBIDDEN, text).into_response()
@@ -106,7 +106,7 @@ impl Site for PanelService {
     }
 }
 
-/// The host that was asked for, with its port if that is an unusual one.
+/// The requested host, with its port if that is not the default.
 fn host(headers: &HeaderMap, uri: &Uri) -> String {
     let host = headers
         .get(header::HOST)
@@ -115,7 +115,7 @@ fn host(headers: &HeaderMap, uri: &Uri) -> String {
     host.unwrap_or_default().to_owned()
 }
 
-/// What a button calls the provider: its host.
+/// The provider's name on the login button: its host.
 fn name_of(login: &PanelLogin) -> String {
     let uri = login.issuer.parse::<Uri>().ok();
     let host = uri.and_then(|uri| uri.host().map(str::to_owned));
@@ -156,7 +156,7 @@ impl Gate {
         self.context.engine.ask(find).await.ok()?
     }
 
-    /// Where the browser goes to say who its user is.
+    /// Starts a login attempt and returns the provider's authorization URL.
     async fn begin(&self, host: &str) -> Result<(Attempt, String), String> {
         let login = self
             .provider()
@@ -169,7 +169,7 @@ impl Gate {
         Ok((attempt, address))
     }
 
-    /// Turns what the provider has sent back into a session.
+    /// Turns the provider's callback into a session.
     async fn end(&self, host: &str, attempt: &str, back: Back) -> Result<String, String> {
         let login = self
             .provider()
@@ -209,7 +209,7 @@ impl Gate {
         (status, html(screen.page())).into_response()
     }
 
-    /// Who has this session, if it is good.
+    /// The caller of a session, if the session is valid.
     fn caller(&self, session: &str) -> Option<Caller> {
         let bytes = BASE64URL_NOPAD.decode(session.as_bytes()).ok()?;
         let (seed, chain) = bytes.split_first_chunk::<32>()?;
@@ -240,7 +240,7 @@ impl Gate {
         self.written(seed, &chain)
     }
 
-    /// A session as its cookie has it.
+    /// Encodes a session as a cookie value.
     fn written(&self, seed: [u8; 32], chain: &Chain) -> Result<String, String> {
         let now = wall_millis() / 1_000;
         let root = self
@@ -306,7 +306,7 @@ async fn provider(State(gate): State<Gate>, headers: HeaderMap, uri: Uri) -> Res
     }
 }
 
-/// What the provider sends the browser back with.
+/// The query parameters of the provider's callback.
 #[derive(Deserialize)]
 struct Back {
     #[serde(default)]
@@ -330,7 +330,7 @@ async fn returned(
     }
 }
 
-/// Forgets the session. Nothing else changes, so it needs no token.
+/// Logs out. This changes nothing else, so it needs no CSRF token.
 async fn leave() -> Response {
     let headers = [(header::SET_COOKIE, cookie("", "; Max-Age=0"))];
     (headers, Redirect::to("/login")).into_response()
@@ -341,7 +341,7 @@ async fn pass(State(gate): State<Gate>, mut request: Request) -> Response {
     let caller = gate.caller(&session);
     let path = request.uri().path();
     if caller.is_none() && !path.starts_with("/assets/") {
-        // Browsers hold the session back when another site leads here.
+        // Browsers omit the session cookie when they navigate here from another site.
         let from = request.headers().get("sec-fetch-site");
         return match from.is_some_and(|site| site == "cross-site") {
             true => html(onward(request.uri().path())).into_response(),
@@ -366,7 +366,7 @@ async fn pass(State(gate): State<Gate>, mut request: Request) -> Response {
     extensions.insert(caller.unwrap_or_else(|| Caller::anonymous(None, "this needs a login")));
     let service = TowerToHyperService::new(gate.pages.clone());
     let Ok(response) = service.call(request).await;
-    // What goes on ends with the session.
+    // A streaming response ends when its session does.
     match response.body().size_hint().exact() {
         Some(_) => response,
         None => response.map(|body| {

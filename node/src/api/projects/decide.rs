@@ -1,4 +1,4 @@
-//! Finds out what a deploy has to know, until it is decided.
+//! Gathers the information that a deploy needs until it can be decided.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use super::blocking;
 use super::sent::Sent;
 use crate::api::{Caller, Context, Failure, images, items, snapshot};
 
-/// What can be open: the namespace, images, the contents of secrets. Each is settled once, but for images of
-/// services whose namespace was not known.
+/// Maximum lookup rounds. The namespace, the images and the contents of secrets each need one; images need another if
+/// their service's namespace was not yet known.
 const MAX_ROUNDS: usize = 8;
 
-/// A deploy that is decided, with its secrets and configs as they will be stored.
+/// A decided deploy, with its secrets and configs as they will be stored.
 pub(super) struct Decided {
     pub(super) deployment: Deployment,
     pub(super) items: Vec<(ItemKind, ItemKey, NewItem)>,
-    /// Those that are new or get another content.
+    /// For each item, whether it is new or gets new content.
     pub(super) is_changed: BTreeMap<(ItemKind, ItemKey), bool>,
-    /// Has the cluster keep the project's files.
+    /// The command that stores the project's files in the cluster.
     pub(super) files: Option<Command>,
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn decide(
                 facts.paths = sent.facts(&project).paths;
             }
             Err(Undecided::Images(lookup)) => {
-                // The logins of the namespace are used for it.
+                // The lookup uses the namespace's registry credentials.
                 caller.may_write(&lookup.namespace)?;
                 let asked = lookup.questions.clone();
                 let answers = images::look_up_all(context, &lookup.namespace, asked).await?;
@@ -92,7 +92,7 @@ async fn read(sent: &Arc<Sent>, namespace: Option<String>) -> Result<Project, Fa
     blocking(move || sent.read(namespace.as_deref())).await?
 }
 
-/// The secret with the project's files.
+/// The command that stores the project's files as a secret.
 async fn kept(
     context: &Context,
     caller: &Caller,
@@ -152,7 +152,7 @@ fn decided(
                 labels: None,
                 existing: None,
             },
-            // Two with one name are one.
+            // Skip a second secret with the same name.
             ItemKind::Secret => match sealed.remove(&item.key) {
                 Some(new) => new,
                 None => continue,
@@ -185,7 +185,7 @@ fn not_built(project: &Project, facts: &Facts) -> Failure {
     Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
 }
 
-/// A refusal with its choices as parameters of the same request.
+/// Converts a refusal to an API error. Its choices become parameters for a repeat of the request.
 fn refused(refusal: &Refusal) -> Failure {
     let choices = refusal.choices.iter().map(|choice| {
         let (parameter, value) = match &choice.setting {

@@ -1,4 +1,5 @@
-//! Services that have left their file: what others go on with, they give up first.
+//! Services that were removed from their Compose file. They are stopped first if other services take over their data or
+//! other resources.
 
 use std::time::Duration;
 
@@ -12,15 +13,15 @@ use tokio::time::{Instant, sleep};
 use crate::api::{Caller, Context, Failure, services, views, volumes};
 use crate::daemon::handle::{Revisions, Unanswered};
 
-/// How long replicas may take to end: their own time to stop is 10 s unless their file says otherwise.
+/// Time for replicas to stop. Their own grace period is 10 s unless the file sets another.
 const END_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long services that have left the file go on while those that are in it are not up to date.
+/// How long orphaned services keep running while the file's services are not yet up to date.
 const REPLACED_WITHIN: Duration = Duration::from_secs(20);
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Services that are stopped until a deploy has written what takes their place.
+/// Services that stay stopped until the deploy has written their replacements.
 pub(super) struct Pause<'c> {
     context: &'c Context,
     caller: &'c Caller,
@@ -28,7 +29,7 @@ pub(super) struct Pause<'c> {
 }
 
 impl<'c> Pause<'c> {
-    /// Stops services, and waits until they have ended.
+    /// Stops the services and waits until their replicas have ended.
     pub(super) async fn begin(
         context: &'c Context,
         caller: &'c Caller,
@@ -60,7 +61,7 @@ impl<'c> Pause<'c> {
         Ok(pause)
     }
 
-    /// Gives the data of each replica to the one that takes its place.
+    /// Copies each replica's data to its replacement.
     pub(super) async fn hand_on(&self, copies: &[VolumeCopy]) -> Result<(), Failure> {
         for copy in copies {
             let (from, to) = (&copy.from, &copy.to);
@@ -69,7 +70,7 @@ impl<'c> Pause<'c> {
         Ok(())
     }
 
-    /// Starts them again: nothing takes their place.
+    /// Starts the services again, because they will not be replaced.
     pub(super) async fn end(&self) -> Result<(), Failure> {
         Ok(self.run(true).await?)
     }
@@ -87,7 +88,7 @@ impl<'c> Pause<'c> {
         proposed.await.map(drop)
     }
 
-    /// A service of which a node that answers has a replica.
+    /// The first of the services that still has a replica on a reachable node.
     async fn first_running(&self) -> Result<Option<ServiceKey>, Unanswered> {
         let services = self.stopped.clone();
         let running = move |engine: &Engine| {
@@ -105,8 +106,8 @@ impl<'c> Pause<'c> {
     }
 }
 
-/// Removes what has left the file once that is up to date, or has had its time: until then its services may still need
-/// what left it, and afterwards perhaps its room.
+/// Removes orphaned services once the file's services are up to date, or after a timeout. Until then those services may
+/// still depend on the orphans; afterwards they may need the orphans' capacity.
 pub(super) async fn remove_orphans(
     context: &Context,
     caller: &Caller,

@@ -1,4 +1,4 @@
-//! The files of a project as they have come, and which of them is the Compose file.
+//! The files of a project as uploaded, and the choice of its Compose file.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -14,25 +14,26 @@ use tar::{Entry, EntryType};
 
 use crate::api::Failure;
 
-/// Where files lie that come without a folder. No host has one of this name, so nothing of a host can be meant by it.
+/// The placeholder directory for files that are uploaded without one. No host has this path, so it cannot refer to a
+/// host's files.
 pub(in crate::api) const NOWHERE: &str = "/<archive>";
 
-/// Entries of an archive.
+/// Maximum entries in an archive.
 const MAX_ENTRIES: usize = 10_000;
 
-/// A project's files, and what is wanted of it.
+/// A project's files and the request's options.
 pub(super) struct Sent {
     files: PackedFiles,
-    /// The Compose files and those of variables, where they are named.
+    /// The Compose files and env files, if the request names them.
     compose: Vec<PathBuf>,
     env_files: Vec<PathBuf>,
-    /// What is known beside them.
+    /// Additional facts about the project's origin.
     facts: Facts,
     asked: ProjectQuery,
 }
 
 impl Sent {
-    /// Reads an archive. `is_local` says whether its sender is on this host.
+    /// Reads an archive. `is_local` says whether the client is on this host.
     pub(super) fn unpack(
         bytes: &[u8],
         asked: &ProjectQuery,
@@ -61,7 +62,7 @@ impl Sent {
         })
     }
 
-    /// Takes files that the cluster has kept. What is asked goes before what was said with them.
+    /// Uses files that the cluster has stored. The request's options override the stored ones.
     pub(super) fn kept(kept: Kept, asked: &ProjectQuery) -> Self {
         let files = kept.files();
         let asked = asked.clone();
@@ -82,7 +83,7 @@ impl Sent {
         }
     }
 
-    /// What is wanted of the project.
+    /// The request's options.
     pub(super) fn asked(&self) -> &ProjectQuery {
         &self.asked
     }
@@ -115,7 +116,7 @@ impl Sent {
         Ok(project)
     }
 
-    /// The services that are asked for; none if it is about all.
+    /// The selected services; `None` for all.
     pub(super) fn choice(&self) -> Option<Choice> {
         self.asked.only.as_ref().map(|_| Choice {
             names: split(&self.asked.only).map(str::to_owned).collect(),
@@ -123,7 +124,7 @@ impl Sent {
         })
     }
 
-    /// Refuses a project that would be named after no folder at all.
+    /// Refuses a project that would get its name from the placeholder directory.
     fn check_name(&self, project: &Project) -> Result<(), Failure> {
         let directory = project.origin.directory.as_deref();
         if !project.origin.is_of_folder || directory != Some(Path::new(NOWHERE)) {
@@ -135,7 +136,7 @@ impl Sent {
         Err(Failure(failure.0.with_hint(hint)))
     }
 
-    /// What is known of the places that the project mounts.
+    /// Collects facts about the paths that the project bind-mounts.
     pub(super) fn facts(&self, project: &Project) -> Facts {
         let mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
         let sources = mounts.filter(|mount| mount.is_bind()).map(|m| &m.source);
@@ -153,7 +154,7 @@ impl Sent {
         })
     }
 
-    /// Refuses services that would look on their node for what only the archive has.
+    /// Refuses services that would bind-mount a path that exists only in the archive.
     pub(super) fn check_paths(&self, request: &DeployRequest) -> Result<(), Failure> {
         for service in &request.services {
             let mut sources = service.spec.volumes.iter().map(|mount| &mount.source);
@@ -173,13 +174,13 @@ impl Sent {
     }
 }
 
-/// The parts of a parameter with several values.
+/// Splits a comma-separated parameter.
 fn split(list: &Option<String>) -> impl Iterator<Item = &str> {
     let parts = list.iter().flat_map(|list| list.split(','));
     parts.filter(|part| !part.is_empty())
 }
 
-/// The folder that everything lies in, if the archive is one of a folder and not of what is in it.
+/// The top-level folder, if all entries are inside one; otherwise an empty path.
 fn top(entries: &BTreeMap<PathBuf, Packed>) -> PathBuf {
     let first = |path: &Path| {
         path.components()
@@ -200,7 +201,7 @@ fn top(entries: &BTreeMap<PathBuf, Packed>) -> PathBuf {
     }
 }
 
-/// Reads an archive into memory: nothing of it is written anywhere.
+/// Reads an archive into memory. Nothing is written to disk.
 fn entries(bytes: &[u8]) -> Result<BTreeMap<PathBuf, Packed>, Failure> {
     let bad = |text: String| Failure::new(ErrorCode::BadRequest, text);
     let unreadable = |error: std::io::Error| {
@@ -236,7 +237,7 @@ fn entries(bytes: &[u8]) -> Result<BTreeMap<PathBuf, Packed>, Failure> {
     }
 }
 
-/// The name of an entry without `.`; `None` for one that would lie somewhere else.
+/// An entry's path without `.` components; `None` if it could escape the archive.
 fn name(path: &Path) -> Option<PathBuf> {
     let parts = path.components();
     let parts = parts.filter(|part| !matches!(part, Component::CurDir));
@@ -272,7 +273,7 @@ fn packed(mut entry: Entry<'_, impl std::io::Read>) -> std::io::Result<Packed> {
     }))
 }
 
-/// The faults of the files, in words and each by itself.
+/// Converts Compose errors to an API error, both as text and as a structured list.
 fn refused(faults: &[ComposeError]) -> Failure {
     let shown: Vec<String> = faults.iter().map(ToString::to_string).collect();
     let each = faults.iter().map(|fault| FileFault {

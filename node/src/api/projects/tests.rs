@@ -1,4 +1,4 @@
-//! Archives as people and others send them.
+//! Tests with valid and malformed archives.
 
 use std::io::Write as _;
 
@@ -33,7 +33,7 @@ fn shop() -> Vec<Entry<'static>> {
     ]
 }
 
-/// Writes names as they are: the library refuses some of them.
+/// Writes the names directly into the headers, because the `tar` crate refuses some of them.
 fn archive(entries: &[Entry<'_>]) -> Vec<u8> {
     let mut builder = Builder::new(Vec::new());
     for (kind, name, text) in entries {
@@ -73,7 +73,7 @@ fn an_archive_has_all_that_its_file_names() {
     let web = &project.services[0];
     assert_eq!((&*web.spec.environment["A"], project.items.len()), ("1", 1));
     assert_eq!(web.key.to_string(), "shop/web");
-    // The folder of an archive names the project, and so does the one that people say.
+    // The project is named after the archive's top-level folder, or after the directory in the request.
     let inner: Vec<(EntryType, String, &str)> = shop()
         .into_iter()
         .map(|(kind, name, text)| {
@@ -160,7 +160,7 @@ fn faults_come_with_their_places() {
         ("compose.yaml", 3, 5)
     );
     assert_eq!(fault.excerpt.as_deref(), Some("    imag: nginx"));
-    // As the command line prints it.
+    // The message has the same format as on the command line.
     assert!(
         body.message.contains("--> compose.yaml:3:5"),
         "{}",

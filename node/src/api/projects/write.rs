@@ -1,4 +1,4 @@
-//! Writes what was decided: as one change where it is not too large for one.
+//! Writes a decided deploy, as a single change unless it is too large.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use super::handing::{Pause, remove_orphans};
 use crate::api::{Caller, Context, Failure, plan, scaling, services};
 use crate::daemon::handle::{Revisions, Unanswered};
 
-/// Services, secrets and configs in one change: few enough for it, unless they are very long.
+/// Maximum services, secrets and configs in one change. This many fit unless they are very large.
 const MAX_PART: usize = 100;
 
 pub(super) enum NotWritten {
-    /// This service has changed since it was decided; nothing has changed.
+    /// This service has changed since the deploy was decided; nothing was written.
     Outdated(ServiceKey),
     Failed(Failure),
 }
@@ -35,7 +35,7 @@ impl From<Unanswered> for NotWritten {
     }
 }
 
-/// Says what the deploy would do.
+/// Returns the deploy's plan without writing anything.
 pub(super) async fn plan(
     context: &Context,
     caller: &Caller,
@@ -62,7 +62,7 @@ pub(super) async fn plan(
     Ok(answer)
 }
 
-/// Makes the change, or none at all.
+/// Writes the deploy, or nothing if it is refused.
 pub(super) async fn write(
     context: &Context,
     caller: &Caller,
@@ -75,13 +75,13 @@ pub(super) async fn write(
         scaling::keep_apart(context, &units.concat()).await?;
     }
     if !deployment.stops.is_empty() {
-        // What would be refused must not cost a running service a stop.
+        // Validate first, so that a refused deploy does not stop a running service.
         plan::plan_of(context, caller, units.concat()).await?;
     }
     let pause = Pause::begin(context, caller, &deployment.stops).await?;
     let handed_on = pause.hand_on(&deployment.copies).await;
     let written = match handed_on {
-        // What was stopped has the same revision.
+        // Stopping a service does not change its revision, so `decided_on` still holds.
         Ok(()) => {
             propose(
                 context,
@@ -106,7 +106,7 @@ pub(super) async fn write(
     let services = services::after_deploy(context, caller.clone(), keys).await?;
     sweep(context, caller, &deployment.outdated).await;
     if let Some(files) = decided.files.clone() {
-        // The deploy is done, whatever becomes of them.
+        // The deploy has succeeded even if its files cannot be stored.
         let kept = services::propose(context, caller.clone(), vec![files], BTreeMap::new());
         if let Err(error) = kept.await {
             tracing::warn!(%error, "the files of a project are not kept");
@@ -166,7 +166,7 @@ fn units(decided: &Decided, caller: &Caller) -> Result<Vec<Vec<Command>>, Failur
     Ok(items.chain(services).collect())
 }
 
-/// Proposes all, in several changes where one would be too large.
+/// Proposes all units, split into several changes if one would be too large.
 async fn propose(
     context: &Context,
     caller: &Caller,
@@ -174,11 +174,11 @@ async fn propose(
     decided_on: Revisions,
 ) -> Result<bool, NotWritten> {
     let all = units.len();
-    // The last is the next.
+    // A stack: the last element is proposed next.
     let mut left: Vec<&[Vec<Command>]> = units.chunks(MAX_PART).rev().collect();
     let (mut changed, mut done) = (false, 0);
     while let Some(part) = left.pop() {
-        // Once something is written, the rest follows.
+        // Only the first part is conditional. Once it is written, the rest must follow.
         let basis = match done {
             0 => decided_on.clone(),
             _ => Revisions::new(),
@@ -207,7 +207,7 @@ async fn propose(
     Ok(changed)
 }
 
-/// Removes configs that nothing needs any more. A rollback may have selected one again meanwhile, which is then refused.
+/// Removes unused configs. If a rollback has started to use one again in the meantime, its removal is refused.
 async fn sweep(context: &Context, caller: &Caller, outdated: &[ItemKey]) {
     for item in outdated {
         let command = Command::RemoveItem {

@@ -1,4 +1,4 @@
-//! Real connections on loopback: who is answered what.
+//! Tests of authorization over real loopback connections.
 
 use std::collections::BTreeSet;
 
@@ -99,7 +99,7 @@ impl Authority for Cluster {
     }
 }
 
-/// A served port with the routes of the real one and answers that cost nothing.
+/// A listener with the real API's routes and stub handlers.
 struct Served {
     address: SocketAddr,
     stop: CancellationToken,
@@ -212,7 +212,7 @@ async fn a_ticket_becomes_a_role_once_it_is_proven() {
 async fn other_clusters_are_refused_on_both_sides() {
     let (ours, theirs) = (Cluster::founded_by(1), Cluster::founded_by(2));
     let served = Served::by(&theirs).await;
-    // The client's side: nothing is said to a server of another cluster.
+    // Client side: the client sends nothing to a server of another cluster.
     let refused = served
         .client(ours.person(5, "admin"))
         .nodes()
@@ -226,7 +226,7 @@ async fn other_clusters_are_refused_on_both_sides() {
         forbidden(&refused).contains(&ours.id().to_string()),
         "{refused}"
     );
-    // The server's side: a client that takes the server for one of its own.
+    // Server side: a client from another cluster that trusts this server.
     let chain = ours.issue(key(5).public(), "admin".parse().unwrap());
     let liar = Credentials::certified(key(5), theirs.root(), chain).unwrap();
     let refused = served.client(liar).nodes().await.unwrap_err();
@@ -241,7 +241,7 @@ async fn other_clusters_are_refused_on_both_sides() {
     let judged = judge(&*theirs, Some(&presented), now());
     assert!(judged.is_anonymous(), "{judged:?}");
     assert!(!judge(&*ours, Some(&presented), now()).is_anonymous());
-    // Somebody else's certificate is worth nothing with another key.
+    // A stolen certificate is useless without its key.
     let stolen = theirs.issue(key(6).public(), "admin".parse().unwrap());
     let thief = Credentials::certified(key(5), theirs.root(), stolen).unwrap();
     let error = forbidden(&served.client(thief).nodes().await.unwrap_err());
@@ -354,12 +354,12 @@ async fn junk_and_silence_do_not_keep_others_out() {
     for n in 0..MAX_PER_ADDRESS {
         let mut stream = TcpStream::connect(served.address).await.unwrap();
         if n % 2 == 0 {
-            // No TLS record starts so: it is hung up on.
+            // This is not a valid TLS record, so the server closes the connection.
             let _gone = stream.write_all(&[b'x'; 4096]).await;
         }
         held.push(stream);
     }
-    // The silent ones are given up on after the time for a handshake, and the port answers again.
+    // Silent connections are dropped after the handshake timeout, and the port accepts clients again.
     let client = served.client(cluster.person(5, "viewer"));
     let start = tokio::time::Instant::now();
     while let Err(error) = client.nodes().await {

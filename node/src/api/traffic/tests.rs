@@ -68,7 +68,7 @@ fn seen(n: u8, health: Health, open: u32) -> TargetView {
     }
 }
 
-/// A service whose replicas in these slots are in the table, with what the proxies see of them.
+/// A service with some replicas in the route table, and the proxies' view of them.
 struct TestTraffic {
     known: Known,
     table: RouteTable,
@@ -212,7 +212,7 @@ fn a_replica_that_is_not_used_says_why() {
         edit(&mut world);
         assert_eq!(world.usages(), [("1".to_owned(), expected)]);
     }
-    // One that was restarted elsewhere is another replica.
+    // A replica that was restarted elsewhere is a different replica.
     let mut world = TestTraffic::new(&[1], &[1], Vec::new());
     world.known.replicas[0].epoch = 2;
     assert_eq!(world.usages(), [("1".to_owned(), NotWanted)]);

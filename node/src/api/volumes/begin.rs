@@ -1,8 +1,8 @@
-//! Whether an empty volume may be begun, and where.
+//! Decides whether and where an empty volume may be created.
 //!
-//! A volume is never begun anew by itself where data of it may come back. A person may, knowing
-//! which node that is: when it has left or was removed, or with `force`. The empty one is of a later
-//! generation, so that it counts everywhere and for ever, whoever comes back.
+//! Dunlin never recreates a volume by itself while its data may come back. A user can, knowing which node has the data:
+//! if that node has left or was removed, or with `force`. The empty volume has a later generation, so it permanently
+//! supersedes the old data on all nodes, even if that node returns.
 
 use dunlin_api::{ErrorBody, ErrorCode, VolumeCreated, VolumeTarget};
 use dunlin_core::engine::{Engine, VolumeCopy};
@@ -15,7 +15,7 @@ use crate::api::failure::Failure;
 use crate::api::nodes;
 use crate::streams::Destination;
 
-/// What is to be done for a volume to be there.
+/// The action needed to make a volume exist.
 pub(super) enum Beginning {
     /// The volume already exists, so nothing is done.
     There(VolumeCreated),
@@ -24,12 +24,12 @@ pub(super) enum Beginning {
         to: Destination,
         /// Certificate chain that authorizes this node to request it.
         chain: Option<String>,
-        /// Names of nodes whose copy does not count from then on.
+        /// Names of the nodes that have a copy which this supersedes.
         superseded: Vec<String>,
     },
 }
 
-/// Where a volume is to be begun; an error where that could lose data unseen.
+/// Chooses the node on which to create a volume. Fails if that could silently lose data.
 pub(super) fn plan(
     engine: &Engine,
     volume: &VolumeId,
@@ -69,7 +69,7 @@ pub(super) fn plan(
     })
 }
 
-/// Data that nobody can count on any more stands in nobody's way.
+/// Allows superseding a copy only if its node has left or was removed.
 fn may_be_passed_over(engine: &Engine, copy: &VolumeCopy) -> Result<(), Failure> {
     let VolumeCopy { held, name, .. } = copy;
     let volume = &held.volume;

@@ -1,4 +1,4 @@
-//! Which copies take the place of data whose node is lost.
+//! Chooses the standby copies that replace data on a lost node.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,13 @@ pub(super) struct Promotion {
     pub(super) volumes: BTreeSet<VolumeId>,
     pub(super) to: Destination,
     pub(super) chain: Option<String>,
-    /// When the data was like the oldest of the copies; unknown of data that was there before.
+    /// The time of the oldest copy's snapshot; unknown for data that existed earlier.
     pub(super) at: Option<u64>,
-    /// The name of the node whose data does not count from then on.
+    /// The name of the lost node. Its data is superseded from now on.
     pub(super) lost: String,
 }
 
-/// Whether the node with the data is silent, and may answer again.
+/// Whether the node with the data is suspect and may still come back.
 pub(super) fn is_in_doubt(engine: &Engine, volume: &VolumeId) -> bool {
     let mut copies = engine.volumes().into_iter();
     copies.any(|c| c.held.volume == *volume && c.counts && c.health == NodeHealth::Suspect)
@@ -67,7 +67,7 @@ pub(super) fn plan(
     let lost = copies.iter().filter(|c| c.counts && c.node == home.node);
     let lost: BTreeSet<VolumeId> = lost.map(|copy| copy.held.volume.clone()).collect();
     let mut volumes = Together::find(engine.desired(), volume, &lost).volumes;
-    // The slot begins those without a name anew.
+    // The slot recreates anonymous volumes.
     volumes.retain(|volume| !volume.is_anonymous());
     let node = match &target.node {
         Some(text) => nodes::resolve(engine, text)?,
@@ -113,7 +113,7 @@ fn age(engine: &Engine, node: NodeId, volume: &VolumeId) -> Option<u64> {
     Some(copy.at)
 }
 
-/// The node with the newest copy, of those that answer.
+/// The reachable node with the newest copy.
 fn newest(engine: &Engine, volume: &VolumeId) -> Option<NodeId> {
     let me = engine.me().node;
     let answers = |node: NodeId| node == me || engine.health(node) == NodeHealth::Alive;

@@ -1,4 +1,4 @@
-//! Copies of volumes on other nodes, and how old they are.
+//! Standby copies of volumes on other nodes, and their age.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use dunlin_state::model::{ServiceKey, Slot, SlotId, VolumeId};
 
 use crate::daemon::clock::wall_millis;
 
-/// The copies that are brought up to date, the newest first.
+/// A volume's standby copies, newest first.
 pub(super) fn of(engine: &Engine, volume: &VolumeId) -> Vec<VolumeStandby> {
     let me = engine.me().node;
     let found = engine.observed().filter_map(|register| {
@@ -29,7 +29,7 @@ pub(super) fn of(engine: &Engine, volume: &VolumeId) -> Vec<VolumeStandby> {
     found
 }
 
-/// What to say of the copies that a service wants, one line a volume.
+/// Describes the standby copies that a service asks for, one line per volume.
 pub(in crate::api) fn ages(engine: &Engine, key: &ServiceKey, service: &Service) -> Vec<String> {
     let standby = &service.spec.policy.standby;
     if standby.is_empty() {

@@ -1,4 +1,4 @@
-//! Nodes that mDNS sees on the local network: strangers, and members that have got another address.
+//! Handles nodes that mDNS finds on the local network: unknown peers, and members with a new address.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use super::{Driver, DriverError, MAX_DISCOVERED};
 
-/// Where members were seen that are not there by what this node knows.
+/// Discovered addresses of members that are down or are known at a different address.
 #[derive(Debug, Default)]
 pub(super) struct Elsewhere(BTreeMap<NodeId, SocketAddr>);
 
 impl Elsewhere {
-    /// Takes note of where a node was seen. False when it is known to be there.
+    /// Records where a node was seen. Returns false if it is already known to be there.
     fn note(&mut self, node: NodeId, address: SocketAddr, members: &[Member]) -> bool {
         let Some(member) = members.iter().find(|member| member.id.node == node) else {
             return true;
@@ -28,7 +28,8 @@ impl Elsewhere {
         true
     }
 
-    /// Where to call members that are missed. What is no longer needed is forgotten.
+    /// The addresses at which to call members that are down. Drops the entries of members that have left or are
+    /// unknown.
     fn missed(&mut self, members: &[Member]) -> Vec<SocketAddr> {
         let state = |node: &NodeId| {
             let member = members.iter().find(|member| member.id.node == *node);
@@ -66,7 +67,7 @@ impl Driver {
         }
         if self.trust_manager.is_invited() {
             self.outbox.control.knock(membership);
-            // Datagrams are of no use before it was let in.
+            // Datagrams are useless before this node is admitted, so save the address for later.
             if self.discovered.len() < MAX_DISCOVERED {
                 self.discovered.insert(membership);
             }
@@ -74,8 +75,8 @@ impl Driver {
         self.input(Input::Seen(membership))
     }
 
-    /// All hosts may have got other addresses at once, so that none can send the others its own: those that
-    /// are down are called where they were seen, until they answer.
+    /// Calls members that are down at their discovered addresses until they answer. All hosts may have changed address
+    /// at once, so that none can send its new address to the others.
     pub(super) fn call_missed(&mut self) -> Result<(), DriverError> {
         if self.elsewhere.0.is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Does what the engine asks for.
+//! Performs the engine's effects.
 
 use std::collections::VecDeque;
 
@@ -10,8 +10,8 @@ use super::{Driver, DriverError, record_event};
 use crate::daemon::measuring;
 
 impl Driver {
-    /// Performs effects. A write that is refused at once comes back as an input, whose effects
-    /// join the queue: bounded, because the engine gives up a refused change instead of repeating.
+    /// Performs effects. A write that fails at once becomes an input, and the resulting effects join the queue. This
+    /// terminates because the engine abandons a failed change instead of retrying it.
     pub(super) fn perform(&mut self, effects: Vec<Effect>) -> Result<(), DriverError> {
         let mut queue = VecDeque::from(effects);
         while let Some(effect) = queue.pop_front() {
@@ -64,12 +64,12 @@ impl Driver {
             Effect::Persist { .. } | Effect::Secret(_) => {}
             Effect::Proposed { id, result } => {
                 if let Some(reply) = self.waiting.remove(&id) {
-                    // The asker may have gone; the change stands.
+                    // The caller may have gone; the change stands.
                     let _gone = reply.send(result);
                 }
             }
             Effect::Runtime(command) => {
-                // What a start or a refresh is about to read.
+                // Update the vault first: a start or a refresh is about to read it.
                 out.vault.set_items(&self.engine.desired().items);
                 let stuck = out.runtime.max_capacity();
                 out.runtime
@@ -78,7 +78,7 @@ impl Driver {
             }
             Effect::Handover(task) => {
                 if out.handovers.try_send(task).is_err() {
-                    // It is given up in time, or ordered again.
+                    // The engine either times the move out or orders it again.
                     tracing::warn!("too many moves of volumes are under way");
                 }
             }
@@ -99,7 +99,7 @@ impl Driver {
             Effect::Notify(message) => {
                 let sent = self.alerts.as_ref().map(|alerts| alerts.try_send(*message));
                 if let Some(Err(error)) = sent {
-                    // The engine takes it for failed after a while, and another node has its turn.
+                    // The engine times the message out, and another node takes over.
                     tracing::warn!(%error, "too many alerts are waiting to be sent");
                 }
             }

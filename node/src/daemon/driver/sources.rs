@@ -1,5 +1,5 @@
-//! Where each member's datagrams come from. When that changes, as when a router gives it another address,
-//! connections with it may be dead, and neither side would notice for seconds.
+//! Tracks the source address of each member's datagrams. When it changes, as when a router assigns a new address,
+//! connections to that member may be dead, and neither side would notice for seconds.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ impl KnownSources {
         known.get(&node).copied()
     }
 
-    /// Whether the member's datagrams came from elsewhere before.
+    /// Records the source address, and returns whether it differs from the previous one.
     fn has_changed(&self, sender: NodeId, from: SocketAddr) -> bool {
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -49,8 +49,8 @@ impl Sources {
         }
     }
 
-    /// Takes note of a datagram, and tries the connection with its sender if it comes from elsewhere than the
-    /// one before. One that does not answer is closed: the next packet on it notifies the other side.
+    /// Records a datagram's source. If the source has changed, probes the connection to the sender and closes it if the
+    /// probe fails. The peer learns of that with its next packet on the connection.
     pub(super) fn note(&mut self, sender: NodeId, from: SocketAddr, control: &Control) {
         while let Some(done) = self.checks.try_join_next() {
             self.checked

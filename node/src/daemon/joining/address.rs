@@ -1,4 +1,4 @@
-//! Follows this host's address: it may come after the daemon has started, and change while it runs.
+//! Tracks this host's address, which may appear after the daemon has started and change while it runs.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -11,11 +11,10 @@ use tokio_util::sync::CancellationToken;
 use crate::daemon::handle::EngineHandle;
 use crate::host::addresses::{Changes, find};
 
-/// How often to look without a change of the network.
+/// Check interval when the network reports no change.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// Reports to the engine each address that others reach this node at, and once more when a link is
-/// back.
+/// Reports this node's address to the engine whenever it changes, and again when a link comes back up.
 pub(super) async fn follow(engine: &EngineHandle, control: &Control, stop: CancellationToken) {
     let mut changes = Changes::watch();
     let mut was_linked = true;
@@ -33,13 +32,13 @@ pub(super) async fn follow(engine: &EngineHandle, control: &Control, stop: Cance
         tokio::select! {
             () = stop.cancelled() => return,
             () = changes.next() => {}
-            // Members may have come or gone, and with them the best way to them.
+            // Membership may have changed, and with it the best source address.
             () = tokio::time::sleep(LOOK) => {}
         }
     }
 }
 
-/// This node's address and those of others: of members that are there, else where there were some.
+/// This node's address, and those of the live members. If none is alive, returns all known member addresses instead.
 fn places(engine: &Engine) -> (SocketAddr, Vec<IpAddr>) {
     let own = engine.me().address;
     let members = engine.members();

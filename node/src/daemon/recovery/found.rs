@@ -1,4 +1,4 @@
-//! The volumes whose data is on this disk, when the list of them was lost.
+//! Rediscovers the volumes on this disk after their list was lost.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,8 +10,8 @@ use dunlin_state::model::{HeldVolume, MAX_VOLUMES, VolumeId};
 
 use crate::daemon::clock::wall_millis;
 
-/// Adds to a new list what the directories below `volumes/` hold. `returns` says whether other nodes may
-/// remember more of it, and have to be asked.
+/// Adds the directories below `volumes/` to a new volume list. `returns` says whether other nodes may know more about
+/// these volumes and must be asked.
 pub(super) fn complete(recovered: &mut Recovered, data_dir: &Path, returns: bool) {
     if !recovered.forgot {
         return;
@@ -33,7 +33,7 @@ pub(super) fn complete(recovered: &mut Recovered, data_dir: &Path, returns: bool
     }));
 }
 
-/// An empty directory is no data, and what has no name of a volume was never one.
+/// Lists the volume directories. Skips empty ones, and those without a valid volume name.
 fn volumes(root: &Path) -> impl Iterator<Item = VolumeId> + use<> {
     let namespaces = directories(root);
     let all = namespaces.flat_map(|(namespace, path)| {

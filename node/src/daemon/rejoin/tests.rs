@@ -45,7 +45,7 @@ fn ticket() -> Ticket {
     }
 }
 
-/// A data directory with files of a cluster and of the node, and with a plan to leave the first.
+/// A data directory with cluster files, node files and a planned switch to another cluster.
 fn planned() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for name in ["cluster", "state.redb", "node.key", "boot"] {

@@ -1,4 +1,4 @@
-//! What other nodes ask of this one, and what it asks of them.
+//! Sets up the servers and clients for requests between nodes.
 
 use std::path::Path;
 use std::sync::Arc;

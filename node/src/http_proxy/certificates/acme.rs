@@ -21,29 +21,29 @@ use super::alpn;
 use super::bundle::Bundle;
 use crate::http_proxy::AcmeConfig;
 
-/// Under which name the account at an authority is kept, followed by the authority's directory.
+/// Prefix of the name under which an ACME account is stored. The authority's directory URL follows.
 pub(super) const ACCOUNT: &str = "(account) ";
 
 pub(super) const BY: &str = "acme";
 
-/// How long an order may take in all. Authorities answer within seconds, and may be slow under load.
+/// Overall timeout of an order. Authorities answer within seconds but may be slow under load.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The same where a name is checked in DNS: new records take their time to be seen.
+/// Timeout of an order with DNS validation. New records take time to propagate.
 const DNS_PATIENCE: Duration = Duration::from_secs(900);
 
-/// Pause until the authority is first asked how it gets on. It doubles.
+/// Initial delay between polls of an order's status. It doubles with each poll.
 const FIRST_LOOK: Duration = Duration::from_millis(150);
 
-/// What an order makes known before it is done.
+/// Intermediate results that an order reports.
 pub(super) enum Progress<'a> {
-    /// What the authority will want to read at a token, or that it will not any more.
+    /// Publishes the response for a challenge token, or withdraws it (`None`).
     Proof(&'a str, Option<String>),
-    /// A new account, which further orders use whatever becomes of this one.
+    /// A new account. Later orders use it even if this order fails.
     Account(String),
 }
 
-/// Orders a certificate for a name. The account that is known may have a key that a removed node has too.
+/// Orders a certificate for a name. `known` is the existing account, and whether a removed node has its key.
 pub(super) async fn order(
     config: &AcmeConfig,
     known: Option<(String, bool)>,
@@ -98,7 +98,7 @@ async fn ordered(
     }
 }
 
-/// Has the authority take another key for the account, and no longer the one from before.
+/// Rotates the account's key, so that the authority no longer accepts the old one.
 async fn change_key(
     account: &mut Account,
     config: &AcmeConfig,
@@ -106,7 +106,7 @@ async fn change_key(
 ) -> Result<(), instant_acme::Error> {
     match again!(account.update_key()) {
         Ok(credentials) => report(Progress::Account(serde_json::to_string(&credentials)?)),
-        // The order finds out that the account is gone, and opens another one.
+        // The order will find that the account is gone and create a new one.
         Err(error) if is_unknown_account(&error) => {}
         Err(error) => {
             let directory = &config.directory;
@@ -119,7 +119,8 @@ async fn change_key(
     Ok(())
 }
 
-/// When the authority wants a certificate renewed, in seconds since 1970, and after how many seconds to ask again.
+/// The authority's renewal window for a certificate, in seconds since 1970, and the seconds until it should be queried
+/// again.
 pub(super) async fn window(
     config: &AcmeConfig,
     account: String,
@@ -144,14 +145,14 @@ pub(super) async fn window(
     Ok((window, again.as_secs()))
 }
 
-/// How an authority calls a certificate.
+/// The identifier by which the authority knows a certificate.
 fn identifier(bundle: &Bundle) -> Option<CertificateIdentifier<'static>> {
     let certificate = CertificateDer::from_pem_slice(bundle.chain.as_bytes()).ok()?;
     let identifier = CertificateIdentifier::try_from(&certificate).ok()?;
     Some(identifier.into_owned())
 }
 
-/// Begins an order. An authority that knows which certificate it replaces counts it to none of its limits.
+/// Starts an order. An order that names the certificate that it replaces is exempt from the authority's rate limits.
 async fn begin(
     account: &Account,
     name: &str,
@@ -159,7 +160,7 @@ async fn begin(
 ) -> Result<Order, instant_acme::Error> {
     let names = [Identifier::Dns(name.to_owned())];
     if let Some(old) = old.and_then(identifier) {
-        // Not every authority knows that, and one may have been replaced already.
+        // Not every authority supports `replaces`, and the old certificate may already have been replaced.
         let replacing = NewOrder::new(&names).replaces(old);
         if let Ok(order) = again!(account.new_order(&replacing)) {
             return Ok(order);
@@ -169,7 +170,7 @@ async fn begin(
     again!(account.new_order(&new))
 }
 
-/// The account that is known, or a new one.
+/// Loads the known account, or creates a new one.
 async fn account(
     config: &AcmeConfig,
     known: Option<String>,
@@ -187,7 +188,7 @@ async fn account(
     let contact: Vec<&str> = contact.iter().map(String::as_str).collect();
     let new = NewAccount {
         contact: &contact,
-        // People agree by naming the authority: nothing is ordered otherwise.
+        // The user agrees by configuring the authority; nothing is ordered otherwise.
         terms_of_service_agreed: true,
         only_return_existing: false,
     };
@@ -217,7 +218,7 @@ async fn certificate(
     finish(order, ready?).await
 }
 
-/// Shows what proves that the name is ours, and has the authority look.
+/// Publishes the challenge responses and asks the authority to validate them.
 async fn prove(
     order: &mut Order,
     (name, only_tls): (&str, bool),
@@ -248,7 +249,7 @@ async fn prove(
     Ok(())
 }
 
-/// Waits until the authority has looked.
+/// Waits until the authority has validated the challenges.
 async fn checked(order: &mut Order) -> Result<OrderStatus, instant_acme::Error> {
     let policy = policy();
     again!(order.poll_ready(&policy))
@@ -260,7 +261,7 @@ fn policy() -> RetryPolicy {
         .timeout(PATIENCE)
 }
 
-/// The certificate of an order whose names have been checked.
+/// Finalizes a validated order and returns its certificate chain and key.
 async fn finish(
     mut order: Order,
     status: OrderStatus,
@@ -274,7 +275,7 @@ async fn finish(
     Ok((chain, key))
 }
 
-/// Has the name checked by records in DNS (`dns-01`), which also vouch for all names below one.
+/// Validates the name with DNS records (`dns-01`), which also works for wildcards.
 async fn by_dns(
     account: &Account,
     (name, old): (&str, Option<&Bundle>),
@@ -317,7 +318,7 @@ async fn record_proof(
     Ok(())
 }
 
-/// Why the authority did not believe that the name is ours.
+/// Why the authority's validation failed.
 async fn refusal(order: &mut Order) -> instant_acme::Error {
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {

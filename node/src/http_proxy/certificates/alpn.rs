@@ -1,4 +1,4 @@
-//! The check of a name by TLS (RFC 8737, `tls-alpn-01`): for hosts that only port 443 leads to.
+//! Validation of a name over TLS (RFC 8737, `tls-alpn-01`), for hosts that are reachable only on port 443.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(super) fn asked(hello: &ClientHello<'_>) -> Option<String> {
     Some(name.to_ascii_lowercase())
 }
 
-/// The certificate that an authority wants to see: it holds the proof, and serves for nothing else.
+/// A TLS configuration with the challenge certificate, which holds the proof and has no other use.
 pub(super) fn config(host: &str, proof: &str) -> Option<Arc<ServerConfig>> {
     let digest = BASE64URL_NOPAD.decode(proof.as_bytes()).ok();
     let digest = digest.filter(|digest| digest.len() == 32)?;
@@ -37,7 +37,7 @@ pub(super) fn config(host: &str, proof: &str) -> Option<Arc<ServerConfig>> {
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
     let provider = provider();
     let key = provider.key_provider.load_private_key(key).ok()?;
-    // Not by `with_single_cert`, which reads the certificate and knows nothing of the proof in it.
+    // Avoid `with_single_cert`: it parses the certificate and does not know the extension with the proof.
     let shown = CertifiedKey::new(vec![certificate.der().clone()], key);
     let config = ServerConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().ok()?;

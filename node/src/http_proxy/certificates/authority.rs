@@ -11,24 +11,24 @@ use rcgen::{
 
 use super::bundle::Bundle;
 
-/// Under which name the authority itself is kept. No host has such a name.
+/// The name under which the authority is stored. No host can have this name.
 pub(super) const AUTHORITY: &str = "(authority)";
 
-/// The same for the one that vouches for names of the internet, where the other is for local ones.
+/// The name of the authority for public names, used if the first authority is limited to local names.
 pub(super) const WIDE_AUTHORITY: &str = "(authority for all names)";
 
-/// Before the host, for a certificate by an authority of the cluster.
+/// Prefix of the name under which a host's certificate from a cluster authority is stored.
 pub(super) const SIGNED: &str = "(internal) ";
 
 pub(super) const BY: &str = "internal";
 
-/// Seconds for which a certificate of the authority is valid: browsers take at most 398 days of it.
+/// Lifetime of an issued certificate, in seconds. Browsers accept at most 398 days.
 const LIFETIME: u64 = 90 * 86_400;
 
 /// Tolerated clock lag of clients, in seconds.
 const SLOW: u64 = 86_400;
 
-/// Names that only a local network knows (RFC 2606, 6762, 8375 and common use): no public authority signs them.
+/// Top-level domains of local networks (RFC 2606, 6762, 8375 and common use). No public authority signs them.
 const LOCAL: [&str; 12] = [
     "arpa",
     "corp",
@@ -44,7 +44,7 @@ const LOCAL: [&str; 12] = [
     "test",
 ];
 
-/// Addresses that only a local network knows (RFC 1918, 3927, 4193, 4291, 6598).
+/// Address ranges of local networks (RFC 1918, 3927, 4193, 4291, 6598).
 const LOCAL_V4: [([u8; 4], u8); 6] = [
     ([10, 0, 0, 0], 8),
     ([100, 64, 0, 0], 10),
@@ -55,7 +55,7 @@ const LOCAL_V4: [([u8; 4], u8); 6] = [
 ];
 const LOCAL_V6: [(u128, u8); 3] = [(1, 128), (0xfc00 << 112, 7), (0xfe80 << 112, 10)];
 
-/// Whether a name belongs to a local network, so that the authority for those can vouch for it.
+/// Whether a name belongs to a local network, so that the local authority can sign it.
 pub(super) fn is_local(host: &str) -> bool {
     let last = host.rsplit('.').next().unwrap_or_default();
     match host.parse() {
@@ -71,8 +71,8 @@ pub(super) fn is_local(host: &str) -> bool {
     }
 }
 
-/// Creates a certificate authority for the cluster, which follows as many others. One that is local can vouch for
-/// nothing on the internet, whoever gets its key.
+/// Creates a certificate authority for the cluster; `generation` is the number of its predecessors. A local authority
+/// cannot certify public names, even if its key is stolen.
 pub(super) fn found(
     cluster: &str,
     (generation, is_local): (u32, bool),
@@ -91,7 +91,8 @@ pub(super) fn found(
     Ok(authority)
 }
 
-/// What its certificate says, the same each time: so its own certificate need not be read to sign others.
+/// The parameters of the authority's certificate. They are deterministic, so signing does not need to parse that
+/// certificate.
 fn of_authority(cluster: &str, authority: &Bundle) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(&match (authority.generation, authority.is_local) {
@@ -118,7 +119,7 @@ fn of_authority(cluster: &str, authority: &Bundle) -> CertificateParams {
             excluded_subtrees: Vec::new(),
         });
     }
-    // People install it by hand: it must outlive their hosts.
+    // Users install it by hand, so it must outlive their hosts.
     params.not_before = date_time_ymd(2020, 1, 1);
     params.not_after = date_time_ymd(2060, 1, 1);
     params
@@ -142,12 +143,12 @@ pub(super) fn sign(
     })
 }
 
-/// Whether it is this authority that has signed a certificate.
+/// Whether this authority signed the certificate.
 pub(super) fn has_signed(authority: &Bundle, certificate: &Bundle) -> bool {
     certificate.chain.ends_with(&authority.chain)
 }
 
-/// A certificate for clients that ask for a name which nobody has: it names nobody.
+/// A certificate without any host name, for clients that request an unknown host.
 pub(super) fn fallback(now: u64) -> Result<Bundle, rcgen::Error> {
     let key = KeyPair::generate()?;
     let certificate = params(Vec::new(), "no such host", now)?.self_signed(&key)?;
@@ -166,7 +167,7 @@ fn params(names: Vec<String>, common: &str, now: u64) -> Result<CertificateParam
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let at = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
-    // Strict programs, such as Python's from 3.13 on, refuse a certificate without (RFC 5280, 4.2.1.1).
+    // Strict clients, such as Python 3.13 and later, reject a certificate without this extension (RFC 5280, 4.2.1.1).
     params.use_authority_key_identifier_extension = true;
     params.not_before = at(now.saturating_sub(SLOW));
     params.not_after = at(now + LIFETIME);
@@ -175,7 +176,7 @@ fn params(names: Vec<String>, common: &str, now: u64) -> Result<CertificateParam
 
 fn name(common: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
-    // A common name has at most 64 characters (RFC 5280); hosts are named by another field.
+    // A common name has at most 64 characters (RFC 5280). Host names go in the subject alternative name.
     name.push(
         DnType::CommonName,
         common.chars().take(64).collect::<String>(),
@@ -195,7 +196,7 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000;
 
-    /// Whether a client that trusts an authority takes a certificate for a host.
+    /// Whether a client that trusts `authority` accepts a certificate for `host`.
     fn is_taken(authority: &Bundle, bundle: &Bundle, host: &str) -> bool {
         let provider = std::sync::Arc::new(aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
@@ -227,7 +228,7 @@ mod tests {
             assert!(is_taken(&authority, &address, "192.168.7.1"));
             assert!(has_signed(&authority, &wild));
             assert!(!has_signed(&found("nest", kind, NOW).unwrap(), &wild));
-            // The extension that names the authority's key, as DER writes it.
+            // Look for the DER encoding of the authority key identifier extension.
             let names_key = |bundle: &Bundle| {
                 let leaf = CertificateDer::from_pem_slice(bundle.chain.as_bytes()).unwrap();
                 leaf.windows(5)

@@ -1,4 +1,4 @@
-//! A certificate chain with its key: as nodes give it to each other, and as TLS needs it.
+//! A certificate chain with its key, in the form that nodes exchange and in the form that TLS needs.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,27 +16,27 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 /// Maximum bytes of a certificate chain with its key.
 pub(super) const MAX_PEM: usize = 64 * 1024;
 
-/// A chain and its key as text. It shows its key to nobody.
+/// A chain and its key as text. It never prints its key.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Bundle {
-    /// PEM: the certificate first, then those that lead to the authority.
+    /// PEM: the certificate first, then the chain up to the authority.
     pub(super) chain: String,
-    /// PEM. Nodes that are no admins' have that of an authority only from an earlier release.
+    /// PEM. A non-admin node has an authority's key only if it got it under an older release.
     pub(super) key: String,
-    /// When it was made, in seconds since 1970 by the clock of its maker.
+    /// Creation time, in seconds since 1970 by the clock of the node that created it.
     pub(super) made: u64,
     /// The issuer, such as `acme` or `internal`.
     pub(super) by: String,
-    /// How many removals of nodes its maker knew of; not said by earlier releases.
+    /// The number of node removals that its creator knew of. Older releases do not set this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) removals: Option<u32>,
-    /// Of an authority: the nodes that have had its key. Without them, every member may have had it.
+    /// For an authority: the nodes that have had its key. `None` means that any member may have had it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) holders: Option<BTreeSet<NodeId>>,
-    /// Of an authority: how many there have been before it.
+    /// For an authority: the number of its predecessors.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) generation: u32,
-    /// Of an authority: whether it can vouch for names of local networks only.
+    /// For an authority: whether it is limited to names of local networks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_local: bool,
 }
@@ -75,7 +75,7 @@ pub(crate) struct Ready {
 }
 
 impl Bundle {
-    /// Of a text that has both, in any order: what people put into one secret.
+    /// Wraps a text that has both the chain and the key, in any order, as users put them into one secret.
     pub(super) fn of_text(text: &str, by: &str) -> Self {
         Self {
             chain: text.to_owned(),
@@ -107,7 +107,7 @@ impl Bundle {
         let key = provider.key_provider.load_private_key(key);
         let key = CertifiedKey::new(chain, key.map_err(|_unusable| BadBundle::NoKey)?);
         match key.keys_match() {
-            // Some kinds of keys do not show their public half.
+            // Some key types do not expose their public key, so they cannot be checked.
             Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {
                 Ok(Ready {
                     key: Arc::new(key),
@@ -121,13 +121,13 @@ impl Bundle {
 }
 
 impl Ready {
-    /// From when on a node that cannot sign asks for another one: two thirds before its end, since nodes that can may be
-    /// away for weeks.
+    /// When a node that cannot sign starts to ask for a renewal: after a third of the lifetime, because the signing
+    /// nodes may be down for weeks.
     pub(super) fn ask_again(&self) -> u64 {
         self.from + self.until.saturating_sub(self.from) / 3
     }
 
-    /// From when on there should be another one: a third of its life before its end.
+    /// When the certificate is due for renewal: with a third of its lifetime left.
     pub(super) fn renew(&self) -> u64 {
         self.until - self.until.saturating_sub(self.from) / 3
     }

@@ -1,7 +1,7 @@
-//! The cluster's own authority. Only the nodes of admins keep its key, and sign for the others.
+//! The cluster's own certificate authority. Only admin nodes have its key, and they sign for the others.
 //!
-//! A node asks for the certificates of its hosts long before they end, so that it can do without the admins' nodes for
-//! weeks. One that lacks a certificate then gets it from any member that has it.
+//! A node renews its hosts' certificates long before they expire, so that it can do without the admin nodes for weeks.
+//! During that time, a node that lacks a certificate gets it from any member that has it.
 
 use dunlin_state::model::NodeId;
 use rustls::pki_types::CertificateDer;
@@ -16,14 +16,14 @@ use super::plan::{self, Next, OrderState};
 use super::wanted::is_authority;
 use super::{Certificates, LASTS, now};
 
-/// Seconds until admins' nodes are asked again that did not answer, or do not have it yet.
+/// Seconds until the next attempt if the admin nodes did not answer or do not have the certificate yet.
 const AGAIN: u64 = 5;
 
-/// The same while the certificate from before is good for long.
+/// The retry interval while the current certificate is far from expiry.
 const RELAXED: u64 = 300;
 
 impl Certificates {
-    /// What this node knows of an authority: its key is for admins' nodes.
+    /// Answers a request for an authority. Only admin nodes get its key.
     pub(super) fn authority_for(&self, name: &str, asker: Option<NodeId>) -> Reply {
         self.with_state(|state| {
             let is_admin = |node: NodeId| state.membership.admins.contains(&node);
@@ -36,7 +36,8 @@ impl Certificates {
             }
             Reply {
                 bundle,
-                // A node of an earlier release that is told so waits for this one, which gives it nothing.
+                // Report `able` only to admins. A node of an older release would otherwise wait for a key that it never
+                // gets.
                 order: OrderState {
                     able: may_have_key && is_admin(self.me()),
                     ..trouble.order
@@ -47,7 +48,7 @@ impl Certificates {
         })
     }
 
-    /// A certificate for a host that a service names, and for no other.
+    /// Returns a certificate for a host, but only if a service names that host.
     pub(super) fn signed_for(&self, host: &str) -> Reply {
         let (signer, known, removals) = self.with_state(|state| {
             let signer = state.signer(host).cloned();
@@ -77,7 +78,7 @@ impl Certificates {
         let mut order = plan::order(name, membership.admins.iter().copied(), 0);
         let has_key = known.as_ref().is_some_and(|known| !known.key.is_empty());
         if is_admin && !has_key {
-            // Members of an earlier release have it too.
+            // Members that run an older release have the authority too.
             let others = self.members();
             let others = others.filter(|node| !membership.admins.contains(node));
             order.extend(plan::order(name, others, 0));
@@ -98,7 +99,7 @@ impl Certificates {
         let answered = |node: &NodeId| answers.iter().any(|(other, _)| other == node);
         let others = membership.admins.iter().copied();
         let silent: Vec<_> = others.filter(|n| *n != me && !answered(n)).collect();
-        // Devices trust the one that there is, as long as nobody else has its key.
+        // Devices trust the existing authority, so do not replace it unless a removed node has its key.
         if best.is_some_and(|best| !membership.has_lost(&best)) && !silent.is_empty() {
             let names = self.names(&silent);
             let reason = format!(
@@ -110,7 +111,7 @@ impl Certificates {
         self.found_in_turn(name, &order, &orders)
     }
 
-    /// Makes an authority if no other admin's node should.
+    /// Creates an authority, unless it is another admin node's turn.
     fn found_in_turn(
         &self,
         name: &str,
@@ -130,7 +131,7 @@ impl Certificates {
         }
     }
 
-    /// Makes an authority in place of the one from before, if there was one.
+    /// Creates an authority, which replaces the previous one if there was one.
     fn found(&self, name: &str) -> Outcome {
         let (generation, membership) = self.with_state(|state| {
             let before = state.bundles.get(name);
@@ -151,7 +152,7 @@ impl Certificates {
         }
     }
 
-    /// Gets a certificate from an admin's node, or the one that another member has.
+    /// Gets a certificate from an admin node, or an existing one from another member.
     pub(super) async fn obtain_signed(&self, name: &str, host: &str) -> Outcome {
         let me = self.me();
         let (known, authority, membership) = self.with_state(|state| {
@@ -186,7 +187,7 @@ impl Certificates {
         if ready.is_some_and(|ready| ready.until > now() + LASTS) {
             return Outcome::wait(name, RELAXED, None);
         }
-        // This node is about to make the authority.
+        // This node is about to create the authority.
         if admins == [me] {
             return Outcome::wait(name, 1, None);
         }
@@ -203,7 +204,7 @@ impl Certificates {
         }
     }
 
-    /// Nodes as people call them.
+    /// The display names of up to three nodes.
     fn names(&self, nodes: &[NodeId]) -> String {
         let table = self.setup.routes.borrow().clone();
         let name = |node: &NodeId| match table.nodes.get(node) {
@@ -224,7 +225,7 @@ impl Certificates {
     }
 }
 
-/// The authority that a node has after it has asked others.
+/// Chooses the authority to keep, from this node's own and those in the replies.
 fn settled(
     (known, is_admin): (Option<Bundle>, bool),
     answers: &[(NodeId, Reply)],
@@ -237,7 +238,7 @@ fn settled(
         }
     }
     let mut best = best?;
-    // An earlier release gave the key to every member. It goes once another node signs for this one.
+    // An older release gave the key to every member. Drop it once another node signs for this one.
     let signs = |reply: &Reply| {
         let theirs = reply.bundle.as_ref();
         reply.signs && theirs.is_some_and(|b| b.key.is_empty() && b.chain == best.chain)
@@ -248,7 +249,7 @@ fn settled(
     Some(best)
 }
 
-/// Whether a text from another node is an authority, with its key or without.
+/// Whether a bundle from another node is a well-formed authority, with or without its key.
 fn is_sound(authority: &Bundle) -> bool {
     if authority.chain.len().max(authority.key.len()) > MAX_PEM {
         return false;
@@ -289,7 +290,7 @@ mod tests {
             settled.is_some_and(|authority| !authority.key.is_empty())
         };
         let new = answer(&authority, false, true);
-        // It hands out its key, and signs for nobody.
+        // A node of an older release hands out its key and does not sign for others.
         let old = answer(&authority, true, false);
         let promoted = answer(&authority, false, false);
         assert!(has_key(false, &[]) && has_key(false, &[promoted]));

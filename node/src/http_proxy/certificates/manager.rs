@@ -1,5 +1,5 @@
-//! Sees to it that every host has a certificate: finds out what is lacking, asks other nodes for it, and makes
-//! what this node should make.
+//! Ensures that every host has a certificate: finds the missing ones, asks other nodes for them, and creates those that
+//! are this node's job.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,15 +27,15 @@ const CALM: Duration = Duration::from_secs(5);
 /// Maximum certificates requested or created at the same time.
 const AT_ONCE: usize = 8;
 
-/// Seconds until other nodes are looked at for newer ones after there are other members. It doubles up to
-/// [`REFRESH`]: two nodes that did not know each other have made one each.
+/// Seconds after a membership change until other nodes are asked for newer certificates, because two nodes that did not
+/// know each other may each have created one. The interval doubles up to [`REFRESH`].
 const FIRST_REFRESH: u64 = 4;
 const REFRESH: u64 = 600;
 
-/// Seconds after which certificates are put together again although nothing is known to have changed.
+/// Seconds after which the certificates are selected again even without a known change.
 const LOOK: u64 = 10;
 
-/// What people have to do after a removal.
+/// The message that tells users what to do after a removal has replaced the authority.
 const REPLACED: &str = "the cluster has a new certificate authority, since a removed node had the key of the old one: \
     have browsers and devices trust the new one (`dunlin routes --authority`), and no longer the old one";
 
@@ -72,7 +72,7 @@ impl CertificateManager {
             if refresh {
                 (pause, refreshed) = ((pause * 2).min(REFRESH), now());
             }
-            // Certificates age, and secrets change, without a word.
+            // Certificates age and secrets change without any notification.
             let look = (now() / LOOK, certificates.edition());
             if seen.as_ref() != Some(&(look, Arc::clone(&hosts))) {
                 certificates.show(&hosts);
@@ -85,7 +85,7 @@ impl CertificateManager {
                 }
             }
             self.write_changes(&mut written).await;
-            // Where no service names a host, this costs nothing.
+            // This costs nothing if no service names a host.
             let tick = if due.waits { TICK } else { CALM };
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -121,7 +121,7 @@ impl CertificateManager {
             Some((bundle, _)) => {
                 state.troubles.remove(&name);
                 if is_authority(&name) && !bundle.key.is_empty() {
-                    // What another one has signed is worth nothing to who trusts this one.
+                    // Certificates from the previous authority are useless to clients that trust the new one.
                     state.shown.retain(|_, shown| shown.by != authority::BY);
                 }
                 state.put(name.clone(), bundle);
@@ -129,7 +129,8 @@ impl CertificateManager {
             }
             None => {
                 let trouble = state.troubles.entry(name.clone()).or_default();
-                // Other nodes are asked every few seconds, but authorities seldom.
+                // Peers are retried every few seconds, so report only a new reason. Public authorities are tried
+                // rarely, so report every failure.
                 let is_new = !name.starts_with('(') || failure != trouble.reason;
                 trouble.again = now() + wait;
                 if failure.is_some() {

@@ -1,8 +1,8 @@
-//! Whose keys are whose, and what a removal makes of them. Pure.
+//! Tracks which nodes have had which keys, and what a node removal means for them. Pure.
 //!
-//! Every member has the keys of the hosts' certificates, and the nodes of admins have that of the cluster's authority.
-//! A removed node keeps what it had, so all of that is made anew: each certificate says how many removals its maker
-//! knew of, and the authority which nodes have had its key. No clocks have to agree.
+//! Every member has the keys of the hosts' certificates, and admin nodes have the key of the cluster's authority. A
+//! removed node keeps its keys, so all of them are replaced. Each certificate records how many removals its creator
+//! knew of, and the authority records which nodes have had its key. This does not depend on synchronised clocks.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,29 +11,30 @@ use dunlin_state::model::NodeId;
 
 use super::bundle::Bundle;
 
-/// Let's Encrypt signs the same name five times a week, and once more every 34 hours.
+/// Let's Encrypt issues five certificates a week for the same name, and allows one more every 34 hours.
 const SAME_NAME: u64 = 34 * 3_600;
 
-/// It takes 300 orders of an account at once, and one more every 36 seconds. Half of them are left to new names.
+/// Let's Encrypt allows a burst of 300 orders per account, and one more every 36 seconds. Half of the burst is reserved
+/// for new names.
 const AT_ONCE: u64 = 150;
 const NEXT_ONE: u64 = 40;
 
-/// What desired state says of the nodes of the cluster.
+/// The cluster's admins and removed nodes, according to the desired state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Membership {
     /// Nodes with the role `admin`.
     pub(crate) admins: BTreeSet<NodeId>,
-    /// Nodes that were removed for good.
+    /// Nodes that were permanently removed.
     pub(crate) removed: BTreeSet<NodeId>,
 }
 
-/// Where the [`Membership`] comes from.
+/// The source of the [`Membership`].
 pub(crate) trait Members: Send + Sync {
     fn membership(&self) -> Membership;
 }
 
 impl Membership {
-    /// Whether this node has heard of the cluster: somebody has founded it.
+    /// Whether this node has received the cluster's state yet. Every founded cluster has an admin.
     pub(super) fn is_known(&self) -> bool {
         !self.admins.is_empty()
     }
@@ -50,8 +51,8 @@ impl Membership {
         }
     }
 
-    /// Notes what earlier releases did not, and which nodes get the key of an authority from now on. Returns whether
-    /// that is news.
+    /// Fills in the removal count that older releases did not record, and adds the current admins to an authority's key
+    /// holders. Returns whether the bundle changed.
     pub(super) fn note(&self, bundle: &mut Bundle) -> bool {
         let is_new = bundle.removals.is_none();
         bundle.removals.get_or_insert(self.removals());
@@ -64,9 +65,9 @@ impl Membership {
         is_new || more
     }
 
-    /// Of two certificates for one name the one that fewer removed nodes can have, then the newer.
+    /// Picks one of two certificates for a name: the one that fewer removed nodes can have, then the newer.
     pub(super) fn better(&self, known: Option<Bundle>, mut other: Bundle) -> Bundle {
-        // Who claims to know of removals that are to come would have its certificate for ever.
+        // Cap the count. Otherwise a node could claim future removals and keep its certificate in use forever.
         other.removals = other.removals.map(|count| count.min(self.removals()));
         let Some(mut known) = known else {
             return other;
@@ -82,14 +83,14 @@ impl Membership {
         }
     }
 
-    /// Of two authorities the one that no removed node has, then the one that followed the other, then the older: more
-    /// devices trust it.
+    /// Picks one of two authorities: the one that no removed node has, then the later generation, then the older one,
+    /// which more devices trust.
     pub(super) fn better_authority(&self, known: Option<Bundle>, other: Bundle) -> Bundle {
         let Some(mut known) = known else {
             return other;
         };
         if known.chain == other.chain {
-            // Earlier releases give the key to all members, and do not say so.
+            // Older releases give the key to all members without recording it.
             known.holders = known.holders.zip(other.holders).map(|(mut all, more)| {
                 all.extend(more);
                 all
@@ -110,8 +111,8 @@ impl Membership {
     }
 }
 
-/// From when on a public certificate is ordered anew because a removed node has its key: soon after this node has heard
-/// of the removal, but within the limits of Let's Encrypt. `place` is the name's among all of them.
+/// When to reorder a public certificate because a removed node has its key: soon after this node learns of the removal,
+/// but within the rate limits of Let's Encrypt. `place` is the name's index among all names.
 pub(super) fn replaced_from(made: u64, heard: u64, place: usize) -> u64 {
     let place = u64::try_from(place).unwrap_or(u64::MAX);
     let turn = place.saturating_sub(AT_ONCE).saturating_mul(NEXT_ONE);
@@ -170,7 +171,7 @@ mod tests {
         let mut old = bundle("old", 7);
         assert!(before.note(&mut old) && !before.note(&mut old));
         assert!(!before.has_lost(&old) && after.has_lost(&old));
-        // A removed member can write any date and any number.
+        // A removed member can forge any date and any removal count.
         let forged = Bundle {
             removals: Some(u32::MAX),
             ..bundle("forged", u64::MAX)
@@ -183,7 +184,7 @@ mod tests {
         };
         assert_eq!(after.better(Some(forged), new).chain, "new");
 
-        // Of the authority only admins' nodes have the key.
+        // Only admin nodes have the authority's key.
         let mut kept = authority("a", 1, &[1]);
         let others = cluster(&[1], &[3, 4]);
         assert!(!others.note(&mut kept) && !others.has_lost(&kept));
@@ -193,11 +194,11 @@ mod tests {
     #[test]
     fn an_authority_that_every_member_had_is_replaced_with_any_of_them() {
         let mut old = bundle("old", 1);
-        // Those removed before this release are no reason to have all devices trust another one.
+        // Removals from before this release do not justify making all devices trust a new authority.
         let now = cluster(&[1], &[8, 9]);
         now.note(&mut old);
         assert!(!now.has_lost(&old) && cluster(&[1], &[7, 8, 9]).has_lost(&old));
-        // An admin's node of an earlier release has it, and gives it to everybody.
+        // An admin node of an older release has the key and gives it to all members.
         let known = authority("old", 1, &[1]);
         assert_eq!(now.better_authority(Some(known), old).holders, None);
     }
@@ -213,7 +214,7 @@ mod tests {
                 assert_eq!(best.chain, "new", "also where the removal isn't known yet");
             }
         }
-        // A thief of the old one cannot claim to be further.
+        // A thief of the old authority cannot win by claiming a later generation.
         let stolen = Bundle {
             generation: u32::MAX,
             ..old

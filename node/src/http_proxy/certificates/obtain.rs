@@ -1,4 +1,4 @@
-//! Gets a public certificate: from another node, or from an authority if that is this node's turn.
+//! Gets a public certificate from another node, or from an authority if it is this node's turn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,11 @@ use super::plan::{self, Next, OrderState};
 use super::wanted::is_authority;
 use super::{AcmeConfig, Certificates, now};
 
-/// How often a node that does not answer is asked before another one does its work.
+/// Attempts to reach an unresponsive node before another node takes over its work.
 const CHANCES: u32 = 3;
 
-/// How long a daemon orders nothing after its start: until it has heard of other nodes, which may have done so.
+/// After startup the daemon orders nothing for this long, so that it first learns of other nodes that may already have
+/// ordered.
 const ACQUAINTANCE: Duration = Duration::from_secs(3);
 
 pub(super) struct Outcome {
@@ -69,10 +70,10 @@ impl Certificates {
         }
     }
 
-    /// Whether this node could make a certificate for a name.
+    /// Whether this node can order a certificate for a name.
     pub(super) fn is_able(&self, name: &str) -> bool {
         let authority = self.setup.acme.as_ref();
-        // Names below one are checked in DNS alone.
+        // Wildcards can only be validated through DNS.
         authority.is_some_and(|a| a.dns.is_some() || !name.starts_with("*."))
     }
 
@@ -85,7 +86,7 @@ impl Certificates {
         let asked = Asked::Certificate(name.to_owned());
         let (known, membership) =
             self.with_state(|state| (state.bundles.get(name).cloned(), state.membership.clone()));
-        // Any is better than none.
+        // If this node has no certificate, the first usable one will do.
         let found = |reply: &Reply| known.is_none() && reply.bundle.as_ref().is_some_and(is_usable);
         let asking = self.asking(&plan::asked(&order, self.me()), &asked);
         let replies = replies(asking, found).await;
@@ -113,13 +114,13 @@ impl Certificates {
         }
     }
 
-    /// How the order for a name stands, by what this node and others know.
+    /// The state of a name's order, merged from this node and others.
     fn order_state(&self, name: &str, others: &[(NodeId, OrderState)]) -> OrderState {
         let failures = others.iter().map(|(_, order)| order.failures).max();
         let reason = others.iter().find_map(|(_, order)| order.reason.clone());
         self.with_state(|state| {
             let trouble = state.troubles.entry(name.to_owned()).or_default();
-            // People may ask any node.
+            // Keep the reason, because users may ask any node for it.
             trouble.reason = reason.or(trouble.reason.take());
             trouble.order.failures = trouble.order.failures.max(failures.unwrap_or_default());
             trouble.order.able = self.is_able(name);
@@ -127,8 +128,8 @@ impl Certificates {
         })
     }
 
-    /// Whether a node that should make it has not answered, and gets another chance: it may be busy, or about
-    /// to be known as gone. One that is known as gone gets none.
+    /// Whether to wait for a node that should order the certificate but has not answered. It may be busy, or about to
+    /// be marked down. There is no wait for a node that is already marked down.
     pub(super) fn waits_for_silent(
         &self,
         name: &str,
@@ -166,7 +167,7 @@ impl Certificates {
         }
     }
 
-    /// Orders one by ACME.
+    /// Orders a certificate through ACME.
     async fn order(&self, name: &str) -> Result<Bundle, String> {
         let Some(config) = &self.setup.acme else {
             return Err("nobody to order it from".to_owned());
@@ -192,7 +193,7 @@ impl Certificates {
                 }
             });
         };
-        // Who has the key of the account can order certificates for our hosts for weeks.
+        // With the account's key, a removed node could order certificates for our hosts for weeks.
         let is_lost = known
             .as_ref()
             .is_some_and(|known| self.with_state(|state| state.membership.has_lost(known)));
@@ -208,7 +209,7 @@ impl Certificates {
         })
     }
 
-    /// The account at an authority that this node or another one has opened.
+    /// The ACME account that this node or another one has created.
     async fn known_account(&self, account: &str) -> Option<Bundle> {
         let (known, membership) = self.with_state(|state| {
             (
@@ -233,12 +234,12 @@ impl Certificates {
             is_good,
         );
         let bundles = replies.await.into_iter().filter_map(|(_, r)| r.bundle);
-        // Accounts have no chain by which to tell them apart.
+        // Accounts have no chain by which to compare them.
         let rank = |bundle: &Bundle| (!membership.has_lost(bundle), bundle.made);
         bundles.chain(known).max_by_key(rank)
     }
 
-    /// The authority that this node orders from, and the account there, if it has one.
+    /// The configured ACME authority and this node's account there, if it has one.
     pub(super) fn account(&self) -> Option<(&AcmeConfig, String)> {
         let config = self.setup.acme.as_ref()?;
         let name = format!("{ACCOUNT}{}", config.directory);

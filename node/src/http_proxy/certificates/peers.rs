@@ -1,4 +1,4 @@
-//! What nodes ask each other about certificates.
+//! Requests between nodes about certificates.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::streams::{Destination, Opening, Stream, StreamRequest};
 
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The same for a node that may have died.
+/// The shorter timeout for a node that may be down.
 const UNSURE: Duration = Duration::from_millis(500);
 
-/// Bytes of an answer: a chain and its key, and a little more.
+/// Maximum reply size: a chain, its key and some overhead.
 const MAX_REPLY: u64 = 3 * MAX_PEM as u64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,11 +39,11 @@ pub(super) struct Reply {
     #[serde(rename = "standing")]
     pub(super) order: OrderState,
     pub(super) proof: Option<String>,
-    /// Of an authority: whether this node signs for others.
+    /// For an authority: whether this node signs for others.
     pub(super) signs: bool,
 }
 
-/// Answers another node. Whoever is a member may have every certificate: each of them serves every host.
+/// Answers another node. Every member may have every host certificate, because each serves every host.
 pub(crate) async fn serve(
     certificates: &Certificates,
     (mut stream, from): (Stream, Option<NodeId>),
@@ -63,7 +63,7 @@ pub(crate) async fn serve(
     let Ok(text) = serde_json::to_vec(&reply) else {
         return;
     };
-    // The asker may have gone.
+    // The peer may have gone.
     let _gone = timeout(PATIENCE, async {
         stream.write_all(&text).await?;
         stream.shutdown().await
@@ -88,7 +88,7 @@ impl Certificates {
         })
     }
 
-    /// Asks nodes at the same time.
+    /// Queries the nodes concurrently.
     pub(super) fn asking(
         &self,
         nodes: &[NodeId],
@@ -129,9 +129,10 @@ impl Certificates {
         asking
     }
 
-    /// The authority may ask any node; the one that has ordered knows the answer.
+    /// Gets a challenge response from other nodes. The authority may contact any node, but only the node that ordered
+    /// knows the response.
     pub(super) async fn challenge_elsewhere(&self, host: &str, token: &str) -> Option<String> {
-        // Else anybody could make this node ask others about anything.
+        // Validate first, or any client could make this node query its peers with arbitrary input.
         let fits = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
         let is_token = (16..=128).contains(&token.len()) && token.bytes().all(fits);
         let is_token = is_token || (token == alpn::key(host) && self.shown(host).is_some());
@@ -144,8 +145,8 @@ impl Certificates {
     }
 }
 
-/// What nodes reply, until one has what is looked for: others may have died, and take their time. Those that do not
-/// answer are left out.
+/// Collects replies until one satisfies `is_found`, because the remaining nodes may be down and slow to time out. Nodes
+/// that do not answer are left out.
 pub(super) async fn replies(
     mut asking: JoinSet<Option<(NodeId, Reply)>>,
     is_found: impl Fn(&Reply) -> bool,

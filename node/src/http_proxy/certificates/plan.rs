@@ -1,9 +1,9 @@
-//! Who makes a certificate. Pure: time and answers are arguments.
+//! Decides which node obtains a certificate. Pure: time and replies are arguments.
 //!
-//! Nobody is elected. All nodes put each other in the same order for each name, by a hash of both. A node that
-//! lacks a certificate asks those before it, and makes it only if none of them has it, makes it now, or could.
-//! After a failure the order turns by one, and all wait for as long: so another node tries, and an authority
-//! with a rate limit is asked no more often than by one.
+//! There is no election. For each name, all nodes compute the same node order from a hash of name and node. A node that
+//! lacks a certificate asks the nodes before it, and obtains it only if none of them has it, is obtaining it, or could.
+//! After a failure the order rotates by one and all nodes back off for the same time. So another node tries next, and a
+//! rate-limited authority gets no more requests than from a single node.
 
 use dunlin_state::model::NodeId;
 use serde::{Deserialize, Serialize};
@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 pub(super) const TURNS: usize = 3;
 const ASKED: usize = 12;
 
-/// Seconds until others are asked again that could make it, and that could not.
+/// Seconds until the other nodes are asked again: if one of them can obtain the certificate, and if none can.
 const SOON: u64 = 1;
 const LATE: u64 = 60;
 
-/// Seconds after failures in a row, the last one from then on. Let's Encrypt allows five failed checks of a name
-/// in an hour.
+/// Backoff in seconds after consecutive failures; the last value repeats. Let's Encrypt allows five failed validations
+/// per name and hour.
 const PAUSES: [u64; 6] = [30, 120, 900, 3_600, 10_800, 21_600];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,11 +25,11 @@ const PAUSES: [u64; 6] = [30, 120, 900, 3_600, 10_800, 21_600];
 pub(super) struct OrderState {
     pub(super) making: bool,
     pub(super) able: bool,
-    /// How often it is known to have failed in a row, on any node.
+    /// Known consecutive failures, on any node.
     pub(super) failures: u32,
-    /// Seconds until it may be tried again.
+    /// Seconds until the next attempt is allowed.
     pub(super) pause: u64,
-    /// Why it has failed.
+    /// Why the last attempt failed.
     pub(super) reason: Option<String>,
 }
 
@@ -40,7 +40,7 @@ pub(super) enum Next {
     Wait(u64),
 }
 
-/// The nodes in the order in which they make a certificate for a name, after so many failures.
+/// The order in which nodes try to obtain a name's certificate, after `failures` failures.
 pub(super) fn order(name: &str, nodes: impl Iterator<Item = NodeId>, failures: u32) -> Vec<NodeId> {
     let hash = |node: &NodeId| {
         let mut hasher = blake3::Hasher::new_derive_key("dunlin 2026 who makes a certificate");
@@ -58,13 +58,14 @@ pub(super) fn order(name: &str, nodes: impl Iterator<Item = NodeId>, failures: u
     nodes
 }
 
-/// The nodes that `me` asks: those before it, and some behind it that may have one from before.
+/// The nodes that `me` asks: those before it, and some after it that may have an earlier certificate.
 pub(super) fn asked(order: &[NodeId], me: NodeId) -> Vec<NodeId> {
     let others = order.iter().copied().filter(|node| *node != me);
     others.take(ASKED).collect()
 }
 
-/// What to do when nobody who was asked has one. `answers` are by node; those that did not answer are absent.
+/// Decides the next step when none of the asked nodes has the certificate. `answers` has no entry for a node that did
+/// not answer.
 pub(super) fn next(
     order: &[NodeId],
     me: (NodeId, &OrderState),
@@ -118,7 +119,7 @@ mod tests {
     fn exactly_one_of_those_that_can_makes_it() {
         let nodes: Vec<NodeId> = (1..=5).map(node).collect();
         let order = order("a.org", nodes.iter().copied(), 0);
-        // The first cannot: it has no way to the authority.
+        // The first node cannot reach the authority.
         let order_state = |node: NodeId| match node == order[0] {
             true => OrderState::default(),
             false => able(),

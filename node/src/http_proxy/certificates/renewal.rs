@@ -1,7 +1,7 @@
-//! When an authority wants its certificates renewed (ARI, RFC 9773): mostly when the time comes anyway, but at once if
-//! it has to revoke them.
+//! ACME Renewal Information (ARI, RFC 9773): the authority says when to renew a certificate. That is usually the normal
+//! renewal time, but immediately if the authority has to revoke it.
 //!
-//! Only nodes ask that would order the new certificate, and all of them choose the same moment.
+//! Only the nodes that would order the new certificate ask, and they all choose the same moment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,16 +13,17 @@ use tokio_util::sync::CancellationToken;
 use super::bundle::Bundle;
 use super::{Certificates, acme, now, plan};
 
-/// Pause between two looks at what should be asked.
+/// Interval between checks for due queries.
 const LOOK: Duration = Duration::from_secs(600);
 
-/// Seconds until an authority is asked about a certificate again, whatever it says; and after a failure.
+/// Bounds on the seconds until a certificate's window is queried again, whatever the authority suggests, and the delay
+/// after a failure.
 const SOONEST: u64 = 3_600;
 const LATEST: u64 = 86_400;
 const AFTER_FAILURE: u64 = 21_600;
 
 pub(super) async fn run(certificates: Arc<Certificates>, stop: CancellationToken) {
-    // By name and by when the certificate was made.
+    // Keyed by name and the certificate's creation time.
     let mut next: BTreeMap<(String, u64), u64> = BTreeMap::new();
     while certificates.setup.acme.is_some() {
         let ordered = certificates.ordered();
@@ -43,7 +44,7 @@ pub(super) async fn run(certificates: Arc<Certificates>, stop: CancellationToken
 }
 
 impl Certificates {
-    /// The certificates of an authority that this node would renew.
+    /// The ACME certificates that this node would renew.
     fn ordered(&self) -> BTreeMap<String, Bundle> {
         let all = self.with_state(|state| state.bundles.clone());
         let mine = |name: &str| {
@@ -59,7 +60,7 @@ impl Certificates {
             .collect()
     }
 
-    /// Notes when a certificate is to be renewed. Returns after how many seconds to ask again.
+    /// Queries and records a certificate's renewal time. Returns the seconds until the next query.
     async fn ask_for_renewal(&self, name: &str, bundle: &Bundle) -> u64 {
         let Some((config, account)) = self.account() else {
             return AFTER_FAILURE;
@@ -68,7 +69,7 @@ impl Certificates {
             Ok((window, again)) => {
                 let at = moment(name, window);
                 self.with_state(|state| {
-                    // A newer one may have come meanwhile.
+                    // A newer certificate may have arrived in the meantime.
                     if state.bundles.get(name) == Some(bundle) {
                         state.renewals.insert(name.to_owned(), at);
                     }
@@ -83,7 +84,7 @@ impl Certificates {
     }
 }
 
-/// A moment of the window, the same on all nodes and another one for each name.
+/// Picks a moment in the window. It is the same on all nodes and differs between names.
 fn moment(name: &str, (from, until): (u64, u64)) -> u64 {
     let hash = blake3::hash(name.as_bytes());
     let [a, b, c, d, ..] = *hash.as_bytes();

@@ -1,4 +1,4 @@
-//! Selects the certificate that clients are shown for each host.
+//! Selects the certificate to present for each host.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl Certificates {
         self.with_state(|state| state.shown = shown);
     }
 
-    /// One that all clients trust.
+    /// A valid certificate from a public authority or a secret, which all clients trust.
     fn better(&self, host: &str, source: &Source) -> Option<(Ready, String)> {
         let bundle = match source {
             Source::Public => self.with_state(|state| state.bundles.get(host).cloned()),
@@ -47,7 +47,8 @@ impl Certificates {
         (ready.until > now()).then_some((ready, bundle.by))
     }
 
-    /// One by the cluster's own authority: signed here, got from an admin's node, or the one that was shown before.
+    /// A certificate from the cluster's own authority: signed here, received from an admin node, or the one presented
+    /// so far.
     fn internal(&self, host: &str, before: Option<&Shown>) -> Option<Ready> {
         let old = before.filter(|old| old.by == authority::BY && now() < old.until());
         let (signer, got) = self.with_state(|state| {

@@ -1,4 +1,4 @@
-//! The certificates of this node on disk, sealed with a key that is made of its own.
+//! Stores this node's certificates on disk, sealed with a key derived from the node's key.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use crate::identity::{IdentityError, io_error, write_durably};
 
 const NAME: &str = "certificates";
 
-/// Bytes of the file: 4,000 certificates of 4 kB.
+/// Maximum file size: 4,000 certificates of 4 kB.
 const MAX_FILE: u64 = 16 * 1024 * 1024;
 
-/// Context string for the file's encryption: with other words, those of earlier releases cannot be read.
+/// Context string for the file's encryption. Changing it would make the files of earlier releases unreadable.
 const ABOUT: &str = "certificates of the front door";
 
 /// Certificates, by the name that they are for.
@@ -29,12 +29,12 @@ impl Store {
         let context = "dunlin 2026 certificates on disk";
         Self {
             path: dir.join(NAME),
-            // One key for all editions of the file: their nonces are random and long.
+            // All versions of the file can share one key, because the nonces are random and long.
             key: ContentKey::new(blake3::derive_key(context, &own.seed())),
         }
     }
 
-    /// What is there. A file that cannot be read costs no more than asking other nodes.
+    /// Reads the stored certificates. An unreadable file is not fatal, because other nodes have them too.
     pub(super) fn read(&self) -> Bundles {
         let fits = std::fs::metadata(&self.path).is_ok_and(|m| m.len() <= MAX_FILE);
         let Some(sealed) = fits.then(|| std::fs::read(&self.path).ok()).flatten() else {

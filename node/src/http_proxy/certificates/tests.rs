@@ -1,4 +1,4 @@
-//! A node alone: what its clients are shown.
+//! Tests of the certificates that a single node presents.
 
 use dunlin_state::model::{HttpRoute, NodeId};
 use dunlin_state::route::ServiceRoute;
@@ -59,7 +59,7 @@ fn open_with(dir: &std::path::Path, table: RouteTable, others: &[NodeId]) -> Arc
     certificates
 }
 
-/// Whether a browser that trusts the cluster's authority takes this node for a host.
+/// Whether a browser that trusts the cluster's authority accepts this node's certificate for a host.
 async fn is_trusted(certificates: &Arc<Certificates>, host: &str) -> bool {
     let authority = certificates.authority().unwrap();
     let mut roots = RootCertStore::empty();
@@ -132,7 +132,7 @@ async fn only_admins_nodes_get_the_key_of_the_authority() {
         assert_eq!(!bundle.key.is_empty(), has_key, "{asker:?}");
         assert_eq!(Some(bundle.chain), certificates.authority());
     }
-    // The others get finished certificates, for hosts of the cluster alone.
+    // Other nodes get signed certificates, and only for the cluster's hosts.
     let signed = certificates.signed_for("shop.lan").bundle.unwrap();
     assert!(authority::has_signed(&given(None).bundle.unwrap(), &signed));
     assert_eq!(certificates.signed_for("bank.example.org").bundle, None);
@@ -161,7 +161,7 @@ async fn clients_stay_with_http_where_most_would_be_warned_of_the_certificate() 
     running.await.unwrap();
 }
 
-/// An authority looks for the proof in a certificate, by a protocol of its own.
+/// The authority uses a special ALPN protocol and expects the proof in a certificate.
 #[tokio::test]
 async fn a_name_is_proven_by_tls() {
     let dir = tempfile::tempdir().unwrap();
@@ -192,7 +192,7 @@ async fn a_name_is_proven_by_tls() {
     }
 }
 
-/// Takes any certificate, and keeps it.
+/// A verifier that accepts any certificate and records it.
 #[derive(Debug, Default)]
 struct Seen(std::sync::Mutex<Option<Vec<u8>>>);
 

@@ -1,4 +1,4 @@
-//! Which certificates this node should have, and which of those it has are good.
+//! Determines which certificates this node needs, and which of its current ones are still good.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::{Certificates, State, now};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
     Secret(ItemKey),
-    /// By ACME; this node may be able to order or not.
+    /// From ACME, whether or not this node can order it itself.
     Public,
     /// From the cluster's authority, as configured.
     Internal,
@@ -36,7 +36,7 @@ pub(super) fn needs(table: &RouteTable) -> Needs {
         let source = source(&entry.service, &entry.route)?;
         (!host.is_empty()).then_some((host, source))
     });
-    // Of several routes for a host, the first one decides.
+    // If a host has several routes, the first one decides.
     let mut all = BTreeMap::new();
     for (host, source) in needs {
         all.entry(host).or_insert(source);
@@ -71,14 +71,14 @@ pub(super) fn is_authority(name: &str) -> bool {
 }
 
 pub(super) struct Due {
-    /// Each with its place among all names.
+    /// Each name with its index among all names.
     pub(super) names: Vec<(String, usize)>,
     /// Whether other names are due later.
     pub(super) waits: bool,
 }
 
 impl Certificates {
-    /// Takes over which hosts there are, and who belongs to the cluster now.
+    /// Updates the set of hosts and the cluster's membership.
     pub(super) fn follow(&self, hosts: &Arc<Needs>) {
         let records = self.records.get();
         let membership = records.map_or_else(Membership::default, |all| all.membership());
@@ -92,7 +92,7 @@ impl Certificates {
 impl State {
     pub(super) fn put(&mut self, name: String, bundle: Bundle) {
         match bundle.ready(&provider()) {
-            // Devices trust it until it is replaced, and most nodes lack its key.
+            // An authority is never renewed: devices trust it until it is replaced, and most nodes lack its key.
             _ if is_authority(&name) => drop(self.renewals.insert(name.clone(), u64::MAX)),
             Ok(ready) if name.starts_with(SIGNED) => {
                 self.renewals.insert(name.clone(), ready.ask_again());
@@ -104,7 +104,7 @@ impl State {
         self.edition += 1;
     }
 
-    /// Notes who is a member, and what follows for the keys that this node has.
+    /// Updates the membership, and the removal records of this node's keys.
     pub(super) fn follow(&mut self, membership: Membership) {
         if !membership.is_known() {
             return;
@@ -120,7 +120,7 @@ impl State {
         self.edition += u64::from(changed);
     }
 
-    /// Under which name the authority is kept that vouches for a host.
+    /// The name of the authority that signs for a host.
     pub(super) fn authority_of(&self, host: &str) -> &'static str {
         let first = self.bundles.get(AUTHORITY);
         let is_covered = first.is_none_or(|first| !first.is_local) || authority::is_local(host);
@@ -131,13 +131,13 @@ impl State {
         }
     }
 
-    /// The authority that vouches for a host, if this node has its key.
+    /// The authority that signs for a host, if this node has its key.
     pub(super) fn signer(&self, host: &str) -> Option<&Bundle> {
         let authority = self.bundles.get(self.authority_of(host));
         authority.filter(|authority| !authority.key.is_empty())
     }
 
-    /// Whether a host has nothing but what the cluster's own authority can give.
+    /// Whether a host depends on the cluster's own authority for its certificate.
     fn is_internal(&self, host: &str, source: &Source) -> bool {
         match source {
             Source::Internal | Source::Fallback => true,
@@ -148,11 +148,11 @@ impl State {
         }
     }
 
-    /// The names of certificates that this node gets from others, or makes.
+    /// The names of the certificates that this node must fetch or create.
     fn wanted(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for (host, source) in &*self.needs {
-            // Every host has one of these at least.
+            // Every host can at least get a certificate from this authority.
             names.insert(AUTHORITY.to_owned());
             if *source == Source::Public {
                 names.insert(host.clone());
@@ -167,7 +167,7 @@ impl State {
         names
     }
 
-    /// Whether there is no need to look for another certificate. `place` is that of the name among all of them.
+    /// Whether a certificate needs no replacement. `place` is the name's index among all names.
     pub(super) fn is_fresh(&self, name: &str, place: usize, me: NodeId) -> bool {
         let Some(bundle) = self.bundles.get(name) else {
             return false;
@@ -189,7 +189,7 @@ impl State {
     pub(super) fn due(&mut self, refresh: bool, me: NodeId) -> Due {
         let (names, now) = (self.wanted(), now());
         self.troubles.retain(|name, _| names.contains(name));
-        // A host may come back while its certificate is good.
+        // Keep unused certificates until their renewal time, because the host may come back.
         let renewals = &self.renewals;
         self.bundles.retain(|name, _| {
             let is_kept = names.contains(name) || is_authority(name) || name.starts_with(ACCOUNT);

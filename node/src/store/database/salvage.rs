@@ -1,4 +1,4 @@
-//! What is whole in a damaged file: each value has a checksum of its own.
+//! Salvages the intact values of a damaged file. Each value has its own checksum.
 
 use bytes::Bytes;
 use dunlin_core::io::Write;
@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use super::{CLAIMS, Database, FORGOT, HOLDERS, PARTS, PEERS, VALUES, VOLUMES};
 
 impl Database {
-    /// What this node alone knows, as far as it can be read. Desired state comes from other members.
+    /// Reads as much as possible of the state that only this node has. The desired state comes from other members.
     pub(in crate::store) fn salvage(&self) -> Vec<Write> {
         let mut whole = Vec::new();
         whole.extend(self.whole::<Vec<Claim>>(CLAIMS).map(Write::Claims));

@@ -1,4 +1,4 @@
-//! Puts a restored file or folder into its place in a volume.
+//! Moves a restored file or folder into place in a volume.
 
 use std::ffi::OsStr;
 use std::io;
@@ -14,8 +14,8 @@ const FOLDER: OFlags = OFlags::RDONLY
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
 
-/// Exchanges what is at a path of a volume for what was restored from there, and deletes the old. No link on the way
-/// is followed: replicas may have made it.
+/// Swaps the content at a path of a volume with the restored content, and deletes the old. Symlinks in the path are not
+/// followed, because replicas may have created them.
 pub(super) fn put(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
     let mut names = path.components().filter_map(|part| match part {
         Component::Normal(name) => Some(name),
@@ -23,7 +23,7 @@ pub(super) fn put(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
     });
     let name = names.next_back().ok_or(io::ErrorKind::InvalidInput)?;
     let folder = folder(volume, names)?;
-    // A file lies in the new folder, under its name.
+    // A restored file is inside the new folder, under its own name.
     let file = new.join(name);
     let is_file = std::fs::symlink_metadata(&file).is_ok_and(|found| !found.is_dir())
         && std::fs::read_dir(new)?.count() == 1;
@@ -39,7 +39,7 @@ pub(super) fn put(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
     }
 }
 
-/// Opens a folder of a volume, and makes what is missing of it.
+/// Opens a folder in a volume, and creates the missing components.
 fn folder<'a>(volume: &Path, names: impl Iterator<Item = &'a OsStr>) -> io::Result<OwnedFd> {
     let mut folder = openat(CWD, volume, FOLDER, Mode::empty())?;
     for name in names {

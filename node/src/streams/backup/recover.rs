@@ -1,4 +1,4 @@
-//! A new cluster takes up where a lost one has ended: secrets, configs, the data of volumes, then the services.
+//! Recovers a lost cluster into a new one: secrets, configs, volume data, then the services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ use crate::backups::state::{deploy, items, propose};
 use crate::streams::frames;
 use crate::streams::volume::{failed, unanswered};
 
-/// Takes over the newest state of a target, with the newest backup of each of its volumes. What the cluster has
-/// already stays as it is.
+/// Imports a target's newest state and the newest backup of each of its volumes. Anything that already exists in the
+/// cluster is left unchanged.
 pub(super) async fn recover(
     server: &StreamServer,
     target: &str,
@@ -38,7 +38,7 @@ pub(super) async fn recover(
             continue;
         }
         let text = format!("restoring volume {volume}");
-        // The other side may have gone; what it has asked for goes on.
+        // The recovery continues even if the client has gone.
         let _gone = frames::note(to, text).await;
         let order = Restore {
             volume: volume.clone(),

@@ -1,4 +1,4 @@
-//! Makes the backups that are due: one after the other, and again later what has failed.
+//! Runs the due backups one after the other, and retries failed ones later.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use super::{record, save, state};
 use crate::backups::name_of;
 use crate::daemon::clock::wall_millis;
 
-/// How often is looked whether the time for a backup has come.
+/// Interval between checks for due backups.
 const LOOK: Duration = Duration::from_secs(20);
-/// Pause after a backup has failed. It doubles each time.
+/// Initial backoff after a failed backup. It doubles with each failure.
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1_800);
 
-/// What has failed, and when it is tried again.
+/// Volumes with a failed backup, with the time of the next attempt and the current backoff.
 type Failed = BTreeMap<VolumeId, (Instant, Duration)>;
 
 /// Runs until `stop` is cancelled.
@@ -83,7 +83,7 @@ async fn make(server: &StreamServer, due: &DueBackup) -> bool {
     true
 }
 
-/// Forgets old backups. What fails is done with the next one.
+/// Prunes old backups. After a failure, the next backup prunes them.
 async fn tidy(server: &StreamServer, volume: &VolumeId, target: &str, keep: &KeepBackups) {
     let keep = dunlin_backup::Keep {
         last: keep.last,

@@ -1,7 +1,7 @@
-//! Desired state beside the backups of volumes, so that a new cluster can take up where a lost one has ended.
+//! Backs up the desired state next to the volumes, so that a new cluster can recover a lost one.
 //!
-//! Every node that can open all secrets looks after it: when desired state has changed, and no repository has that
-//! state yet, it saves it. The state is named by its hash, so that several nodes save it once.
+//! Every node that can decrypt all secrets takes part: when the desired state has changed and a repository does not
+//! have it yet, the node saves it. The state is identified by its hash, so several nodes save it only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,13 +19,13 @@ use crate::backups::state::{fill, gather};
 /// The name of desired state in repositories. No volume can have it.
 pub(super) const NAME: &str = "/.dunlin/state";
 
-/// How often is looked whether desired state has changed.
+/// Interval between checks for a changed desired state.
 const LOOK: Duration = Duration::from_secs(60);
-/// Time that nodes give those before them to save it.
+/// Time that a node gives each node before it to save the state.
 const TURN: Duration = Duration::from_secs(20);
-/// Nodes that wait for each other; further ones save it together with the last of them.
+/// Maximum nodes that take turns. Further nodes share the last turn.
 const TURNS: usize = 10;
-/// States that are kept: the newest, and one a day for a month.
+/// Retention: the newest states, and one per day for a month.
 const KEEP: Keep = Keep {
     last: Some(5),
     daily: Some(30),
@@ -35,7 +35,7 @@ const KEEP: Keep = Keep {
     yearly: None,
 };
 
-/// Desired state, and how many living nodes come before this one.
+/// The desired state, and the number of live nodes that come before this one.
 fn look(engine: &Engine) -> (SavedState, usize) {
     let me = engine.me().node;
     let before = engine
@@ -77,7 +77,7 @@ pub(super) async fn follow(server: &StreamServer) {
         for target in todo {
             let done = save(server, &target, &text, &digest).await;
             let is_saved = done.is_ok();
-            // Each minute it is tried again, and reported once.
+            // A failure is retried every minute but reported only once.
             if !is_saved && reported.insert((target.clone(), digest.clone())) {
                 record(
                     server,

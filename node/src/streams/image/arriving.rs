@@ -1,8 +1,8 @@
-//! The archive of an image on its way from another node.
+//! Receives an image archive from another node.
 //!
-//! The engine here takes it piece by piece, and its API cannot go on with one that was cut. So if the connection breaks,
-//! the other node sends the rest over another one, and the engine does not notice. Should the rest be that of another
-//! archive, the engine refuses it: what arrives is checked as a whole.
+//! The local container engine reads the archive as a stream and cannot resume a truncated one. So if the connection
+//! breaks, the other node sends the rest over a new connection, and the engine does not notice. If the rest belongs to
+//! a different archive, the engine rejects it, because it verifies the archive as a whole.
 
 use std::future::Future;
 use std::io;
@@ -16,18 +16,18 @@ use tokio::time::timeout;
 
 use super::super::frames::Frames;
 
-/// Breaks of one archive.
+/// Maximum connection breaks per archive.
 const MAX_BREAKS: u32 = 100;
 
 struct Arriving<R, A> {
     frames: Frames<R>,
-    /// Opens the archive again after so many bytes, if that is possible.
+    /// Reopens the archive at a byte offset, if possible.
     again: A,
     bytes: u64,
     breaks: u32,
 }
 
-/// The pieces of an archive. It is whole only if its end was announced.
+/// The chunks of an archive. The archive is complete only if the sender signals its end.
 pub(super) fn archive<R, A, F>(frames: Frames<R>, again: A) -> BoxStream<'static, io::Result<Bytes>>
 where
     R: AsyncRead + Send + Unpin + 'static,
@@ -49,7 +49,7 @@ where
     A: FnMut(u64) -> F,
     F: Future<Output = Option<Frames<R>>>,
 {
-    /// The next piece, and what to read on from.
+    /// The next chunk, and the state from which to continue.
     async fn next(mut self) -> Option<(io::Result<Bytes>, Option<Self>)> {
         loop {
             let why = match timeout(SILENCE, self.frames.next()).await {
@@ -59,7 +59,7 @@ where
                 }
                 Ok(Ok(Some(ExecFrame::Ping))) => continue,
                 Ok(Ok(Some(ExecFrame::Exit(_)))) => return None,
-                // A daemon that stops may be back at once.
+                // `Unavailable` is retried, because a stopping daemon may be back at once.
                 Ok(Ok(Some(ExecFrame::Failed(body)))) if body.code != ErrorCode::Unavailable => {
                     return Some((Err(io::Error::other(body.message)), None));
                 }

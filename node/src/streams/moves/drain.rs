@@ -1,5 +1,4 @@
-//! A node gives its data away, with what uses it, when it is drained, when it is stopped for a while, and to even out
-//! nodes.
+//! Moves a node's volumes and their replicas away when the node is drained or paused, or for rebalancing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,17 +13,17 @@ use super::plan::{here, plan};
 use super::session::next_id;
 use crate::streams::server::StreamServer;
 
-/// How often is looked whether this node is to be empty.
+/// Interval between checks whether this node is being drained.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Time until data is tried again that could not be moved.
+/// Delay before retrying a volume that could not be moved.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// What was begun, and when.
+/// The time at which each volume's move was started.
 #[derive(Debug, Default)]
 pub(super) struct Drain(BTreeMap<VolumeId, Instant>);
 
 impl Drain {
-    /// Begins the next move if this node is to be empty, one after the other.
+    /// Starts the next move if this node is being drained. Moves run one at a time.
     pub(super) async fn go_on(&mut self, server: &StreamServer) {
         self.0.retain(|_, begun| begun.elapsed() < AGAIN);
         let tried: BTreeSet<VolumeId> = self.0.keys().cloned().collect();
@@ -50,7 +49,7 @@ fn begin(server: &StreamServer, plan: Together, to: NodeId) {
     }
 }
 
-/// Moves a replica with its data, to even out nodes.
+/// Moves a replica with its data, for rebalancing.
 pub(super) async fn even_out(server: &StreamServer, slot: SlotId, to: NodeId) {
     let planned = server.engine.ask(move |engine| {
         let service = engine.desired().services.get(&slot.service)?;
@@ -66,12 +65,12 @@ pub(super) async fn even_out(server: &StreamServer, slot: SlotId, to: NodeId) {
     }
 }
 
-/// What runs here with data, and the best node that takes it.
+/// The next volumes in use on this node, and the best node to take them.
 fn next(engine: &Engine, tried: &BTreeSet<VolumeId>) -> Option<(Together, NodeId)> {
     let me = engine.me().node;
     let intent = engine.desired().nodes.get(&me)?;
     let pauses = engine.is_pausing();
-    // What comes back after its maintenance is not worth a move.
+    // A node that returns after its maintenance window is not worth a move.
     let is_leaving =
         intent.availability == Availability::Drained && (pauses || intent.maintenance.is_none());
     if !is_leaving || engine.moves_data() {
@@ -87,13 +86,13 @@ fn next(engine: &Engine, tried: &BTreeSet<VolumeId>) -> Option<(Together, NodeId
         let mut others = nodes.map(|node| node.node).filter(|node| *node != me);
         others.find_map(|node| {
             let plan = plan(engine, volume, node).ok()?;
-            // A host that is shut down has no time for more than what a standby copy lacks.
+            // A host that is shutting down only has time to update an existing standby copy.
             (!pauses || has_copies(engine, node, &plan.volumes)).then_some((plan, node))
         })
     })
 }
 
-/// Whether a node has whole copies of these volumes of this one.
+/// Whether a node has consistent standby copies of these local volumes.
 fn has_copies(engine: &Engine, node: NodeId, volumes: &BTreeSet<VolumeId>) -> bool {
     let register = engine.register(node);
     let copies = register.map(|register| &register.report.copies);

@@ -1,4 +1,4 @@
-//! What has to go together when a volume moves, and whether the other node can run it.
+//! Determines the volumes and replicas that must move together, and whether the destination can run them.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use dunlin_state::model::{NodeId, ServiceKey, VolumeId};
 
 use crate::streams::standby::destination;
 
-/// What goes with a volume of this node, if the other one can run it.
+/// Plans the move of a local volume. Fails if the destination cannot run the replicas that use it.
 pub(super) fn plan(engine: &Engine, volume: &VolumeId, to: NodeId) -> Result<Together, ErrorBody> {
     let name = destination(engine, to).name;
     if to == engine.me().node {
@@ -35,7 +35,7 @@ pub(super) fn plan(engine: &Engine, volume: &VolumeId, to: NodeId) -> Result<Tog
     Ok(plan)
 }
 
-/// A service that needs no data of the volume: each of its nodes has some.
+/// Finds a service that may start with the volume empty, so that each of its nodes has its own data.
 fn begins_empty<'a>(engine: &'a Engine, volume: &VolumeId) -> Option<&'a ServiceKey> {
     let mut services = engine.desired().services.iter();
     let found = services.find(|(key, service)| {
@@ -49,7 +49,7 @@ fn begins_empty<'a>(engine: &'a Engine, volume: &VolumeId) -> Option<&'a Service
     found.map(|(key, _)| key)
 }
 
-/// The volumes whose data counts on this node.
+/// The volumes that are active on this node.
 pub(super) fn here(engine: &Engine) -> BTreeSet<VolumeId> {
     let me = engine.me().node;
     let copies = engine.volumes().into_iter();
@@ -100,7 +100,7 @@ fn check(engine: &Engine, key: &ServiceKey, to: NodeId, name: &str) -> Result<()
     }
 }
 
-/// Whether a reason holds although the data comes along.
+/// Whether a reason for refusing a node still applies when the data moves too.
 fn stands(reason: &Reason) -> bool {
     !reason.is_transient()
         && !matches!(

@@ -1,4 +1,4 @@
-//! Somebody wants a volume to move, and waits until what uses it runs again.
+//! Serves a client that requests a volume move and waits until the volume's replicas run again.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,11 +22,11 @@ use crate::streams::standby::destination;
 use crate::streams::volume::{failed, unanswered};
 use crate::streams::{Stream, frames};
 
-/// Time for replicas to be ready on the other node: images are there by then.
+/// Time for the replicas to become ready on the destination, which already has their images.
 const READY: Duration = Duration::from_secs(120);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// What is wanted, by whom.
+/// A move request and its author.
 pub(crate) struct Request {
     pub(crate) volume: VolumeId,
     pub(crate) to: NodeId,
@@ -75,7 +75,7 @@ pub(crate) async fn serve(
     let _gone = stream.shutdown().await;
 }
 
-/// Gives up a move when nobody waits for it any more, as long as nothing has stopped for it.
+/// Cancels a move when its client has gone, unless replicas have already been stopped for it.
 struct Guard<'a> {
     server: &'a StreamServer,
     id: u64,
@@ -84,12 +84,12 @@ struct Guard<'a> {
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
         self.server.moves.lock().remove(&self.id);
-        // The engine knows nothing of one that is over.
+        // The engine ignores the cancellation of a move that has ended.
         let _unknown = self.server.engine.handover(Change::Cancel { id: self.id });
     }
 }
 
-/// Names a move of this daemon.
+/// A move id that is unique within this daemon.
 pub(super) fn next_id() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed)
@@ -106,7 +106,7 @@ async fn carry_out(
         plan(engine, &volume, to).map(|plan| (plan, name))
     });
     let (plan, name) = planned.await.map_err(unanswered)??;
-    // Go ahead.
+    // The first ping signals that the request is accepted.
     write(stream, &ExecFrame::Ping).await?;
     let id = next_id();
     let (progress, mut heard) = mpsc::channel(REPORTS);

@@ -1,4 +1,4 @@
-//! Keeps the copies of this node's volumes up to date.
+//! Keeps the standby copies of this node's volumes up to date.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,25 +16,25 @@ use super::send::{Pace, Sender, destination};
 use crate::daemon::clock::wall_millis;
 use crate::daemon::handle::{EngineHandle, Unanswered};
 
-/// How often is looked what is due.
+/// Interval between checks for due updates.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Copies that are sent at the same time: they share a disk with the services.
+/// Maximum concurrent transfers. They share a disk with the services.
 const AT_ONCE: usize = 2;
-/// Bytes a second for each: half of a gigabit link is left to the services.
+/// Rate limit per transfer, in bytes per second. It leaves half of a gigabit link to the services.
 const LIMIT: u64 = 32 << 20;
-/// The longest time until a copy is tried again that has failed.
+/// Maximum backoff after a failed update.
 const LONGEST: Duration = Duration::from_secs(600);
 
 type Key = (VolumeId, NodeId);
 
-/// When a copy is brought up to date next.
+/// When a copy is next updated.
 struct Due {
     at: Instant,
     failures: u32,
     is_busy: bool,
 }
 
-/// Brings copies up to date until `stop` is cancelled.
+/// Updates copies until `stop` is cancelled.
 pub(crate) async fn run(server: StreamServer, sender: Sender, stop: CancellationToken) {
     let mut all: BTreeMap<Key, Due> = BTreeMap::new();
     let mut working: JoinSet<(Key, Result<(), String>)> = JoinSet::new();
@@ -82,7 +82,7 @@ fn begin(
         }
         due.is_busy = true;
         let patience = every.saturating_mul(1 << due.failures.min(10));
-        // A copy that takes longer is begun again at once.
+        // If an update takes longer than this, the next one starts at once.
         due.at = now + patience.min(LONGEST.max(every));
         let (engine, sender) = (server.engine.clone(), sender.clone());
         working.spawn(async move {
@@ -119,7 +119,7 @@ fn ended(
         Ok(()) => 0,
         Err(_) => before.saturating_add(1),
     };
-    // One that fails for a moment is nothing to report.
+    // A brief failure is not worth reporting.
     let text = match result {
         Err(why) if before == 2 => format!("the copy of volume {} grows old: {why}", key.0),
         Ok(()) if before > 2 => format!("the copy of volume {} is up to date again", key.0),
@@ -134,7 +134,7 @@ fn ended(
     });
 }
 
-/// Tells the engine which whole copies there are here.
+/// Reports this node's consistent copies to the engine.
 pub(crate) async fn report(engine: &EngineHandle, copies: &Copies) -> Result<(), Unanswered> {
     let copies = copies.clone();
     let all = tokio::task::spawn_blocking(move || copies.all()).await;

@@ -1,4 +1,4 @@
-//! Brings copies on other nodes up to date.
+//! Updates standby copies on other nodes.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -25,25 +25,27 @@ use super::{CopyAct, Listed};
 use crate::daemon::clock::wall_millis;
 use crate::daemon::handle::EngineHandle;
 
-/// Copies of which this node remembers what they have. Each takes some 100 bytes a file, and 24 a block of 16 KiB.
+/// Maximum copies for which this node caches the listing. A listing takes about 100 bytes per file and 24 per 16 KiB
+/// block.
 const MAX_KEPT: usize = 64;
 
-/// How long another transfer may take to end, and how often is looked.
+/// Time to wait for another transfer to end, and the poll interval.
 const BUSY: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 /// How the data is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// As it changes: the copy is not whole. One that was whole is made so again, with a short pause.
+    /// Read while the data changes, which leaves the copy inconsistent. A copy that was consistent is kept so, with a
+    /// short pause.
     Live,
-    /// As it is at one moment, with a short pause of what writes to it.
+    /// Read a point-in-time snapshot, with a short pause of the writers.
     Paused,
-    /// Nothing writes to it.
+    /// There are no writers.
     Still,
 }
 
-/// What is known of a copy.
+/// The cached listing and state of a copy.
 #[derive(Debug)]
 struct Kept {
     source: Source,
@@ -93,8 +95,8 @@ impl Sender {
         answer(&mut frames).await
     }
 
-    /// Brings a copy up to date, with at most so many bytes a second. Another transfer to it may have to end first.
-    /// Returns how many bytes that took.
+    /// Updates a copy at no more than `limit` bytes per second. It may first wait for another transfer to that copy.
+    /// Returns the bytes sent.
     pub(crate) async fn bring(
         &self,
         to: &Destination,
@@ -129,7 +131,7 @@ impl Sender {
         };
         let mut before = 0;
         let known = match pace {
-            // Most of a new copy travels as the data changes: nothing has to wait beside it on this disk.
+            // Send most of a new copy live, so that it need not be staged on this disk.
             Pace::Paused if known.state.at.is_none() => {
                 let (known, sent) = self.send(to, volume, known, (Pace::Live, limit)).await?;
                 before = sent;
@@ -138,7 +140,7 @@ impl Sender {
             Pace::Live | Pace::Paused | Pace::Still => known,
         };
         let sent = match self.send(to, volume, known, (pace, limit)).await {
-            // Something else has changed the copy.
+            // The copy has changed since it was listed.
             Err(body) if is_known && body.code == ErrorCode::Conflict => {
                 let known = self.list(to, volume).await?;
                 self.send(to, volume, known, (pace, limit)).await
@@ -158,15 +160,15 @@ impl Sender {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a copy may be changed while services end. One that is whole stays so, for which they would have to be
-    /// frozen.
+    /// Whether a copy may be updated while services are stopping. A consistent copy must stay consistent, which would
+    /// require freezing them.
     pub(crate) fn may_send_any_time(&self, to: &Destination, volume: &VolumeId) -> bool {
         let kept = self.lock();
         let kept = kept.get(&(volume.clone(), to.node));
         kept.is_some_and(|kept| kept.state.at.is_none())
     }
 
-    /// Forgets what copies of a volume have.
+    /// Drops the cached listings of a volume's copies.
     pub(crate) fn forget(&self, volume: &VolumeId) {
         self.lock().retain(|(other, _), _| other != volume);
     }
@@ -202,7 +204,7 @@ impl Sender {
         loop {
             match next(&mut frames).await? {
                 ExecFrame::Output(piece) => {
-                    // It ends early when the list is damaged.
+                    // The receiver ends early if the listing is malformed.
                     let _ended = sender.send(Ok(piece)).await;
                 }
                 ExecFrame::Error(text) => listed = serde_json::from_slice(&text).ok(),
@@ -254,7 +256,7 @@ impl Sender {
         (pace, limit): (Pace, Option<u64>),
     ) -> Result<(Kept, u64), ErrorBody> {
         let generation = self.generation(volume).await?;
-        // What a whole copy lacks may be applied again after a crash.
+        // An update of a consistent copy may be replayed after a crash, so it must not use renames.
         let renames = known.renames && known.state.at.is_none();
         known.source.set_renames(renames);
         let base = known.state.mark;
@@ -273,7 +275,7 @@ impl Sender {
             next: next.clone(),
         };
         let (mut into, mut frames) = self.open(to, volume, act).await?;
-        // It answers early only when it fails.
+        // The peer replies early only if it fails.
         let (sent, answered) = {
             let mut answered = std::pin::pin!(answer(&mut frames));
             tokio::select! {
@@ -296,7 +298,7 @@ impl Sender {
         Ok((known, bytes))
     }
 
-    /// Begins to read what differs.
+    /// Starts reading the differences.
     async fn read(
         &self,
         volume: &VolumeId,
@@ -341,17 +343,17 @@ impl Sender {
 /// Differences that are being read.
 struct Reading {
     differences: mpsc::Receiver<Piece>,
-    /// Knows what the copy has once it has all of them.
+    /// Yields the copy's listing as it will be after all differences are applied.
     source: JoinHandle<io::Result<Source>>,
-    /// When the data was like the copy will be.
+    /// The point in time that the copy will represent.
     at: u64,
 }
 
-/// Passes a failure on: what has been read until then must not be taken for all.
+/// Forwards a read error, so that the receiver does not mistake partial data for complete.
 fn ended<T>(sender: &mpsc::Sender<Piece>, read: io::Result<T>) -> io::Result<T> {
     if let Err(error) = &read {
         let reported = io::Error::new(error.kind(), error.to_string());
-        // Nobody reads it when that was the reason.
+        // The receiver is gone if that was what caused the error.
         let _gone = sender.blocking_send(Err(reported));
     }
     read
@@ -367,7 +369,7 @@ fn pour(mut file: &std::fs::File, mut to: PieceWriter) -> io::Result<()> {
     }
 }
 
-/// Sends what comes, with a sign of life when nothing does. Returns how many bytes that were.
+/// Sends the chunks, with pings while there are none. Returns the bytes sent.
 async fn pass_on(
     mut from: mpsc::Receiver<Piece>,
     to: &mut (impl AsyncWrite + Unpin),

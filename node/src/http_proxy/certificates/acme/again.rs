@@ -1,5 +1,5 @@
-//! Questions to an authority that fail for reasons that pass. An order that is given up for one counts to the authority's
-//! limits, and the next one has to wait.
+//! Retries ACME requests after transient errors. An order that is abandoned because of one counts against the
+//! authority's rate limits, and the next order has to wait.
 
 use std::io;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use tokio::time::sleep;
 
 const ATTEMPTS: u32 = 6;
 
-/// Pause before the second one. It doubles.
+/// Delay before the first retry. It doubles with each retry.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Asks until there is an answer that counts. No function, since futures of closures that borrow are not known to be
-/// `Send`.
+/// Retries a request until it succeeds or fails for good. This is a macro because the compiler cannot prove that the
+/// futures of borrowing closures are `Send`.
 macro_rules! again {
     ($ask:expr) => {{
         let mut attempts = $crate::http_proxy::certificates::acme::again::Attempts::default();
@@ -46,7 +46,7 @@ impl Default for Attempts {
 }
 
 impl Attempts {
-    /// Returns when it is time to ask again, or the error if that is no use.
+    /// Sleeps until the next attempt, or returns the error if it should not be retried.
     pub(super) async fn failed(&mut self, error: Error) -> Result<(), Error> {
         if self.left == 0 || !passes(&error) {
             return Err(error);
@@ -59,15 +59,14 @@ impl Attempts {
     }
 }
 
-/// Whether it may go better next time: the connection broke, the authority has trouble, or it did not take the number
-/// that every request needs and that it gives out itself.
+/// Whether an error is transient: a broken connection, a server error, or a rejected nonce.
 fn passes(error: &Error) -> bool {
     match error {
         Error::Api(problem) => {
             is(problem.r#type.as_deref(), "badNonce") || problem.status.is_some_and(|s| s >= 500)
         }
         Error::Other(cause) => match cause.downcast_ref::<io::Error>() {
-            // Its certificate, for one, stays as it is.
+            // Invalid data, such as a bad server certificate, is permanent.
             Some(error) => error.kind() != io::ErrorKind::InvalidData,
             None => cause.is::<hyper::Error>(),
         },
@@ -75,7 +74,7 @@ fn passes(error: &Error) -> bool {
     }
 }
 
-/// Whether the authority has forgotten the account.
+/// Whether the authority no longer knows the account.
 pub(super) fn is_unknown_account(error: &Error) -> bool {
     matches!(error, Error::Api(problem) if is(problem.r#type.as_deref(), "accountDoesNotExist"))
 }

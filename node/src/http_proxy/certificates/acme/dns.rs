@@ -1,4 +1,4 @@
-//! Records in DNS, changed by a program of the host's owner: each provider has another way.
+//! Changes DNS records through a program that the operator supplies, because each DNS provider has a different API.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -6,7 +6,7 @@ use std::process::Stdio;
 use instant_acme::Error;
 use tokio::process::Command;
 
-/// Characters of what a program says about its failure.
+/// Maximum characters kept of the program's error output.
 const MAX_REASON: usize = 300;
 
 pub(super) struct Records<'p> {
@@ -18,14 +18,14 @@ impl<'p> Records<'p> {
         Self { program }
     }
 
-    /// Adds a TXT record. The program ends when the record can be seen.
+    /// Adds a TXT record. The program exits once the record is visible.
     pub(super) async fn set(&self, name: &str, value: &str) -> Result<(), Error> {
         self.run("set", name, value)
             .await
             .map_err(|reason| Error::Other(reason.into()))
     }
 
-    /// Removes it. One that stays does no harm.
+    /// Removes the record. A leftover record is harmless.
     pub(super) async fn unset(&self, name: &str, value: &str) {
         if let Err(reason) = self.run("unset", name, value).await {
             tracing::warn!(reason, record = name, "a record stays in DNS");

@@ -1,4 +1,4 @@
-//! Asks the authority's web server: one connection for each question, since an order has some ten of them.
+//! The HTTP client for ACME. It opens one connection per request, because an order has only about ten.
 
 use std::path::Path;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use rustls::ClientConfig;
 
 use crate::https;
 
-/// Bytes of an answer: a chain of certificates is the longest.
+/// Maximum response size. The largest response is a certificate chain.
 const MAX_ANSWER: usize = 1 << 20;
 
 #[derive(Clone)]
