@@ -1,5 +1,5 @@
-//! What the history of desired state costs in memory, and what a compaction gives back: services are
-//! changed again and again, each change with its signatures.
+//! Measures the memory that the history of desired state takes, and how much a compaction frees. Services are changed
+//! repeatedly, and each change is signed.
 //!
 //! `cargo run --release -p dunlin-state --example history_cost [CHANGES]`
 

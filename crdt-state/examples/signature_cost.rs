@@ -1,5 +1,5 @@
-//! What signatures cost a change of desired state: writing it on one node and applying it on another,
-//! with and without. The same changes in turn, so that other load on the machine hits both alike.
+//! Measures the cost of signatures on a change of desired state: writing it on one node and applying it on another.
+//! Signed and unsigned changes alternate, so that other load on the machine affects both equally.
 //!
 //! `cargo run --release -p dunlin-state --example signature_cost [CHANGES]`
 
@@ -13,7 +13,7 @@ use dunlin_trust::{Credential, Founding, PublicKey, SecretKey};
 
 const SECONDS: u64 = 1_800_000_000;
 
-/// Services that are there before anything is measured.
+/// Number of services created before the measurement starts.
 const SERVICES: usize = 100;
 
 fn main() -> Result<(), Box<dyn Error>> {

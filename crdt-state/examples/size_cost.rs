@@ -1,4 +1,4 @@
-//! What many services cost: a start from disk, the changes after it, and the memory that both take.
+//! Measures the cost of many services: the time to load them from disk, the time of later changes, and memory use.
 //!
 //! `cargo run --release -p dunlin-state --example size_cost [SERVICES] [CHANGES]`
 

@@ -1,8 +1,7 @@
-//! Desired state: what people asked the cluster to be.
+//! Desired state: the configuration that users have requested for the cluster.
 //!
-//! Commands ([`Command`]) go into the [`Document`] and become changes that travel; an immutable
-//! snapshot ([`Desired`]) comes out, and with each change a list of what is different
-//! ([`DesiredChange`]). For what the document promises, see [`document`].
+//! The [`Document`] turns commands ([`Command`]) into changes that are replicated. It yields an immutable snapshot
+//! ([`Desired`]), and with each change a list of differences ([`DesiredChange`]). See [`document`] for its guarantees.
 
 mod audit;
 mod change;

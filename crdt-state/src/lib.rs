@@ -1,12 +1,12 @@
-//! What the cluster wants and what each node reports, mergeable; and the snapshots everyone reads.
+//! The cluster's mergeable desired and observed state, and the snapshots that other components read.
 //!
-//! Two planes live here and never mix. *Desired state* ([`desired`]) is what people wrote: an
-//! automerge document of flat registers, kept with its history. *Observed state* ([`observed`])
-//! is what nodes see: one register per node, written by that node alone, newest wins, no history.
-//! Both speak the vocabulary of [`model`]; [`route`] projects them for DNS and the proxies.
+//! The two kinds of state never mix. *Desired state* ([`desired`]) is the configuration that users wrote: an automerge
+//! document of flat registers, kept with its history. *Observed state* ([`observed`]) holds the reports of nodes: one
+//! register per node, written by that node alone, where the newest wins and there is no history. Both use the types of
+//! [`model`]; [`route`] projects them for DNS and the proxies.
 //!
-//! The crate is pure: time, randomness and identities are arguments, and bytes to be written to
-//! disk are returned to the caller.
+//! The crate is pure: time, randomness and identities are arguments, and bytes to be written to disk are returned to
+//! the caller.
 
 pub mod desired;
 pub mod observed;

@@ -1,9 +1,9 @@
 //! Observed state: one register per node, newest wins.
 //!
-//! Each node writes its own register only, so two registers of one node are never concurrent: the
-//! greater [`Version`] has seen everything of the smaller. That makes merging trivial, needs no
-//! history, and lets anti-entropy compare versions alone. A [`Register`] is signed by its node and
-//! travels as an [`Envelope`], whole or as what changed since a version that the receiver knows.
+//! Each node writes only its own register, so two registers of one node are never concurrent: the greater [`Version`]
+//! supersedes the smaller. That makes merging trivial, needs no history, and lets anti-entropy compare versions alone.
+//! A [`Register`] is signed by its node and sent as an [`Envelope`], either whole or as a delta from a version that the
+//! receiver knows.
 
 mod check;
 mod envelope;
@@ -29,8 +29,8 @@ pub struct ObservedTable {
 }
 
 impl ObservedTable {
-    /// Takes a register if it is newer than the known one. Returns whether it was. Whoever calls
-    /// this has made sure that it is genuine.
+    /// Stores a register if it is newer than the known one, and returns whether it was. The caller must have verified
+    /// its signature.
     pub fn merge(&mut self, register: Arc<Register>) -> bool {
         let newer = self
             .version(register.node())

@@ -1,4 +1,4 @@
-//! Computes the route table ([`dunlin_model::route`]) from what is wanted and what nodes report.
+//! Computes the route table ([`dunlin_model::route`]) from desired and observed state.
 
 mod lasting;
 mod numbers;
@@ -47,7 +47,7 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
     }
 }
 
-/// The route of the panel, where it is published. Each node answers itself.
+/// The panel's route, if the panel is published. Each node serves the panel itself.
 fn panel(desired: &Desired) -> Option<(ServiceKey, ServiceRoute)> {
     let config = desired.items.configs.get(&PanelSite::config().ok()?)?;
     let site: PanelSite = serde_json::from_slice(&config.stored).ok()?;
@@ -74,13 +74,11 @@ fn panel(desired: &Desired) -> Option<(ServiceKey, ServiceRoute)> {
     Some((key, route))
 }
 
-/// Adds a member and, when it may get traffic, its ready replicas.
+/// Adds a member and, if it may get traffic, its ready replicas.
 ///
-/// A replica is offered when it runs, is ready, and belongs to a service that exists and is not
-/// stopped. Its revision does not matter: during an update the replicas of the old
-/// specification answer until each has been replaced. Nor does it matter that a slot is above
-/// the scale, or held twice after a partition: its holder stops it, and until then it answers
-/// as well as any other.
+/// A replica is a backend when it runs, is ready, and belongs to a service that exists and is not stopped. Its revision
+/// does not matter: during an update the old replicas serve until each has been replaced. A slot that is above the
+/// scale, or held twice after a partition, also serves until its holder stops it.
 pub fn add_node(table: &mut RouteTable, register: &NodeRegister, desired: &Desired, serving: bool) {
     let report = &register.report;
     // Labels in desired state win over those of the command line.
@@ -109,7 +107,7 @@ pub fn add_node(table: &mut RouteTable, register: &NodeRegister, desired: &Desir
                 route.learn(&claim.endpoints);
             }
             if claim.phase != Phase::Running || !claim.ready {
-                // Whoever connects waits until it is.
+                // Clients wait until the replica is ready.
                 route.coming |= is_coming(claim);
                 continue;
             }
@@ -140,11 +138,11 @@ pub fn project(
     table
 }
 
-/// Whether a replica that is not ready will be, as far as its node knows.
+/// Whether a replica that is not ready is expected to become ready.
 fn is_coming(claim: &Claim) -> bool {
     match claim.phase {
         Phase::Claimed | Phase::Preparing | Phase::Starting | Phase::Running => true,
-        // One that is updated, and not one that goes.
+        // A replica that stops for an update comes back; one that is leaving does not.
         Phase::Stopping => !claim.leaving,
         Phase::BackOff | Phase::CrashLoop | Phase::Completed | Phase::Failed => false,
     }

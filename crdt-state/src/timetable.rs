@@ -1,9 +1,8 @@
-//! When a schedule fires: cron patterns in a time zone.
+//! Evaluates schedules: cron patterns in a time zone.
 //!
-//! Times are milliseconds since the Unix epoch and come in from outside. Where clocks are put
-//! forward, an hour that is left out fires at its end; where they are put back, the hour that comes
-//! twice fires once. Patterns that fire at every so many minutes or hours follow the time that
-//! passes. Those are the rules of the library, croner, and of cron since Vixie.
+//! The caller passes times as milliseconds since the Unix epoch. When clocks go forward, a time in the skipped hour
+//! fires at the end of that hour; when they go back, a time in the repeated hour fires once. Patterns that fire every n
+//! minutes or hours follow elapsed time. These are the rules of the croner library, and of cron since Vixie.
 
 use chrono::{DateTime, Utc};
 use croner::Cron;
@@ -13,10 +12,10 @@ use thiserror::Error;
 use crate::model::Schedule;
 use crate::zone::Zone;
 
-/// Characters of a pattern: all minutes of an hour, one by one, have fewer.
+/// Length limit for a pattern; enough to list all minutes of an hour.
 const MAX_PATTERN: usize = 256;
 
-/// Characters of the name of a time zone; the longest one has 38.
+/// Length limit for a time zone's name; the longest has 38 characters.
 const MAX_ZONE: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -58,7 +57,7 @@ impl Timetable {
             .map_err(|error| bad(error.to_string()))?;
         let zone = Self::zone(&schedule.timezone)?;
         let table = Self { cron, zone };
-        // A day in February comes again within eight years, whatever the year.
+        // Even 29 February recurs within eight years, so the start year does not matter.
         match table.next_after(EPOCH_OF_PROOF) {
             Some(_) => Ok(table),
             None => Err(BadSchedule::Never(shown(&schedule.cron))),
@@ -72,14 +71,14 @@ impl Timetable {
             .ok_or_else(|| BadSchedule::Zone(name.chars().take(80).collect()))
     }
 
-    /// The first instant after this one at which it fires.
+    /// The first time after `millis` at which the schedule fires.
     pub fn next_after(&self, millis: u64) -> Option<u64> {
         let from = self.at(millis)?;
         let next = self.cron.find_next_occurrence(&from, false).ok()?;
         u64::try_from(next.timestamp_millis()).ok()
     }
 
-    /// The last instant at which it fired, this one included.
+    /// The last time at or before `millis` at which the schedule fired.
     pub fn last_until(&self, millis: u64) -> Option<u64> {
         let from = self.at(millis)?;
         let last = self.cron.find_previous_occurrence(&from, true).ok()?;
@@ -92,7 +91,7 @@ impl Timetable {
     }
 }
 
-/// From when on a pattern has to fire to be accepted: any time will do, and all nodes take the same.
+/// A pattern is accepted only if it fires after this time. The value is arbitrary but the same on all nodes.
 const EPOCH_OF_PROOF: u64 = 1_700_000_000_000;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! When windows are open: a function of the wall clock alone, alike on every node.
+//! Evaluates maintenance windows as a function of the wall clock alone, identically on every node.
 //!
-//! Nothing has to be caught up with: a daemon that starts while a window is open is in it, and one that
-//! was down for all of it has missed it. Patterns and time zones are those of scheduled jobs
-//! ([`crate::timetable`]), and so are their rules where clocks are put forward or back.
+//! There is no catch-up: a daemon that starts while a window is open is in that window, and one that was down for the
+//! whole window has missed it. Patterns, time zones and daylight saving rules are those of scheduled jobs
+//! ([`crate::timetable`]).
 
 use chrono::{
     DateTime, Datelike as _, LocalResult, NaiveDateTime, TimeDelta, TimeZone as _, Timelike as _,
@@ -28,8 +28,8 @@ pub enum BadWindow {
     TooMany,
 }
 
-/// A local date and time as an instant, in milliseconds since the Unix epoch. What the clocks skip is
-/// the first instant after it, and of what comes twice it is the first.
+/// Converts a local date and time to milliseconds since the Unix epoch. A skipped time maps to the first instant after
+/// the gap, and a repeated time to its first occurrence.
 pub fn instant(text: &str, timezone: &str) -> Result<u64, BadWindow> {
     let zone = Timetable::zone(timezone)?;
     let bad = || BadWindow::Time(text.chars().take(40).collect());
@@ -104,11 +104,10 @@ fn check_one(window: &Window) -> Result<(), BadWindow> {
     Ok(())
 }
 
-/// From when on the openings of a pattern are looked at: any time will do, and all nodes take the
-/// same.
+/// The time from which a pattern's openings are checked. The value is arbitrary but the same on all nodes.
 const SOME_TIME: u64 = 1_700_000_000_000;
 
-/// Openings that are looked at: two weeks of a daily window.
+/// Number of openings that are checked: two weeks of a daily window.
 const OPENINGS_LOOKED_AT: u32 = 14;
 
 fn timetable(window: &Window) -> Result<Option<Timetable>, BadSchedule> {
@@ -123,7 +122,7 @@ fn timetable(window: &Window) -> Result<Option<Timetable>, BadSchedule> {
     }
 }
 
-/// Until when a window is open, if it is open now.
+/// The window's closing time, if it is open now.
 fn open_until(window: &Window, table: Option<&Timetable>, now: u64) -> Option<u64> {
     let opened = match &window.opens {
         Opens::At(at) => Some(*at).filter(|at| *at <= now),
@@ -140,7 +139,7 @@ fn opens_next(window: &Window, table: Option<&Timetable>, now: u64) -> Option<u6
     }
 }
 
-/// What the windows of a node come to at one moment.
+/// The state of a node's windows at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct WindowTimes {
     /// When the windows that are open now close.
@@ -149,7 +148,7 @@ pub struct WindowTimes {
     pub next: Option<u64>,
 }
 
-/// What windows come to. One that cannot be kept, of a newer version perhaps, is left out.
+/// Evaluates windows at `now`. Invalid windows, such as those from a newer release, are skipped.
 pub fn window_times(windows: &[Window], now: u64) -> WindowTimes {
     let mut window_times = WindowTimes::default();
     for window in windows {
@@ -166,7 +165,7 @@ pub fn window_times(windows: &[Window], now: u64) -> WindowTimes {
 }
 
 impl NodeIntent {
-    /// The same with its windows applied to the moment. Returns when they come to something else.
+    /// Applies the node's windows at `now`. Returns the time of the next change.
     pub fn at(&mut self, now: u64) -> Option<u64> {
         let WindowTimes { until, next } = window_times(&self.windows, now);
         self.maintenance = until;

@@ -1,93 +1,92 @@
-//! What is wrong somewhere in the cluster, and who has been notified of it.
+//! Alerts about problems in the cluster, and the record of notifications sent for them.
 
 use serde::{Deserialize, Serialize};
 
 use super::ItemKey;
 
-/// Messages that a node remembers at most: what is wrong now, and what was solved within a day.
+/// Maximum number of notices that a node keeps, for active alerts and for those resolved within the last day.
 pub const MAX_NOTICES: usize = 200;
 
-/// Problems that a node reports of itself at most.
+/// Maximum number of problems that a node reports about itself.
 pub const MAX_PROBLEMS: usize = 32;
 
 /// Longest text of a notice or problem, in bytes.
 pub const MAX_ALERT_TEXT: usize = 320;
 
-/// Longest name of what is wrong, in bytes: a rule, a service or node, and a word more.
+/// Longest alert name, in bytes: a rule, a service or node, and one more word.
 pub const MAX_ALERT_NAME: usize = 256;
 
-/// Where receivers of messages stand in desired state. They are secrets, so that what is secret in an address is
-/// sealed, and operators of a namespace have their own.
+/// Names and labels of alert receivers in desired state. Receivers are stored as secrets, so that credentials in an
+/// address are encrypted and the operators of a namespace can have their own receivers.
 #[derive(Debug, Clone, Copy)]
 pub struct Receiver;
 
 impl Receiver {
-    /// How their names begin.
+    /// Prefix of a receiver's secret name.
     pub const PREFIX: &str = "alert.";
 
-    /// The namespace of receivers that get messages about everything. Operators of single namespaces do not write
-    /// there.
+    /// The namespace of receivers that get all alerts. Operators of single namespaces cannot write to it.
     pub const EVERYTHING: &str = "dunlin-alerts";
 
-    /// The label that says until when it gets no messages, in milliseconds since the Unix epoch.
+    /// The label with the time until which the receiver is silenced, in milliseconds since the Unix epoch.
     pub const SILENT_UNTIL: &str = "silent-until";
 
-    /// The label that shows its address without what is secret.
+    /// The label with the receiver's address, without credentials.
     pub const SHOWN: &str = "address";
 
-    /// The name that a person has given it, if this is one.
+    /// The receiver's name as the user gave it; `None` if the secret is not a receiver.
     pub fn name(secret: &ItemKey) -> Option<&str> {
         secret.name().strip_prefix(Self::PREFIX)
     }
 
-    /// Whether it gets messages about a service of this namespace, or about what is of none.
+    /// Whether the receiver gets alerts for `namespace`. `None` stands for alerts that belong to no namespace.
     pub fn hears_of(secret: &ItemKey, namespace: Option<&str>) -> bool {
         secret.namespace() == Self::EVERYTHING || Some(secret.namespace()) == namespace
     }
 }
 
-/// Something that a node finds wrong at itself, for whichever node sends messages.
+/// A local problem that a node reports, so that the node that sends alerts can pick it up.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Problem {
-    /// Names what is wrong: `RULE/SUBJECT`, the same as long as it lasts.
+    /// The alert's name, `RULE/SUBJECT`. It stays the same while the problem lasts.
     pub alert: String,
-    /// The namespace of the service that it is about, if it is about one.
+    /// The namespace of the affected service, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// In a sentence.
+    /// A one-sentence description.
     pub text: String,
 }
 
-/// What a node has sent to a receiver, or tries to. It keeps others from sending the same.
+/// A notification that a node has sent or is sending to a receiver. It keeps other nodes from sending duplicates.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Notice {
     pub receiver: ItemKey,
     /// As [`Problem::alert`].
     pub alert: String,
-    /// As it was sent.
+    /// The text that was sent.
     pub text: String,
-    /// Counts how often it has begun.
+    /// How many times the alert has fired.
     pub episode: u32,
-    /// Whether the message said that it is solved.
+    /// Whether the message reported the alert as resolved.
     pub solved: bool,
     pub stage: NoticeStage,
     /// When the message was written, in milliseconds since the Unix epoch.
     pub at: u64,
 }
 
-/// How far a message has come.
+/// Delivery state of a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NoticeStage {
-    /// The receiver has not taken it from this node: another one may try.
+    /// Delivery from this node failed; another node may try.
     Failed,
-    /// On its way.
+    /// Delivery is in progress.
     Sending,
-    /// The receiver has taken it.
+    /// The receiver accepted the message.
     Sent,
 }
 
-/// Cuts a text to what a notice or problem may hold.
+/// Truncates a text to the length limit of a notice or problem.
 pub fn alert_text(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_ALERT_TEXT)].to_owned()
 }

@@ -1,6 +1,5 @@
-//! How the number of replicas follows the load: what the specification asks for, what nodes report
-//! of it, and the decision. None of it is a property of a running replica, so none of it is part
-//! of the revision.
+//! Autoscaling: the settings in a specification, the load that nodes report, and the scaling decision. These are not
+//! properties of a running replica, so they are not part of the revision.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,33 +8,31 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeId, Resources};
 
-/// Bounds and targets between which the number of replicas follows the load.
+/// Bounds and targets for scaling the number of replicas with the load.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Autoscale {
-    /// Fewest replicas. With 0 the service has none after a time without connections.
+    /// Minimum number of replicas. With 0, the service scales to zero after a time without connections.
     pub min: u32,
-    /// Most replicas.
+    /// Maximum number of replicas.
     pub max: u32,
-    /// What one replica shall have to do, of each measure that counts: the one that asks for most
-    /// replicas decides.
+    /// Target load per replica, by metric. The metric that needs the most replicas decides.
     pub targets: BTreeMap<Metric, Aim>,
-    /// Milliseconds for which more must have been asked for before replicas are added.
+    /// Milliseconds for which the load must need more replicas before they are added.
     pub up_window_ms: u64,
-    /// Milliseconds for which fewer must have been enough before replicas are taken away; five
-    /// minutes when absent.
+    /// Milliseconds for which fewer replicas must suffice before any are removed; five minutes when absent.
     pub down_window_ms: Option<u64>,
-    /// Milliseconds without a connection after which a service with a minimum of 0 has no replicas;
-    /// ten minutes when absent.
+    /// Milliseconds without a connection after which a service with a minimum of 0 scales to zero; ten minutes when
+    /// absent.
     pub zero_after_ms: Option<u64>,
-    /// Milliseconds after which the load repeats itself. Replicas are added ahead of what was seen
-    /// then; only what is measured counts when absent.
+    /// Period of a recurring load, in milliseconds. Replicas are added ahead of the load seen in earlier periods; when
+    /// absent, only the current load counts.
     pub season_ms: Option<u64>,
 }
 
 impl Autoscale {
-    /// The down window in milliseconds when none is named, as Kubernetes' autoscaler has it.
+    /// Default scale-down window in milliseconds, the same as in Kubernetes' autoscaler.
     pub const DEFAULT_DOWN_MS: u64 = 300_000;
     /// Default idle time before a service scales to zero, in milliseconds.
     pub const DEFAULT_ZERO_MS: u64 = 600_000;
@@ -51,7 +48,7 @@ impl Autoscale {
         self.down_window_ms.unwrap_or(Self::DEFAULT_DOWN_MS)
     }
 
-    /// Milliseconds without connections after which there are no replicas; never when absent.
+    /// Milliseconds without connections after which the service scales to zero; `None` if it never does.
     pub fn zero_after_ms(&self) -> Option<u64> {
         let usual = || self.zero_after_ms.unwrap_or(Self::DEFAULT_ZERO_MS);
         (self.min == 0).then(usual)
@@ -61,16 +58,15 @@ impl Autoscale {
         replicas.max(self.min).min(self.max)
     }
 
-    /// What nodes have to measure: what there are targets for, and whether anybody connects where
-    /// that decides about having replicas at all.
+    /// The metrics that nodes must measure: those with a target, plus connections if the service can scale to zero.
     pub fn measured(&self) -> impl Iterator<Item = Metric> + '_ {
         let idle = (self.min == 0).then_some(Metric::Connections);
         let idle = idle.filter(|metric| !self.targets.contains_key(metric));
         self.targets.keys().copied().chain(idle)
     }
 
-    /// What one replica shall have to do, in the unit of the measure; `None` when there is no
-    /// target or it is a share of nothing.
+    /// Target load per replica, in the metric's unit; `None` if there is no target or it comes to zero, as a percentage
+    /// of no reservation does.
     pub fn target(&self, metric: Metric, reservation: Resources) -> Option<u64> {
         let each = match *self.targets.get(&metric)? {
             Aim::Each(amount) => amount,
@@ -87,7 +83,7 @@ impl Autoscale {
     }
 }
 
-/// A measure of the load.
+/// A load metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -96,17 +92,17 @@ pub enum Metric {
     Cpu,
     /// Memory that replicas use, in bytes.
     Memory,
-    /// Connections through the proxies that are open.
+    /// Open connections through the proxies.
     Connections,
     /// Connections that the proxies accept, in thousandths a second.
     NewConnections,
-    /// Requests through the proxies, in thousandths a second. They carry TCP and UDP and do not look
-    /// into it: a request is what a client says first, or after an answer.
+    /// Requests through the proxies, in thousandths a second. The proxies forward TCP and UDP without parsing it, so
+    /// they count a request when a client sends its first data, or sends data after a response.
     Requests,
 }
 
 impl Metric {
-    /// Whether the proxies see it; otherwise it is read of replicas.
+    /// Whether the proxies measure this metric; the other metrics are read from replicas.
     pub const fn is_of_proxies(self) -> bool {
         match self {
             Self::Cpu | Self::Memory => false,
@@ -142,14 +138,14 @@ fn tenths(amount: u64) -> String {
     format!("{}.{}", amount / 1_000, amount % 1_000 / 100)
 }
 
-/// What one replica shall have to do.
+/// Target load per replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Aim {
-    /// So much, in the unit of the measure.
+    /// An absolute amount, in the metric's unit.
     Each(u64),
-    /// A share of what is reserved for it.
+    /// A percentage of the replica's reservation.
     Percent(u32),
 }
 
@@ -157,7 +153,7 @@ pub enum Aim {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Load {
-    /// What was measured, in the unit of each measure; what is absent is nothing.
+    /// Measured values, each in its metric's unit; an absent metric is zero.
     pub amounts: BTreeMap<Metric, u64>,
     /// Number of this node's replicas that the per-replica metrics cover.
     pub replicas: u32,
@@ -172,7 +168,7 @@ impl Load {
     }
 }
 
-/// The order of decisions: of two, all nodes follow the greater.
+/// Orders scaling decisions: all nodes follow the decision with the greatest stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ScaleStamp {
     /// One more than the highest counter that the author knew.
@@ -181,8 +177,8 @@ pub struct ScaleStamp {
 }
 
 impl ScaleStamp {
-    /// The greatest counter that is believed: one more decision each millisecond for ten thousand
-    /// years. Beyond it somebody made it up, and nobody could decide after it.
+    /// The highest accepted counter: one decision per millisecond for ten thousand years. A higher counter is forged,
+    /// and could block all later decisions.
     pub const MAX_COUNTER: u64 = 1 << 48;
 }
 
@@ -196,7 +192,7 @@ pub struct ScaleDecision {
     pub since: u64,
     /// At most [`ScaleDecision::MAX_REASON`] bytes.
     pub reason: String,
-    /// What the load was like, so that whoever decides next knows it too.
+    /// The learned load pattern, passed on to the node that decides next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub season: Option<Box<Season>>,
 }
@@ -205,13 +201,12 @@ impl ScaleDecision {
     pub const MAX_REASON: usize = 240;
 }
 
-/// What is known of a load that repeats itself, in thousandths of replicas that it needs: the state
-/// of an additive Holt-Winters smoothing.
+/// The state of additive Holt-Winters smoothing for a recurring load, in thousandths of the replicas needed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Season {
     /// Identifies the targets and the season that it was learned under.
     pub basis: u64,
-    /// The step that was learned last: steps since the Unix epoch.
+    /// The last step learned, counted from the Unix epoch.
     pub step: u64,
     pub learned: u32,
     /// Average amount needed.
@@ -223,10 +218,9 @@ pub struct Season {
 }
 
 impl Season {
-    /// Steps of a season at most: a week of quarters of an hour.
+    /// Maximum number of steps in a season: a week in steps of 15 minutes.
     pub const MAX_STEPS: usize = 672;
 }
 
-/// Loads and decisions of one register at most, each: three times the services that a host
-/// sensibly runs.
+/// Maximum number of loads, and of decisions, in one register: three times the services that a host can sensibly run.
 pub const MAX_SCALED: usize = 512;

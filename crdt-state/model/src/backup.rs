@@ -1,11 +1,11 @@
-//! Backups of volumes, as the cluster knows them.
+//! Backup policies and records of volume backups.
 
 use serde::{Deserialize, Serialize};
 
 use super::Schedule;
 
-/// The namespace of the secrets that open the places with backups: each is named as its place. Every member may have
-/// them, since each may be the one with the data, or the last one.
+/// The namespace of the secrets that hold the credentials of backup targets; each is named after its target. Every
+/// member may read them, because any member may hold the data or be the last one left.
 pub const BACKUP_TARGETS: &str = "dunlin-backups";
 
 /// The newest backup of a volume.
@@ -13,10 +13,10 @@ pub const BACKUP_TARGETS: &str = "dunlin-backups";
 pub struct BackupMark {
     /// When it was made, in milliseconds since the Unix epoch.
     pub at: u64,
-    /// The latest time for which a schedule has asked for one, and got it.
+    /// The latest scheduled time for which a backup was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<u64>,
-    /// Where it is.
+    /// The target that stores the backup.
     pub target: String,
 }
 
@@ -25,47 +25,47 @@ pub struct BackupMark {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupPolicy {
-    /// When. What was missed is made up for once, whatever its rules for jobs are.
+    /// When backups run. Missed backups are caught up with a single run, regardless of the schedule's rules for jobs.
     pub schedule: Schedule,
-    /// The name of the target; not needed where there is one only.
+    /// The name of the target; optional if there is only one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Which backups are kept; all when it names none.
+    /// Which backups are kept; all when empty.
     pub keep: KeepBackups,
-    /// Runs beside a replica before the data is copied, which waits for its success.
+    /// Command that runs alongside a replica before the data is copied. The copy waits for it to succeed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before: Vec<String>,
-    /// Runs there when the data is copied, or could not be.
+    /// Command that runs alongside a replica after the copy, even if the copy failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
 }
 
 impl BackupPolicy {
-    /// Volumes of a service with one.
+    /// Maximum number of volumes with a backup policy in one service.
     pub const MAX: usize = 32;
 }
 
-/// How many backups are kept: the newest ones, and the newest of so many hours, days, weeks, months and years.
+/// How many backups are kept: the most recent ones, and the newest of each hour, day, week, month and year.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KeepBackups {
-    /// The newest.
+    /// Number of most recent backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<u32>,
-    /// One an hour.
+    /// Number of hourly backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hourly: Option<u32>,
-    /// One a day.
+    /// Number of daily backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub daily: Option<u32>,
-    /// One a week.
+    /// Number of weekly backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weekly: Option<u32>,
-    /// One a month.
+    /// Number of monthly backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub monthly: Option<u32>,
-    /// One a year.
+    /// Number of yearly backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub yearly: Option<u32>,
 }

@@ -1,8 +1,7 @@
 //! Conditions on nodes, such as `node.labels.zone in (north, south)` or `node.kernel >= 6.1`.
 //!
-//! A [`Constraint`] is a key, an operator and a value. It is kept as text, as people write it, and
-//! asked for each node whether it [holds](Constraint::holds). Two of them may exclude each other
-//! whatever a node is like: [`contradiction`] finds that.
+//! A [`Constraint`] is a key, an operator and a value. It is stored as the text that the user wrote, and
+//! [evaluated](Constraint::holds) for each node. [`contradiction`] finds constraints that no node can meet together.
 
 mod compare;
 mod contradict;
@@ -20,8 +19,8 @@ use serde::{Deserialize, Serialize};
 pub use contradict::contradiction;
 pub use parse::BadConstraint;
 
-/// Bytes that a compiled pattern may take, and as many again for its cache: patterns come from
-/// other members, and a few characters can describe a machine of many megabytes.
+/// Size limit in bytes for a compiled pattern, and again for its cache. Patterns come from other members, and a few
+/// characters can compile to an automaton of many megabytes.
 const MAX_PATTERN_BYTES: usize = 256 * 1024;
 
 /// Most levels of nested parentheses in a pattern.
@@ -35,9 +34,9 @@ pub struct Constraint {
     key: String,
     /// The comparison.
     op: ConstraintOp,
-    /// What to compare with; for `in` and `not in` several values with commas between them.
+    /// The value to compare with; a comma-separated list for `in` and `not in`.
     value: String,
-    /// The pattern of `=~` and `!~`, compiled when it is first needed; `None` when it cannot be.
+    /// The pattern of `=~` and `!~`, compiled on first use; `None` if it does not compile.
     #[serde(skip)]
     #[cfg_attr(feature = "openapi", schema(ignore))]
     pattern: OnceLock<Option<Regex>>,
@@ -52,29 +51,29 @@ pub enum ConstraintOp {
     Equal,
     /// `!=`: different or absent.
     NotEqual,
-    /// `in (a, b)`: equal to one of them.
+    /// `in (a, b)`: equal to one of the values.
     In,
-    /// `not in (a, b)`: equal to none of them, or absent.
+    /// `not in (a, b)`: equal to none of the values, or absent.
     NotIn,
-    /// `=~`: the pattern is found in it.
+    /// `=~`: contains a match of the pattern.
     Matches,
-    /// `!~`: the pattern is not found in it, or it is absent.
+    /// `!~`: contains no match of the pattern, or is absent.
     MatchesNot,
-    /// `<`: a smaller number or an earlier version. These four hold for nothing that is absent or
-    /// no number.
+    /// `<`: a smaller number or an earlier version. The four ordering operators never match an absent or non-numeric
+    /// value.
     Less,
-    /// `<=`: as small a number or as early a version.
+    /// `<=`: an equal or smaller number or version.
     AtMost,
     /// `>`: a greater number or a later version.
     Greater,
-    /// `>=`: as great a number or as late a version.
+    /// `>=`: an equal or greater number or version.
     AtLeast,
 }
 
 impl Constraint {
     pub const LABEL_PREFIX: &'static str = "node.labels.";
 
-    /// Prefix of the keys that name kinds of devices; the fact is how many there are.
+    /// Prefix of the keys that name kinds of devices; the value is the number of such devices.
     pub const DEVICE_PREFIX: &'static str = "node.devices.";
 
     pub const FACT_KEYS: [&'static str; 10] = [
@@ -112,18 +111,18 @@ impl Constraint {
         &self.value
     }
 
-    /// Whether it says which nodes are meant, by their names or ids.
+    /// Whether the constraint selects specific nodes by name or id.
     pub fn names_nodes(&self) -> bool {
         self.is_about_names() && matches!(self.op, ConstraintOp::Equal | ConstraintOp::In)
     }
 
-    /// Whether it is about the name or the id of a node.
+    /// Whether the key is a node's name or id.
     pub fn is_about_names(&self) -> bool {
         let keys = ["node.id", "node.hostname"];
         keys.iter().any(|key| self.key.eq_ignore_ascii_case(key))
     }
 
-    /// The values of `in` and `not in`; of the other operators the one value.
+    /// The listed values for `in` and `not in`; the single value for other operators.
     pub fn values(&self) -> impl Iterator<Item = &str> {
         let several = self.op.takes_list();
         let several = several.then(|| self.value.split(',').map(str::trim));

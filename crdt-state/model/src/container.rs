@@ -1,8 +1,7 @@
-//! What a specification asks of a container engine alone: rights, devices, limits of the kernel.
+//! The options of a specification that only a container engine supports: privileges, devices, kernel limits.
 //!
-//! The fields have the names and the forms of Compose's keys, so that what is stored reads like the
-//! file that it came from. All of them are left out when they say nothing: a specification without
-//! them has the revision that it always had.
+//! The fields have the names and forms of Compose's keys, so that the stored form reads like the source file. Fields
+//! with default values are not serialized, so a specification that uses none of them keeps its revision.
 
 use std::collections::BTreeMap;
 
@@ -15,31 +14,31 @@ use super::{Constraint, ConstraintOp, HealthCheck, NetworkOptions, RuntimeKind, 
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ContainerOptions {
-    /// Notes for the runtime below the engine.
+    /// Annotations for the OCI runtime.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-    /// Its share of the host's disks.
+    /// Block I/O weights and limits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub blkio_config: Option<Box<BlkioConfig>>,
-    /// What is special about mounts, by where they appear.
+    /// Mount options, by path in the container.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub mounts: BTreeMap<String, MountOptions>,
-    /// Rights of root that the container gets beside the usual ones.
+    /// Linux capabilities added to the default set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cap_add: Vec<String>,
-    /// Rights of root that it does not get.
+    /// Linux capabilities dropped from the default set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cap_drop: Vec<String>,
-    /// The namespace of control groups: `host` or `private`.
+    /// The cgroup namespace: `host` or `private`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cgroup: Option<String>,
-    /// The control group above that of the container.
+    /// The container's parent cgroup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cgroup_parent: Option<String>,
-    /// Whether the image's command is replaced by none.
+    /// Whether the image's command is cleared.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_command: bool,
-    /// Whether the image's entry point is replaced by none.
+    /// Whether the image's entry point is cleared.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_entrypoint: bool,
     /// Microseconds over which `cpu_quota` counts.
@@ -48,104 +47,103 @@ pub struct ContainerOptions {
     /// Microseconds of processor time in each period.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_quota: Option<i64>,
-    /// The same for realtime tasks: the period.
+    /// The period for realtime tasks, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_rt_period: Option<i64>,
-    /// The same for realtime tasks: the time in it.
+    /// Microseconds of processor time for realtime tasks in each period.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_rt_runtime: Option<i64>,
     /// Weight among containers that compete for processors; 1024 is usual.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_shares: Option<i64>,
-    /// The processors it may run on, such as `0-2,4`.
+    /// The processors that the container may run on, such as `0-2,4`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpuset: Option<String>,
-    /// Kinds of devices that it may use, as control groups write them.
+    /// Device cgroup rules for the kinds of devices that the container may use.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub device_cgroup_rules: Vec<String>,
     /// Devices of the host.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DeviceMapping>,
-    /// DNS servers that are asked in place of the cluster's.
+    /// DNS servers used in place of the cluster's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns: Vec<String>,
     /// Options of the resolver.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_opt: Vec<String>,
-    /// Domains in which short names are looked for, after those of the cluster.
+    /// DNS search domains, tried after those of the cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_search: Vec<String>,
-    /// The domain of its host name.
+    /// The container's domain name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domainname: Option<String>,
-    /// Further names in its `/etc/hosts`, as `name=address`; `host-gateway` stands for the host.
+    /// Extra entries for `/etc/hosts`, as `name=address`; `host-gateway` stands for the host.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub extra_hosts: Vec<String>,
-    /// Graphics cards and the like, as `gpus` asks for them.
+    /// GPUs requested with `gpus`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub gpus: Vec<DeviceRequest>,
-    /// Further groups of its user.
+    /// Supplementary groups of the container's user.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub group_add: Vec<String>,
-    /// Whether a small init process reaps orphans and passes signals on; as the engine is set when
-    /// absent.
+    /// Whether a small init process reaps orphans and forwards signals; the engine's default when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub init: Option<bool>,
-    /// Whose shared memory it uses: `private`, `shareable`, `none`, `host` or `service:NAME`.
+    /// The IPC namespace: `private`, `shareable`, `none`, `host` or `service:NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ipc: Option<String>,
-    /// Where its output goes.
+    /// The logging driver and its options.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logging: Option<Logging>,
-    /// What of its image's health check is another value.
+    /// Overrides for the settings of the image's health check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_health: Option<HealthTimes>,
-    /// Its hardware address.
+    /// The container's MAC address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mac_address: Option<String>,
-    /// Bytes of memory and swap together; -1 for any.
+    /// Limit for memory and swap together, in bytes; -1 for unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memswap_limit: Option<i64>,
-    /// How readily its memory is swapped out, 0 to 100.
+    /// How readily the container's memory is swapped out, 0 to 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mem_swappiness: Option<i64>,
     /// A network other than those of the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network_mode: Option<NetworkMode>,
-    /// What it wants of its networks, by their names as the specification has them.
+    /// Options for each network, by its name in the specification.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub network_options: BTreeMap<String, NetworkOptions>,
-    /// Whether it is spared when it exceeds its memory.
+    /// Whether the OOM killer is disabled for the container.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub oom_kill_disable: bool,
-    /// How readily it is ended when the host has no memory left, -1000 to 1000.
+    /// Adjustment of the OOM score, -1000 to 1000; a higher value is killed sooner when the host runs out of memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oom_score_adj: Option<i64>,
-    /// Whose processes it sees: `host` or `service:NAME`.
+    /// The PID namespace: `host` or `service:NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pid: Option<String>,
-    /// Processes that it may have; -1 for any number.
+    /// Maximum number of processes; -1 for unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pids_limit: Option<i64>,
-    /// Commands that are run in it once it has started.
+    /// Commands that run in the container after it has started.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub post_start: Vec<LifecycleHook>,
-    /// Commands that are run in it before it is asked to stop.
+    /// Commands that run in the container before it is asked to stop.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pre_stop: Vec<LifecycleHook>,
-    /// Whether it has all rights on the host.
+    /// Whether the container has full privileges on the host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub privileged: bool,
-    /// When its image is fetched; only when it is missing if absent.
+    /// When the image is pulled; by default only when it is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pull_policy: Option<PullPolicy>,
-    /// Whether its own file system can only be read.
+    /// Whether the root file system is read-only.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
     /// Devices that `deploy.resources.reservations` asks for.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reserved_devices: Vec<DeviceRequest>,
-    /// The runtime below the engine, such as `nvidia`.
+    /// The OCI runtime, such as `nvidia`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime: Option<String>,
     /// Options of the host's security modules.
@@ -154,34 +152,34 @@ pub struct ContainerOptions {
     /// Bytes of shared memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shm_size: Option<u64>,
-    /// Whether its input stays open.
+    /// Whether standard input stays open.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stdin_open: bool,
-    /// Options of its storage.
+    /// Options of the storage driver.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub storage_opt: BTreeMap<String, String>,
-    /// Settings of the kernel in its namespaces.
+    /// Kernel parameters in the container's namespaces.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sysctls: BTreeMap<String, String>,
     /// File systems in memory, as `path` or `path:options`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tmpfs: Vec<String>,
-    /// The same as `volumes` writes them.
+    /// File systems in memory that are declared under `volumes`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tmpfs_volumes: Vec<TmpfsVolume>,
-    /// Whether it has a terminal.
+    /// Whether the container has a terminal.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub tty: bool,
-    /// Limits of its processes.
+    /// Resource limits of the container's processes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, Ulimit>,
-    /// `host` where the engine gives containers users of their own.
+    /// `host` disables the engine's user namespace remapping for the container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub userns_mode: Option<String>,
-    /// Whose host name it has: `host`.
+    /// The UTS namespace: `host` shares the host's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uts: Option<String>,
-    /// Volumes that a driver of the engine makes on each node, by their names.
+    /// Volumes that an engine driver creates on each node, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub volume_drivers: BTreeMap<String, VolumeDriver>,
 }
@@ -194,62 +192,62 @@ pub struct BlkioConfig {
     /// Weight among containers that compete for disks, 10 to 1000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u16>,
-    /// The same for single devices.
+    /// Weights for single devices.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub weight_device: BTreeMap<String, u64>,
-    /// Bytes that it may read in a second, by device.
+    /// Limit for bytes read per second, by device.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub device_read_bps: BTreeMap<String, u64>,
-    /// Bytes that it may write in a second.
+    /// Limit for bytes written per second, by device.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub device_write_bps: BTreeMap<String, u64>,
-    /// Reads in a second.
+    /// Limit for read operations per second, by device.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub device_read_iops: BTreeMap<String, u64>,
-    /// Writes in a second.
+    /// Limit for write operations per second, by device.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub device_write_iops: BTreeMap<String, u64>,
 }
 
-/// A command in a container that runs.
+/// A command that is executed in a running container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LifecycleHook {
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// Its variables besides those of the container.
+    /// Environment variables in addition to the container's.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub environment: BTreeMap<String, String>,
-    /// Whether it has all rights on the host.
+    /// Whether the command has full privileges on the host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub privileged: bool,
-    /// Its user; that of the container when absent.
+    /// The user to run as; the container's when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Where it runs; where the container does when absent.
+    /// The working directory; the container's when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub working_dir: Option<String>,
 }
 
-/// Values of a health check whose test is the image's own; those that are absent are the image's too.
+/// Overrides for the image's own health check; absent values come from the image.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HealthTimes {
-    /// Between two checks, in milliseconds.
+    /// Time between two checks, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub interval_ms: Option<u64>,
-    /// Until a check counts as failed, in milliseconds.
+    /// Timeout of a check, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
-    /// Failures in a row that count.
+    /// Consecutive failures after which the container is unhealthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,
-    /// In which failures do not count, in milliseconds.
+    /// Time after the start in which failures do not count, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_period_ms: Option<u64>,
-    /// Between two checks in that time, in milliseconds.
+    /// Time between two checks during the start period, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_interval_ms: Option<u64>,
 }
@@ -276,7 +274,7 @@ impl HealthTimes {
     }
 }
 
-/// How the engine makes a volume.
+/// The driver with which the engine creates a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -289,24 +287,24 @@ pub struct VolumeDriver {
     pub options: BTreeMap<String, String>,
 }
 
-/// What is special about a mount.
+/// Options of a mount.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MountOptions {
-    /// Whether a volume begins without what the image has at that place.
+    /// Whether a new volume starts empty, without a copy of the image's files at the mount point.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub nocopy: bool,
-    /// Who sees what is mounted below it later: `rslave` and the like.
+    /// Mount propagation mode, such as `rslave`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub propagation: String,
-    /// Whether SELinux lets one container use it (`Z`) or several (`z`).
+    /// SELinux relabeling: private to one container (`Z`) or shared (`z`).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub selinux: String,
-    /// The folder of a volume that is mounted in place of all of it.
+    /// The folder in the volume that is mounted instead of the whole volume.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub subpath: String,
-    /// Whether a bind mount needs its folder to be there already.
+    /// Whether the source folder of a bind mount must already exist.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub must_exist: bool,
 }
@@ -320,7 +318,7 @@ pub struct DeviceMapping {
     pub source: String,
     /// Its path in the container.
     pub target: String,
-    /// Of `rwm`: reading, writing, making nodes; all when empty.
+    /// Any of `rwm`: read, write, mknod; all when empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub permissions: String,
 }
@@ -330,13 +328,13 @@ pub struct DeviceMapping {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeviceRequest {
-    /// What they must be able to do, such as `gpu`.
+    /// Required capabilities, such as `gpu`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capabilities: Vec<String>,
-    /// How many; -1 for all.
+    /// Number of devices; -1 for all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub count: Option<i64>,
-    /// Which ones, in place of a number.
+    /// Ids of specific devices, in place of a count.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub device_ids: Vec<String>,
     /// The driver, such as `nvidia`.
@@ -347,7 +345,7 @@ pub struct DeviceRequest {
     pub options: BTreeMap<String, String>,
 }
 
-/// Where the output of a container goes.
+/// Logging configuration of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -360,20 +358,20 @@ pub struct Logging {
     pub options: BTreeMap<String, String>,
 }
 
-/// A network that is none of the cluster's.
+/// A network mode that bypasses the cluster's networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum NetworkMode {
-    /// That of the host.
+    /// The host's network.
     Host,
-    /// None at all.
+    /// No network.
     None,
-    /// That of a replica of this service of the same namespace, on the same node.
+    /// The network of a replica of the named service, in the same namespace and on the same node.
     Service(String),
 }
 
-/// When an image is fetched.
+/// When an image is pulled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -389,15 +387,15 @@ pub enum PullPolicy {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TmpfsVolume {
-    /// Where it appears.
+    /// The mount point in the container.
     pub target: String,
-    /// Bytes at most; any when zero.
+    /// Size limit in bytes; unlimited when zero.
     #[serde(skip_serializing_if = "is_zero")]
     pub size: u64,
-    /// Its permission bits; 1777 in base 8 when absent.
+    /// Permission bits; octal 1777 when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<u32>,
-    /// Whether it can only be read.
+    /// Whether the mount is read-only.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
 }
@@ -407,18 +405,18 @@ fn is_zero(size: &u64) -> bool {
     *size == 0
 }
 
-/// A limit of processes; -1 for none.
+/// A resource limit of processes; -1 for unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Ulimit {
-    /// The same for both.
+    /// One value for both the soft and the hard limit.
     Both(i64),
-    /// One that processes may raise, and how far.
+    /// Separate soft and hard limits.
     Each {
-        /// What holds at first.
+        /// The limit that applies initially.
         soft: i64,
-        /// The most that a process may choose.
+        /// The ceiling to which a process may raise the soft limit.
         hard: i64,
     },
 }
@@ -438,23 +436,23 @@ impl Ulimit {
 }
 
 impl ContainerOptions {
-    /// The fact of a node that it knows these options. Earlier releases would start a replica without
-    /// them, and so without the protection that they give, but they hold to constraints.
+    /// The fact with which a node reports that it supports these options. Earlier releases would start a replica
+    /// without the options, and so without their protection, but they do honour constraints.
     pub const FACT: &'static str = "container-options";
 
-    /// Newest generation of container options that this release supports. The third has nodes that know services
-    /// with [many ports](ServiceSpec::has_many_ports).
+    /// Newest generation of container options that this release supports. Generation 3 added support for services with
+    /// [many ports](ServiceSpec::has_many_ports).
     pub const GENERATION: u32 = 4;
 
-    /// The constraints that keep a service with such options on nodes that know them, one for each
-    /// generation: earlier releases take a specification for faulty that lacks theirs.
+    /// The constraints that keep a service with these options on nodes that support them. There is one per generation,
+    /// because an earlier release rejects a specification that lacks the constraint of its own generation.
     pub fn constraints(&self) -> Vec<Constraint> {
         let generations = (1..=self.generation()).map(Self::constraint);
         let engine = self.has_subpaths().then(Self::with_subpaths);
         generations.chain(engine).collect()
     }
 
-    /// The constraint of a service that mounts folders of volumes: older engines would mount all of the volume.
+    /// The constraint for a service that mounts subpaths of volumes: older engines would mount the whole volume.
     pub fn with_subpaths() -> Constraint {
         Constraint::new("node.engine", ConstraintOp::AtLeast, "26")
     }
@@ -464,7 +462,7 @@ impl ContainerOptions {
         mounts.any(|mount| !mount.subpath.is_empty())
     }
 
-    /// The constraint that keeps a service on nodes that know the options of this generation.
+    /// The constraint that keeps a service on nodes that support the options of this generation.
     pub fn constraint(generation: u32) -> Constraint {
         let key = format!("{}{}", Constraint::DEVICE_PREFIX, Self::FACT);
         Constraint::new(key, ConstraintOp::AtLeast, generation.to_string())
@@ -492,8 +490,8 @@ impl ContainerOptions {
         if is_first { 1 } else { 2 }
     }
 
-    /// Makes them those of a specification, which then needs a container engine, and a node that
-    /// knows them. Options that say nothing leave it as it is.
+    /// Adds the options to `spec`, which then needs a container engine and a node that supports them. Default options
+    /// leave `spec` unchanged.
     pub fn put_into(self, spec: &mut ServiceSpec) {
         if self == Self::default() {
             return;
@@ -509,8 +507,8 @@ impl ContainerOptions {
         }
     }
 
-    /// The services of the same namespace whose namespaces of the kernel it shares: a replica runs
-    /// where one of theirs does.
+    /// The services of the same namespace that this container shares kernel namespaces with. A replica must run on a
+    /// node that has a replica of each.
     pub fn joined(&self) -> impl Iterator<Item = &str> {
         let network = match &self.network_mode {
             Some(NetworkMode::Service(name)) => Some(name.as_str()),
@@ -521,7 +519,7 @@ impl ContainerOptions {
         network.into_iter().chain(others)
     }
 
-    /// What stands before the name of a service whose namespace of the kernel is shared.
+    /// Prefix of a service name in an option that shares that service's kernel namespace.
     pub const OF_SERVICE: &'static str = "service:";
 }
 

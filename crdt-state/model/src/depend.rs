@@ -1,4 +1,4 @@
-//! What has to be there before a replica is started.
+//! Dependencies that must be met before a replica is started.
 
 use std::fmt;
 
@@ -6,17 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use super::ServiceKey;
 
-/// What a service waits for before the first replica of a new revision is started.
+/// A dependency that must be met before the first replica of a new revision is started.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Dependency {
-    /// Which service.
+    /// The service to wait for.
     pub service: ServiceKey,
-    /// What has to be true of it.
+    /// The condition that the service must meet.
     #[serde(default)]
     pub condition: Condition,
-    /// Whether it is waited for in vain when it does not exist or has failed; otherwise that is
-    /// as good as if the condition held.
+    /// Whether a missing or failed service blocks the start; if not, the condition then counts as met.
     #[serde(default = "required")]
     pub required: bool,
 }
@@ -25,19 +24,19 @@ const fn required() -> bool {
     true
 }
 
-/// What has to be true of a dependency, in the words of Compose.
+/// The condition that a dependency must meet, named as in Compose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Condition {
-    /// A replica of it runs, or has done its work.
+    /// A replica of the service is running or has completed.
     #[default]
     ServiceStarted,
-    /// A replica of it is ready, so that its name leads somewhere.
+    /// A replica of the service is ready, so the service's name resolves.
     ServiceHealthy,
-    /// All of it, in its present revision, has ended with success.
+    /// All replicas of the service's current revision have exited successfully.
     ServiceCompletedSuccessfully,
-    /// All its slots have proven its present revision. Hooks wait for that; nobody can write it.
+    /// All slots of the service have proven its current revision. Hooks wait for this; users cannot specify it.
     ServiceRolledOut,
 }
 

@@ -1,19 +1,20 @@
-//! Devices of hosts: which of them nodes report, and what containers ask of them.
+//! Host devices: those that nodes report and those that containers request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Constraint, ConstraintOp, ContainerOptions, DeviceRequest};
 
-/// The fact of a node that it reports devices by their paths. Earlier releases do not.
+/// The fact with which a node says that it reports device paths. Earlier releases do not.
 pub const REPORTS_PATHS: &str = "paths";
 
-/// Most paths that a node reports; one with more reports none, as it would be taken to lack the others.
+/// Maximum number of paths that a node reports. A node with more reports none, because a partial list would imply that
+/// the other devices are missing.
 pub const MAX_DEVICE_PATHS: usize = 128;
 
-/// The kind of device that stands for GPUs which no replica has for itself.
+/// The device kind that counts GPUs not reserved by any replica.
 const FREE_GPUS: &str = "free-gpus";
 
-/// How the name of a device goes on after what its kind begins with.
+/// The form of a device name after its prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rest {
     Nothing,
@@ -22,7 +23,7 @@ enum Rest {
     Any,
 }
 
-/// Devices that some hosts have and others lack: the folder below `/dev`, and their names.
+/// Devices that only some hosts have: the folder below `/dev`, the name's prefix, and the form of the rest.
 const REPORTED: &[(&str, &str, Rest)] = &[
     ("", "apex_", Rest::Number),
     ("", "cec", Rest::Number),
@@ -74,22 +75,22 @@ pub fn is_reported(path: &str) -> bool {
     REPORTED.iter().any(is_one)
 }
 
-/// Whose GPUs a container can use.
+/// The vendor of the GPUs that a container can use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GpuVendor {
     Nvidia,
     Amd,
-    /// Whichever the engine has a driver for.
+    /// Any vendor that the engine has a driver for.
     Any,
 }
 
-/// What a container asks of GPUs.
+/// A container's GPU requirements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GpuNeed {
     pub vendor: GpuVendor,
-    /// How many it has for itself.
+    /// Number of GPUs reserved exclusively.
     pub reserved: u32,
-    /// Those that it names, which it may share with others that do so.
+    /// GPUs requested by id, which may be shared with other containers that name them.
     pub named: BTreeSet<String>,
 }
 
@@ -106,7 +107,7 @@ impl GpuVendor {
         }
     }
 
-    /// How many a node has, by its facts.
+    /// Number of this vendor's GPUs in a node's facts.
     pub fn count(self, devices: &BTreeMap<String, u32>) -> u32 {
         let count = |kind: &str| devices.get(kind).copied().unwrap_or(0);
         match self {
@@ -116,9 +117,9 @@ impl GpuVendor {
         }
     }
 
-    /// The condition that a node has so many.
+    /// The constraint that a node has at least `count` GPUs of this vendor.
     pub fn constraint(self, count: u32) -> Constraint {
-        // Engines without a driver for others know those of NVIDIA alone.
+        // An engine without additional drivers supports only NVIDIA GPUs.
         let kind = match self {
             Self::Nvidia | Self::Any => "nvidia",
             Self::Amd => "amd",
@@ -128,19 +129,19 @@ impl GpuVendor {
 }
 
 impl GpuNeed {
-    /// The condition that so many are free.
+    /// The constraint that at least `count` GPUs are free.
     pub fn free(count: u32) -> Constraint {
         at_least(FREE_GPUS, count)
     }
 }
 
 impl Constraint {
-    /// The kind of device that it is about.
+    /// The kind of device that the key names, if any.
     pub fn device(&self) -> Option<&str> {
         self.key().strip_prefix(Self::DEVICE_PREFIX)
     }
 
-    /// Whether it says that GPUs are free, which changes all the time.
+    /// Whether the constraint tests the number of free GPUs, which changes constantly.
     pub fn is_about_free_gpus(&self) -> bool {
         self.device() == Some(FREE_GPUS)
     }
@@ -163,7 +164,7 @@ impl ContainerOptions {
         sources.filter(|source| source.starts_with("/dev/"))
     }
 
-    /// What it asks of GPUs, if it wants any.
+    /// The container's GPU requirements; `None` if it requests no GPU.
     pub fn gpu_need(&self) -> Option<GpuNeed> {
         let is_gpu = |request: &&DeviceRequest| {
             request.capabilities.iter().any(|word| word == "gpu")
@@ -179,7 +180,7 @@ impl ContainerOptions {
                 named: BTreeSet::new(),
             });
             need.vendor = need.vendor.min(vendor);
-            // All of them are not counted: others may use them too.
+            // A request for all GPUs (-1) reserves none: other containers may use them too.
             let count = request.count.and_then(|count| u32::try_from(count).ok());
             need.reserved = need.reserved.saturating_add(count.unwrap_or(0));
             need.named.extend(request.device_ids.iter().cloned());

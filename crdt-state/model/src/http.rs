@@ -1,8 +1,8 @@
-//! Requests that the cluster's HTTP proxy leads to a service, by the host and path they ask for.
+//! Routes by which the cluster's HTTP proxy forwards requests to a service, by host and path.
 //!
-//! Doors of several releases read the same routes. What a door does not know of a route, it must not
-//! pass over: it may be what keeps strangers out. So conditions and steps that it cannot read are kept
-//! as unknown, and such a route is not served there.
+//! Proxies of different releases read the same routes. A proxy must not skip a part of a route that it does not
+//! understand, because that part may be the access control. Unrecognized conditions and steps are therefore kept as
+//! unknown, and the proxy does not serve such a route.
 
 mod patterns;
 mod step;
@@ -22,58 +22,57 @@ pub const MAX_HTTP_ROUTES: usize = 64;
 /// Limit for a route's conditions, and for its steps.
 const MAX_PARTS: usize = 32;
 
-/// Bytes of a path, a header or another text of a route.
+/// Limit for a path, a header or another text of a route, in bytes.
 const MAX_HTTP_TEXT: usize = 4096;
 
-/// Characters of a host name (RFC 1035).
+/// Longest host name, in characters (RFC 1035).
 const MAX_HOST: usize = 253;
 
-/// Requests for a host, and where they go.
+/// A rule that routes HTTP requests for a host to a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HttpRoute {
-    /// The name that is asked for, in lower case; `*.example.org` for all names one label below. Any
-    /// name that no other route has when empty.
+    /// The requested host name, in lower case; `*.example.org` matches all names one label below. When empty, matches
+    /// any name that no other route has.
     pub host: String,
-    /// What the path begins with; any when empty.
+    /// The path prefix; matches any path when empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub path: String,
-    /// The port of the service as its specification calls it; its first TCP port when absent.
+    /// The service's port as given in its specification; its first TCP port when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// What must hold besides.
+    /// Further conditions that a request must meet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub when: Vec<HttpCondition>,
-    /// Of several routes that fit, the one with the highest number is taken; then the one with the
-    /// longest path and the most conditions.
+    /// Among matching routes the highest priority wins, then the longest path, then the most conditions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub priority: Option<u32>,
-    /// What happens to a request, one after the other.
+    /// Steps applied to a request, in order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<HttpStep>,
-    /// The cookie that keeps a client at the replica which has answered it first: its name, and after semicolons its
-    /// attributes as in `Set-Cookie`. None when empty.
+    /// The cookie that pins a client to the replica that first answered it: its name, then its attributes after
+    /// semicolons as in `Set-Cookie`. No sticky sessions when empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub sticky: String,
-    /// Whether answers are made smaller for clients that take them so.
+    /// Whether responses are compressed for clients that accept it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub compress: bool,
-    /// Where the certificate comes from, see [`HttpRoute::certificate`].
+    /// The source of the certificate, see [`HttpRoute::certificate`].
     #[serde(skip_serializing_if = "String::is_empty")]
     pub certificate: String,
     /// Whether requests without TLS are answered too, and not redirected to HTTPS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub plain: bool,
-    /// Whether it was read from words for another proxy, which nobody may mean any more: where another
-    /// namespace has the name, it is left out, and the deploy goes on.
+    /// Whether the route was derived from labels for another proxy, which may be obsolete. If another namespace owns
+    /// the host name, the route is dropped and the deploy continues.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub yields: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HttpCertificate<'a> {
-    /// A public one where the cluster may order it, else one of the cluster's own authority.
+    /// A public certificate if the cluster may order one, otherwise one from the cluster's own authority.
     Auto,
     Acme,
     /// Issued by the cluster's own certificate authority.
@@ -86,87 +85,87 @@ pub enum HttpCertificate<'a> {
     Unknown,
 }
 
-/// Something that a request must be.
+/// A condition that a request must meet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum HttpCondition {
-    /// Its path is exactly this one.
+    /// The path equals the value.
     Path {
         /// The path.
         value: String,
-        /// Whether it must be another one.
+        /// Whether the condition is negated.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         not: bool,
     },
-    /// Its path begins with this.
+    /// The path starts with the value.
     PathPrefix {
-        /// The beginning.
+        /// The prefix.
         value: String,
-        /// Whether it must begin otherwise.
+        /// Whether the condition is negated.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         not: bool,
     },
-    /// Its method.
+    /// The request uses this method.
     Method {
-        /// In upper case.
+        /// The method, in upper case.
         value: String,
-        /// Whether it must be another one.
+        /// Whether the condition is negated.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         not: bool,
     },
-    /// A header with this value.
+    /// The request has a header with this value.
     Header {
-        /// Its name.
+        /// The header's name.
         name: String,
-        /// Its value.
+        /// The header's value.
         value: String,
-        /// Whether there must be none such.
+        /// Whether the condition is negated.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         not: bool,
     },
-    /// A parameter of the query.
+    /// The request has this query parameter.
     Query {
-        /// Its name.
+        /// The parameter's name.
         name: String,
-        /// Its value; any when absent.
+        /// The parameter's value; any when absent.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         value: Option<String>,
-        /// Whether there must be none such.
+        /// Whether the condition is negated.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         not: bool,
     },
-    /// Where it comes from.
+    /// The client's address is in this network.
     Client {
         /// The network.
         #[cfg_attr(feature = "openapi", schema(value_type = String))]
         value: Cidr,
-        /// Whether it must come from elsewhere.
+        /// Whether the condition is negated.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         not: bool,
     },
-    /// The name that is asked for matches a regular expression.
+    /// The requested host name matches a regular expression.
     HostMatches {
         /// The expression, for the name in lower case and without a port.
         value: String,
-        /// Whether it must not match.
+        /// Whether the condition is negated.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         not: bool,
     },
-    /// Its path matches a regular expression.
+    /// The path matches a regular expression.
     PathMatches {
         /// The expression.
         value: String,
-        /// Whether it must not match.
+        /// Whether the condition is negated.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         not: bool,
     },
-    /// One of a later release.
+    /// A condition from a later release.
     #[serde(other)]
     Unknown,
 }
 
-/// What is wrong with a route, and what to do about it.
+/// An error in a route, with advice for fixing it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BadHttpRoute {
     #[error(
@@ -179,7 +178,7 @@ pub enum BadHttpRoute {
     TooMuch { what: &'static str, max: usize },
     #[error("port 0 cannot be asked; use 1 to 65535")]
     Port,
-    /// A header that cannot be sent, or that the door itself needs.
+    /// An invalid header, or one that the HTTP proxy itself controls.
     #[error("the header '{0}' cannot be set")]
     Header(String),
     #[error(
@@ -206,8 +205,7 @@ pub enum BadHttpRoute {
     Cookie(String),
 }
 
-/// Headers that say how a message is cut, or whom it is for: a route that set them could let one
-/// request pass for two.
+/// Headers that control a message's framing or destination. A route that set them would allow request smuggling.
 const KEPT_HEADERS: [&str; 8] = [
     "connection",
     "content-length",
@@ -220,7 +218,7 @@ const KEPT_HEADERS: [&str; 8] = [
 ];
 
 impl HttpRoute {
-    /// Marks the name of a secret among the sources of certificates.
+    /// Prefix of a certificate source that names a secret.
     pub const SECRET: &'static str = "secret/";
 
     pub fn certificate(&self) -> HttpCertificate<'_> {
@@ -255,8 +253,7 @@ impl HttpRoute {
         (self.priority.unwrap_or(0), longest, self.when.len())
     }
 
-    /// Checks what only a new route has to keep: one that was stored before there was a rule for it must stay
-    /// readable.
+    /// Checks the rules that apply only to new routes: a route stored before a rule existed must stay readable.
     ///
     /// # Errors
     /// If passwords would take too long to check.
@@ -272,10 +269,10 @@ impl HttpRoute {
         }
     }
 
-    /// Checks it.
+    /// Validates the route.
     ///
     /// # Errors
-    /// The first thing that cannot be.
+    /// The first invalid part.
     pub fn check(&self) -> Result<(), BadHttpRoute> {
         if !self.host.is_empty() && !is_host(&self.host) {
             return Err(BadHttpRoute::Host(self.host.chars().take(80).collect()));
@@ -301,7 +298,7 @@ impl HttpRoute {
     }
 }
 
-/// Whether it is a name in lower case, or all names one label below one.
+/// Whether `text` is a lower-case host name, optionally with a leading `*.`.
 pub fn is_host(text: &str) -> bool {
     let name = text.strip_prefix("*.").unwrap_or(text);
     let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_');
@@ -314,7 +311,7 @@ pub fn is_host(text: &str) -> bool {
     name.len() <= MAX_HOST && name.split('.').all(label)
 }
 
-/// A regular expression of a route, if it can be used: it must not take much memory on every node.
+/// Compiles a route's regular expression; `None` if it is invalid or too large, since every node holds it in memory.
 pub fn http_regex(text: &str) -> Option<Regex> {
     /// Limit for the compiled expression, in bytes.
     const MAX_REGEX: usize = 64 * 1024;

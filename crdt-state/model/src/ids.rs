@@ -1,4 +1,4 @@
-//! Names of things: nodes, services, slots.
+//! Identifiers of nodes, services and slots.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -9,17 +9,17 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thiserror::Error;
 
-/// A node's identity: its ed25519 public key. An address is only a hint; this is who it is.
+/// A node's identity: its ed25519 public key. An address is only a hint for reaching the node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId([u8; 32]);
 
-/// By bytes, as derived; but written so that two different keys are ordered by one comparison of
-/// numbers, and equal ones by two, without a call. Maps of nodes are what a large cluster spends
-/// its time in.
+/// Orders by bytes, like the derived implementation, but with one integer comparison for different keys and two for
+/// equal ones, and no function call. A large cluster spends much of its time in maps keyed by node.
 impl Ord for NodeId {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        // Without optimisation the halves cost a quarter of a simulation, and the call next to nothing.
+        // In unoptimised builds, comparing halves takes a quarter of a simulation's time; the call costs almost
+        // nothing.
         if cfg!(debug_assertions) {
             return self.0.cmp(&other.0);
         }
@@ -134,14 +134,14 @@ impl<'de> Deserialize<'de> for NodeId {
     "'{name}' is not a valid {what} name: use 1 to 63 of a-z, 0-9 and '-', and neither start nor end with '-'"
 )]
 pub struct BadName {
-    /// What the name was for: `service`, `namespace`, `node`.
+    /// The kind of name: `service`, `namespace`, `node`.
     pub what: &'static str,
     /// The offending text, cut to 80 characters.
     pub name: String,
 }
 
-/// A service's full name. Both parts are DNS labels, so that every service has a host name. A node
-/// keeps the name of a service in many places, so copies share one text.
+/// A service's full name. Both parts are DNS labels, so that every service has a host name. A node stores a service's
+/// name in many places, so clones share one string.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ServiceKey {
@@ -162,15 +162,15 @@ impl ServiceKey {
         check_label("service", name)?;
         let text: Arc<str> = format!("{namespace}/{name}").into();
         Ok(Self {
-            // A label: 63 bytes at the most.
+            // A label has at most 63 bytes.
             split: namespace.len() as u32,
             hash: fnv(text.as_bytes()),
             text,
         })
     }
 
-    /// The namespace of a project: its name where that is a DNS label. Else (`my_app`) what comes near
-    /// it, and a hash of the name, so that no two projects meet in one namespace.
+    /// The namespace of a project: its name, if that is a DNS label. Otherwise (`my_app`) a similar label followed by a
+    /// hash of the name, so that no two projects share a namespace.
     pub fn namespace_of(project: &str) -> String {
         if check_label("namespace", project).is_ok() {
             return project.to_owned();
@@ -190,8 +190,8 @@ impl ServiceKey {
         }
     }
 
-    /// The namespace and the name of what a specification names in a service of this namespace: in
-    /// [`Self::DEFAULT_NAMESPACE`] when it says so.
+    /// Resolves `source`, as named by a service in `namespace`, to a namespace and a name. Only
+    /// [`Self::DEFAULT_NAMESPACE`] can be given as an explicit prefix.
     pub fn place_of<'a>(namespace: &'a str, source: &'a str) -> (&'a str, &'a str) {
         match source.split_once('/') {
             Some((Self::DEFAULT_NAMESPACE, name)) => (Self::DEFAULT_NAMESPACE, name),
@@ -199,8 +199,8 @@ impl ServiceKey {
         }
     }
 
-    /// The same for equal names, and mostly another one for others: a quick no, for which the text
-    /// need not be looked at. Names can be chosen to share one, so nothing but speed may rest on it.
+    /// A hash for rejecting unequal names without comparing their text. Collisions can be constructed, so use it only
+    /// as an optimisation.
     #[inline]
     pub const fn quick_hash(&self) -> u32 {
         self.hash
@@ -228,7 +228,7 @@ impl ServiceKey {
 impl PartialEq for ServiceKey {
     #[inline]
     fn eq(&self, other: &Self) -> bool {
-        // No label has a slash: equal texts are equal names.
+        // Labels contain no slash, so equal texts mean equal names.
         self.hash == other.hash && (Arc::ptr_eq(&self.text, &other.text) || self.text == other.text)
     }
 }
@@ -242,7 +242,7 @@ impl Ord for ServiceKey {
         if Arc::ptr_eq(&self.text, &other.text) {
             Ordering::Equal
         } else if self.split == other.split {
-            // The slashes stand at the same place: one comparison does for both parts.
+            // The slashes are at the same position, so one comparison covers both parts.
             self.text.cmp(&other.text)
         } else {
             self.parts().cmp(&other.parts())
@@ -328,7 +328,7 @@ impl From<ServiceKey> for String {
     }
 }
 
-/// One place of a service that wants to be filled.
+/// A position in a service that one replica fills.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -352,9 +352,9 @@ impl fmt::Display for Slot {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SlotId {
-    /// Whose slot it is.
+    /// The service.
     pub service: ServiceKey,
-    /// Which one.
+    /// The slot within the service.
     pub slot: Slot,
 }
 

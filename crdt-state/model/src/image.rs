@@ -1,7 +1,7 @@
-//! References of images, and logins to the registries that have them.
+//! Image references and registry logins.
 //!
-//! A reference says where an image is, and may name its content: `host:5000/team/site:1@sha256:…`. A deploy
-//! adds the content to a tag, so that all nodes run the same bytes whatever the tag means later.
+//! A reference gives an image's location, and may include its digest: `host:5000/team/site:1@sha256:…`. A deploy pins a
+//! tag to its digest, so that all nodes run the same bytes even if the tag moves later.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ pub use range::TagRange;
 
 pub const DEFAULT_REGISTRY: &str = "docker.io";
 
-/// Other names of that registry, in references and in the files of Docker.
+/// Aliases of the default registry, in references and in Docker's configuration files.
 const DEFAULT_REGISTRY_ALIASES: [&str; 3] =
     ["index.docker.io", "registry-1.docker.io", "hub.docker.com"];
 
@@ -26,7 +26,7 @@ pub struct ImageRef<'a> {
     /// Registry and path, as written.
     pub name: &'a str,
     pub tag: Option<&'a str>,
-    /// The content, such as `sha256:…`, if it is named.
+    /// The digest, such as `sha256:…`, if the reference has one.
     pub digest: Option<&'a str>,
 }
 
@@ -38,22 +38,22 @@ impl<'a> ImageRef<'a> {
             None => (image, None),
         };
         let (name, tag) = match tagged.rsplit_once(':') {
-            // What follows the colon of a port has a slash.
+            // If a slash follows the colon, the colon starts a port, not a tag.
             Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
             Some(_) | None => (tagged, None),
         };
         Self { name, tag, digest }
     }
 
-    /// The registry that has it: `docker.io` when none is named.
+    /// The image's registry; `docker.io` when none is named.
     pub fn registry(&self) -> String {
         let first = self.name.split_once('/').map(|(first, _)| first);
         let host = first.filter(|first| first.contains(['.', ':']) || *first == "localhost");
         host.map_or_else(|| DEFAULT_REGISTRY.to_owned(), registry)
     }
 
-    /// The name with its registry and the folder that Docker's own one implies: two references of the same
-    /// repository have the same one.
+    /// The canonical repository name, with the registry and Docker Hub's implied `library/`. It is equal for all
+    /// references to the same repository.
     pub fn repository(&self) -> String {
         let registry = self.registry();
         let path = match self.name.split_once('/') {
@@ -66,7 +66,7 @@ impl<'a> ImageRef<'a> {
         }
     }
 
-    /// The reference without its content, if it has a tag: what people call the image.
+    /// The reference as shown to users: without the digest if it has a tag.
     pub fn shown(image: &str) -> &str {
         match image.split_once('@') {
             Some((tagged, _)) if ImageRef::new(tagged).tag.is_some() => tagged,
@@ -74,31 +74,30 @@ impl<'a> ImageRef<'a> {
         }
     }
 
-    /// The reference with this content. One without a tag gets `latest`, which it means.
+    /// The reference pinned to `digest`. A missing tag becomes `latest`.
     pub fn pinned(image: &str, digest: &str) -> String {
         let parts = ImageRef::new(image);
         let tag = parts.tag.unwrap_or("latest");
         format!("{}:{tag}@{digest}", parts.name)
     }
 
-    /// What stands before the name of an image that was built or loaded on a node, where others have the digest of
-    /// their registry.
+    /// Prefix of the id of an image that was built or loaded on a node. The id takes the place of a registry's digest.
     pub const LOCAL: &'static str = "id+";
 
-    /// Names an image that no registry has: by its [content](Self::content), or as earlier releases do, by its engine's
-    /// id.
+    /// The id of an image that is in no registry: its [content hash](Self::content) or, from earlier releases, its
+    /// engine's id.
     pub fn local_id(&self) -> Option<&'a str> {
         self.digest?.strip_prefix(Self::LOCAL)
     }
 
-    /// The label of a config that names an image which was pushed to the cluster: what it holds.
+    /// The label of a config that records an image pushed to the cluster. Its value identifies the image's content.
     pub const PUSHED: &'static str = "dunlin.image";
 
-    /// The config that says what a tag means which was pushed to the cluster. It is for one namespace, or for
+    /// The config that resolves a tag that was pushed to the cluster. It applies to one namespace, or to
     /// [all](RegistryLogin::EVERYWHERE).
     ///
     /// # Errors
-    /// When the namespace is none.
+    /// When the namespace is invalid.
     pub fn pushed_key(namespace: &str, image: &str) -> Result<ItemKey, BadItemName> {
         let parts = ImageRef::new(image);
         let tag = parts.tag.unwrap_or("latest");
@@ -106,19 +105,21 @@ impl<'a> ImageRef<'a> {
         ItemKey::new(namespace, &format!("image.{}", &hash.to_hex()[..32]))
     }
 
-    /// The fact of a node that it gets images from others which no registry has. With 2 it finds them by their content.
+    /// The fact with which a node reports that it can fetch registry-less images from other nodes. From value 2 on, it
+    /// finds them by content hash.
     pub const FACT: &'static str = "images";
 
-    /// Its value for this release.
+    /// The value of [`Self::FACT`] in this release.
     pub const GENERATION: u32 = 2;
 
-    /// The constraint of a service with such an image: nodes of earlier releases would look for it in a registry.
+    /// The constraint for a service with a registry-less image: nodes of earlier releases would look for the image in a
+    /// registry.
     pub fn travels() -> Constraint {
         let key = format!("{}{}", Constraint::DEVICE_PREFIX, Self::FACT);
         Constraint::new(key, ConstraintOp::AtLeast, "1")
     }
 
-    /// The constraint of a service whose image is for these architectures alone; none if they are not known.
+    /// The constraint for an image that supports only these architectures; `None` if they are unknown.
     pub fn runs_on(archs: &[String]) -> Option<Constraint> {
         let archs = archs.join(", ");
         (!archs.is_empty()).then(|| Constraint::new("node.platform.arch", ConstraintOp::In, archs))
@@ -134,8 +135,8 @@ impl<'a> ImageRef<'a> {
     }
 }
 
-/// A registry as references name it, from what people and the files of Docker write: `https://index.docker.io/v1/`
-/// is `docker.io`.
+/// Normalizes a registry name from user input or Docker's configuration: `https://index.docker.io/v1/` becomes
+/// `docker.io`.
 pub fn registry(text: &str) -> String {
     let text = text.trim();
     let text = text
@@ -151,7 +152,7 @@ pub fn registry(text: &str) -> String {
     }
 }
 
-/// What opens a registry. It is stored as a secret, and shows itself to nobody.
+/// Credentials for a registry. They are stored as a secret and never displayed.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -162,7 +163,7 @@ pub struct RegistryLogin {
     /// The password, or a token that stands for it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub password: String,
-    /// A token that the registry gave in place of both.
+    /// A token that the registry issued in place of user and password.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub identity_token: String,
 }
@@ -174,22 +175,22 @@ impl fmt::Debug for RegistryLogin {
 }
 
 impl RegistryLogin {
-    /// The namespace of the logins that hold for all namespaces. No service can mount a secret of another
-    /// namespace, so nobody but its writers can read them.
+    /// The namespace of the logins that apply to all namespaces. No service can mount a secret of another namespace, so
+    /// only users with write access to this one can read them.
     pub const EVERYWHERE: &'static str = "dunlin-registries";
 
-    /// The label of a secret that is a login: its registry.
+    /// The label that marks a secret as a login; its value is the registry.
     pub const LABEL: &'static str = "dunlin.registry";
 
-    /// What stands before the registry in the name of its secret.
+    /// Prefix before the registry in the secret's name.
     const PREFIX: &'static str = "login.";
 
-    /// The secret that holds the login of a namespace.
+    /// The secret that holds a namespace's login for a registry.
     ///
     /// # Errors
-    /// When the namespace is none.
+    /// When the namespace is invalid.
     pub fn key(namespace: &str, registry: &str) -> Result<ItemKey, BadItemName> {
-        // A colon cannot stand in the name of a secret, and an underscore not in that of a host.
+        // Secret names cannot contain a colon, and host names cannot contain an underscore.
         let plain = format!("{}{}", Self::PREFIX, registry.replace(':', "_"));
         ItemKey::new(namespace, &plain).or_else(|_too_long| {
             let hash = blake3::hash(registry.as_bytes()).to_hex();
@@ -197,8 +198,8 @@ impl RegistryLogin {
         })
     }
 
-    /// The secrets that may hold a login for an image of a service in this namespace, the first that exists
-    /// counts: the namespace's own, and that of all.
+    /// The secrets that may hold a login for an image of a service in this namespace: the namespace's own, then the
+    /// cluster-wide one. The first that exists is used.
     pub fn keys_for(image: &str, namespace: &str) -> impl Iterator<Item = ItemKey> {
         let registry = (!image.is_empty()).then(|| ImageRef::new(image).registry());
         let of = |namespace: &str| {

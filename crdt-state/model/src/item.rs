@@ -7,14 +7,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::ids::{BadName, ServiceKey, check_label};
 
-/// Bytes of a secret's or config's value. One register (64 KiB) holds it in base 64, sealed to many
+/// Largest value of a secret or config, in bytes. It must fit into one register (64 KiB) in base 64, sealed to many
 /// nodes.
 pub const MAX_ITEM_BYTES: usize = 32 * 1024;
 
 /// In characters; the same limit as Docker's.
 const MAX_NAME: usize = 64;
 
-/// What kind of content it is.
+/// Whether an item is a secret or a config.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -43,8 +43,8 @@ impl fmt::Display for ItemKind {
     }
 }
 
-/// The full name of a secret or config. The name is also that of a file, so it holds nothing that
-/// means something in a path.
+/// The full name of a secret or config. The name is also used as a file name, so it contains no special path
+/// characters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ItemKey {
@@ -53,11 +53,11 @@ pub struct ItemKey {
 }
 
 impl ItemKey {
-    /// Checks both parts: the namespace is a DNS label, the name 1 to 64 of `a-z A-Z 0-9 _ . -`
-    /// that starts with a letter or digit.
+    /// Checks both parts: the namespace is a DNS label, and the name is 1 to 64 of `a-z A-Z 0-9 _ . -`, starting with a
+    /// letter or digit.
     ///
     /// # Errors
-    /// When one of them is something else.
+    /// When either part is invalid.
     pub fn new(namespace: &str, name: &str) -> Result<Self, BadItemName> {
         check_label("namespace", namespace)?;
         if !is_file_name(name) {
@@ -78,7 +78,7 @@ impl ItemKey {
     }
 }
 
-/// Whether a text names a file and nothing else: no separators, no `..`, nothing hidden.
+/// Whether `name` is a plain file name: no separators, no `..`, no leading dot.
 pub fn is_file_name(name: &str) -> bool {
     let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     (1..=MAX_NAME).contains(&name.len())
@@ -134,8 +134,8 @@ impl From<ItemKey> for String {
     }
 }
 
-/// Names one version of a secret's or config's content: the first half of a hash of what is stored,
-/// which for a secret is its sealed form.
+/// Identifies one version of a secret's or config's content: the first half of a hash of the stored bytes, which for a
+/// secret are its sealed form.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ContentId(pub [u8; 16]);
 
@@ -182,24 +182,24 @@ impl<'de> Deserialize<'de> for ContentId {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FileMount {
-    /// The name of the secret or config in the service's namespace, or `default/NAME`: earlier releases had
-    /// all of them in there. Nodes of those releases refuse such a name.
+    /// The name of the secret or config in the service's namespace, or `default/NAME`, because earlier releases stored
+    /// all of them in `default`. Nodes of those releases reject such a name.
     pub source: String,
-    /// Where it appears: a file name, or an absolute path in a container. As `source` when empty.
+    /// A file name, or an absolute path in a container. Defaults to `source` when empty.
     pub target: String,
-    /// The owner's number; for containers 0, and for processes their user, when absent.
+    /// The owner's user id; when absent, 0 for containers and the process's own user for processes.
     pub uid: Option<u32>,
-    /// The group's number; likewise.
+    /// The group id; defaults in the same way as `uid`.
     pub gid: Option<u32>,
     /// Permission bits; `0444` in containers and `0400` for processes when absent.
     pub mode: Option<u32>,
 }
 
 impl FileMount {
-    /// The secret or config that it names in a service of this namespace.
+    /// The secret or config that the mount refers to, for a service in `namespace`.
     ///
     /// # Errors
-    /// When it names none.
+    /// When `source` is not a valid name.
     pub fn item(&self, namespace: &str) -> Result<ItemKey, BadItemName> {
         let (namespace, name) = ServiceKey::place_of(namespace, &self.source);
         ItemKey::new(namespace, name)
@@ -213,7 +213,7 @@ impl FileMount {
         }
     }
 
-    /// The last part of where it appears: the name of its file.
+    /// The last component of the target path.
     pub fn file_name(&self) -> &str {
         let target = self.target();
         target.rsplit_once('/').map_or(target, |(_, name)| name)

@@ -1,4 +1,4 @@
-//! Work that ends: jobs, when they run, and the names of their runs.
+//! Jobs, their schedules, and the names of their runs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,27 +8,26 @@ use thiserror::Error;
 
 use super::ServiceKey;
 
-/// What makes a service a job: its replicas do their work and are not started again.
+/// Settings of a job: a service with replicas that run to completion and are not restarted afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Job {
-    /// How many replicas of a run have to end with success.
+    /// How many replicas of a run must exit successfully.
     pub completions: u32,
-    /// How many of them run at a time; all when zero.
+    /// How many replicas run at a time; all when zero.
     pub parallelism: u32,
-    /// How often a replica is started again after a failure before the run has failed.
+    /// How often a failed replica is retried before the run fails.
     pub retries: u32,
-    /// Milliseconds before the first of these; doubles with each, up to five minutes.
+    /// Milliseconds before the first retry; doubles with each retry, up to five minutes.
     pub backoff_ms: u64,
-    /// Milliseconds from its begin after which a run has failed; none when absent.
+    /// Milliseconds after its start at which an unfinished run fails; no deadline when absent.
     pub deadline_ms: Option<u64>,
     /// Milliseconds for which replicas and logs of a run are kept after its end.
     pub ttl_ms: u64,
-    /// Whether it runs only when a person asks for it, and not when it is deployed. Without meaning
-    /// with a schedule.
+    /// Whether the job runs only on request, not when it is deployed. Ignored if there is a schedule.
     pub manual: bool,
-    /// When it runs; once for each revision when absent.
+    /// When the job runs; once for each revision when absent.
     pub schedule: Option<Schedule>,
 }
 
@@ -48,7 +47,7 @@ impl Default for Job {
 }
 
 impl Job {
-    /// How many replicas of a run there are at a time, at the most.
+    /// Maximum number of concurrent replicas in a run.
     pub fn at_once(&self) -> u32 {
         match self.parallelism {
             0 => self.completions,
@@ -57,27 +56,27 @@ impl Job {
     }
 }
 
-/// Jobs that belong to the deploy of a service.
+/// Jobs that run as part of a service's deploy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Hooks {
-    /// Runs before the first slot gets a new revision, which waits for its success.
+    /// Runs before the first slot gets a new revision; the rollout waits for it to succeed.
     pub pre_deploy: Option<Hook>,
     /// Runs when all slots have proven a new revision.
     pub post_deploy: Option<Hook>,
 }
 
-/// One of them: the same container or process with another command.
+/// A deploy hook: the service's container or process, run with another command.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Hook {
-    /// What is run, in place of entry point and command.
+    /// The command, which replaces the service's entry point and command.
     pub command: Vec<String>,
-    /// How often it is tried again.
+    /// How often a failed hook is retried.
     pub retries: u32,
-    /// Milliseconds after which it has failed; none when absent.
+    /// Milliseconds after which the hook fails; no deadline when absent.
     pub deadline_ms: Option<u64>,
 }
 
@@ -98,11 +97,11 @@ impl Hook {
 pub struct Schedule {
     /// Five fields as in crontab, or six with seconds before them.
     pub cron: String,
-    /// A name of the IANA database.
+    /// A time zone name from the IANA database.
     pub timezone: String,
-    /// What happens when the run before has not ended.
+    /// The policy for a run that is due while the previous one is still active.
     pub overlap: Overlap,
-    /// What happens to instants at which no run could begin.
+    /// The policy for scheduled times at which no run could start.
     pub catch_up: CatchUp,
 }
 
@@ -117,47 +116,47 @@ impl Default for Schedule {
     }
 }
 
-/// What happens when the time for a run has come and the one before has not ended.
+/// The policy for a run that is due while the previous one is still active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Overlap {
-    /// The new one does not begin until the old one has ended.
+    /// The new run does not start until the previous one has ended.
     #[default]
     Forbid,
     /// Both run.
     Allow,
-    /// The old one is cancelled.
+    /// The previous run is cancelled.
     Replace,
 }
 
-/// What happens to instants that have passed without a run.
+/// The policy for missed scheduled times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum CatchUp {
-    /// They are left out.
+    /// Missed times are skipped.
     #[default]
     None,
-    /// One run stands for all of them.
+    /// One run makes up for all missed times.
     Last,
-    /// Each gets its run, one after the other.
+    /// Each missed time gets a run, one after the other.
     All,
 }
 
-/// The name of one run of a job. Every node derives the same one from the same cause.
+/// The name of one run of a job. Every node derives the same name from the same trigger.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum RunId {
     /// The run that deploying a revision starts.
     Revision(String),
-    /// The run of an instant of its schedule, in seconds since the Unix epoch.
+    /// The run for a scheduled time, in seconds since the Unix epoch.
     Instant(u64),
-    /// The hook before a revision is deployed, and how often it was begun anew.
+    /// The hook before a revision is deployed, and its number of retries.
     Pre(String, u32),
     /// The hook after a revision is deployed, and its number of retries.
     Post(String, u32),
-    /// The run that a person asked for, by the time of asking in milliseconds since the Unix epoch.
+    /// A manually requested run, by the time of the request in milliseconds since the Unix epoch.
     Asked(u64),
 }
 
@@ -165,44 +164,44 @@ pub enum RunId {
 #[error("'{0}' is not the name of a run, such as at-1700000000 or ask-18bcfe56800")]
 pub struct BadRunId(pub String);
 
-/// What stands between the name of a job and that of a run, where the two name a service.
+/// Separates the job's name from the run's name in the name of a run's service.
 pub const RUN_MARK: &str = "--";
 
-/// Characters of a job's name at most, so that those of its runs are names of services too.
+/// Longest job name, in characters, so that the names of its runs are valid service names.
 pub const MAX_JOB_NAME: usize = 40;
 
-/// Characters of the name of a service with hooks at most: their runs have [`MAX_TRIES`] in theirs.
+/// Longest name of a service with hooks, in characters: the names of hook runs also contain a counter up to
+/// [`MAX_TRIES`].
 pub const MAX_HOOKED_NAME: usize = 36;
 
-/// How often a hook can be begun anew before it is counted from the beginning: the first runs are
-/// long forgotten then.
+/// The retry count at which a hook's counter wraps around. The first runs are long forgotten by then.
 pub const MAX_TRIES: u32 = 1_000;
 
-/// Runs of one job at a time: more are a job that takes longer than its schedule, for ever.
+/// Maximum number of concurrent runs of one job. More would mean that the job always takes longer than its schedule's
+/// interval.
 pub const MAX_ACTIVE_RUNS: usize = 16;
 
-/// Whether a run has ended well.
+/// The result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Outcome {
-    /// All its slots have ended with success.
+    /// All slots exited successfully.
     Succeeded,
-    /// One of them has failed for good, or it took too long.
+    /// A slot failed permanently, or the run missed its deadline.
     Failed,
-    /// A person, or the next run, has ended it.
+    /// A user or the next run cancelled the run.
     Cancelled,
 }
 
 impl RunId {
-    /// The service that the replicas of this run belong to; `None` when the job's name leaves no
-    /// room.
+    /// The service that the replicas of this run belong to; `None` when the job's name is too long.
     pub fn service(&self, job: &ServiceKey) -> Option<ServiceKey> {
         let name = format!("{}{RUN_MARK}{self}", job.name());
         ServiceKey::new(job.namespace(), &name).ok()
     }
 
-    /// Whether it belongs to a revision, and would begin again if nothing was known of it.
+    /// Whether the run belongs to a revision, and would therefore start again if its record were lost.
     pub fn comes_again(&self) -> bool {
         match self {
             Self::Revision(_) | Self::Pre(..) | Self::Post(..) => true,
@@ -255,7 +254,7 @@ impl FromStr for RunId {
             "ask" => Self::Asked(u64::from_str_radix(rest, 16).map_err(|_not_a_number| bad())?),
             _ => return Err(bad()),
         };
-        // One run has one name.
+        // Accept only the canonical spelling, so that a run has exactly one name.
         if id.to_string() == text {
             Ok(id)
         } else {

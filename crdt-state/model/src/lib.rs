@@ -1,7 +1,7 @@
-//! The vocabulary of the whole project: identities, specifications, reports, and the route table that DNS
-//! and the proxies read.
+//! The data types that the whole project shares: identities, specifications, reports, and the route table that DNS and
+//! the proxies read.
 //!
-//! It holds data and their rules only: what is decided, merged or stored stands above it.
+//! This crate holds only data and its rules. Deciding, merging and storing happen in the crates that depend on it.
 
 mod alert;
 mod autoscale;

@@ -1,5 +1,4 @@
-//! How often each source may do something: what the proxies, the gates and the membership socket
-//! have in common.
+//! Per-source rate limiting, shared by the proxies, the gates and the membership socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -7,14 +6,14 @@ use std::time::Duration;
 
 use crate::RateLimit;
 
-/// Sources that are remembered. One more displaces the one that has been quiet for longest, which
-/// then starts anew: whoever has more addresses than this cannot be limited by address anyway.
+/// Maximum number of tracked sources. A new one evicts the source that has been idle longest, which then starts with a
+/// full bucket. A client with more addresses than this cannot be limited by address anyway.
 pub const MAX_SOURCES: usize = 8_192;
 
-/// Parts of a token, so that slow rates do not round to nothing: one per millisecond and second.
+/// Fractions of a token, so that slow rates do not round to zero: one token per second is one part per millisecond.
 const PARTS: u64 = 1_000;
 
-/// A token bucket for each source. Time is an argument: what has passed since any fixed moment.
+/// A token bucket for each source. The caller passes the time, as a duration since any fixed moment.
 #[derive(Debug)]
 pub struct Limiter<K> {
     rate: RateLimit,
@@ -48,7 +47,7 @@ impl<K: Copy + Ord> Limiter<K> {
         self.bucket(source, now).parts >= PARTS
     }
 
-    /// Whether a source may once more now; if so it is counted.
+    /// Takes a token from the source's bucket; returns false if none is left.
     pub fn admit(&mut self, source: K, now: Duration) -> bool {
         let mut bucket = self.bucket(&source, now);
         let may = bucket.parts >= PARTS;
@@ -67,7 +66,7 @@ impl<K: Copy + Ord> Limiter<K> {
         may
     }
 
-    /// The bucket of a source with what has run into it until now.
+    /// The source's bucket, refilled up to `now`.
     fn bucket(&self, source: &K, now: Duration) -> Bucket {
         let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let full = u64::from(self.rate.burst).max(1) * PARTS;
@@ -86,8 +85,8 @@ impl<K: Copy + Ord> Limiter<K> {
     }
 }
 
-/// What one customer has, as far as an address shows: an IPv4 address, or the first 64 bits of an
-/// IPv6 one, of which the rest is free to choose.
+/// The network that stands for one client: an IPv4 address, or the first 64 bits of an IPv6 address, because a client
+/// can choose the rest freely.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
@@ -102,8 +101,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// In any stretch of time a source gets no more than its burst and its rate, and never less
-        /// when it stays below.
+        /// In any period a source gets no more than its burst plus its rate, and it is never rejected while it stays
+        /// below them.
         #[test]
         fn a_source_is_held_to_its_rate(
             rate in 1..50_u32, burst in 1..20_u32, gaps in prop::collection::vec(0..500_u64, 1..200),

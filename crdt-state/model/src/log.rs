@@ -1,56 +1,56 @@
-//! What people look for in logs, and where logs are sent.
+//! Log search patterns and log forwarding targets.
 
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::ItemKey;
 
-/// Where places that get all logs stand in desired state. They are secrets, so that what is secret in an address is
-/// sealed, and operators of a namespace have their own.
+/// Names and labels of log forwarding targets in desired state. Targets are stored as secrets, so that credentials in
+/// an address are encrypted and the operators of a namespace can have their own targets.
 #[derive(Debug, Clone, Copy)]
 pub struct LogTarget;
 
 impl LogTarget {
-    /// How their names begin.
+    /// Prefix of a target's secret name.
     pub const PREFIX: &str = "logs.";
 
-    /// The namespace of those that get the logs of all services. Operators of single namespaces do not write there.
+    /// The namespace of targets that get the logs of all services. Operators of single namespaces cannot write to it.
     pub const EVERYTHING: &str = "dunlin-logs";
 
-    /// The label that shows its address without what is secret.
+    /// The label with the target's address, without credentials.
     pub const SHOWN: &str = "address";
 
-    /// The name that a person has given it, if this is one.
+    /// The target's name as the user gave it; `None` if the secret is not a log target.
     pub fn name(secret: &ItemKey) -> Option<&str> {
         secret.name().strip_prefix(Self::PREFIX)
     }
 
-    /// Whether it gets the logs of services of this namespace.
+    /// Whether the target gets the logs of services in `namespace`.
     pub fn takes(secret: &ItemKey, namespace: &str) -> bool {
         [Self::EVERYTHING, namespace].contains(&secret.namespace())
     }
 }
 
-/// A regular expression that is looked for in lines.
+/// A regular expression for searching log lines.
 #[derive(Debug, Clone)]
 pub struct LogPattern {
     pattern: Regex,
-    /// Whether it finds in many lines at once whatever it finds in one of them.
+    /// Whether searching a block of many lines finds every match that searching line by line would.
     spans: bool,
-    /// Whether JSON writes everything that it finds as it is.
+    /// Whether every match is unchanged by JSON escaping.
     is_plain: bool,
 }
 
 impl LogPattern {
-    /// `None` when it is none, or would take much memory on every node.
+    /// `None` if the expression is invalid or would take too much memory on every node.
     pub fn new(text: &str) -> Option<Self> {
-        /// Bytes of the text, and of the compiled expression.
+        /// Size limits in bytes for the text and for the compiled expression.
         const MAX_TEXT: usize = 1_024;
         const MAX_COMPILED: usize = 1024 * 1024;
         if text.len() > MAX_TEXT {
             return None;
         }
         let pattern = RegexBuilder::new(text).size_limit(MAX_COMPILED).build();
-        // What looks at the ends of a line or word finds other ones among several lines.
+        // Anchors and word boundaries match differently in a block of several lines.
         let looks_around = ["^", "$", r"\b", r"\B", r"\A", r"\z", r"\<", r"\>"];
         let words = text.strip_prefix("(?i)").unwrap_or(text);
         let is_plain = |c: char| c.is_ascii_alphanumeric() || " _-/:,=@".contains(c);
@@ -65,7 +65,7 @@ impl LogPattern {
         self.pattern.is_match(line)
     }
 
-    /// The place in these lines before which none matches; `None` when none of them does.
+    /// An offset in `lines` before which no line matches; `None` if no line matches.
     pub fn first(&self, lines: &[u8]) -> Option<usize> {
         match self.spans {
             true => self.pattern.find(lines).map(|found| found.start()),
@@ -73,7 +73,7 @@ impl LogPattern {
         }
     }
 
-    /// Whether it may be found in one of these lines, which are strings of JSON objects.
+    /// Whether the pattern may match one of these lines, which are encoded as strings in JSON objects.
     pub fn may_match_json(&self, lines: &[u8]) -> bool {
         !self.is_plain || self.pattern.is_match(lines)
     }

@@ -1,8 +1,8 @@
 //! Networks: groups of services that may connect to each other.
 //!
-//! A network is nothing but a name. Services that share one reach each other through the proxies,
-//! others do not. A name belongs to its namespace, so that nobody outside can join; the services of
-//! different namespaces meet in networks that both call external.
+//! A network is only a name. Services that share a network reach each other through the proxies; others do not. A name
+//! belongs to its namespace, so services outside cannot join. Services of different namespaces connect through networks
+//! that both declare external.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,14 +16,13 @@ use super::{Cidr, ServiceKey};
 
 pub const DEFAULT_NETWORK: &str = "default";
 
-/// What comes before the name of a network that is not of one namespace.
+/// Prefix of the name of a cluster-wide network.
 const EXTERNAL: &str = "*/";
 
-/// Bytes of a name at most. Container engines get it after a prefix of our own.
+/// Longest name, in bytes. Container engines get the name with Dunlin's own prefix.
 const MAX_NAME: usize = 63;
 
-/// A network as a service names it: `back` is that of its namespace, `*/back` that of the whole
-/// cluster.
+/// A network as a service names it: `back` belongs to the service's namespace, `*/back` to the whole cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Network {
@@ -61,12 +60,12 @@ impl Network {
         &self.name
     }
 
-    /// Whether it is one of the cluster, and not of a namespace.
+    /// Whether the network is cluster-wide.
     pub fn is_external(&self) -> bool {
         self.external
     }
 
-    /// Its full name for a service of this namespace.
+    /// The network's full name for a service in `namespace`.
     pub fn full(&self, namespace: &str) -> String {
         match self.external {
             true => self.to_string(),
@@ -75,67 +74,66 @@ impl Network {
     }
 }
 
-/// What a service wants of one of its networks on the hosts that run it. Only a container engine can give
-/// that.
+/// A service's options for one of its networks on the hosts that run it. They require a container engine.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NetworkOptions {
-    /// Whether it leads to services of the cluster alone, and not outside.
+    /// Whether the network reaches only services of the cluster, with no outside access.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub internal: bool,
-    /// Its addresses on each host; some that are free when absent.
+    /// The subnet on each host; a free one when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub subnet: Option<Cidr>,
-    /// Whether a service has an address of its own in it, so that no other subnet will do.
+    /// Whether a service has a static address in the network, so that exactly this subnet is required.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fixed: bool,
-    /// Those of them that replicas get when they name none.
+    /// The range from which replicas without a static address get one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub ip_range: Option<Cidr>,
-    /// The host's address in it.
+    /// The host's address in the network.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub gateway: Option<Ipv4Addr>,
     /// Bytes of the largest packet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u32>,
-    /// The address of the service's replica in it.
+    /// The static IPv4 address of the service's replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub ipv4_address: Option<Ipv4Addr>,
-    /// Its addresses of IPv6; containers have none when absent.
+    /// IPv6 addressing; containers get no IPv6 address when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ipv6: Option<Ipv6Options>,
-    /// The address of IPv6 of the service's replica in it.
+    /// The static IPv6 address of the service's replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub ipv6_address: Option<Ipv6Addr>,
 }
 
-/// Addresses of IPv6 in a network, on each host.
+/// IPv6 addressing of a network on each host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Ipv6Options {
-    /// All of them; some that are free when absent.
+    /// The subnet; a free one when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub subnet: Option<Cidr>,
-    /// Those that replicas get when they name none.
+    /// The range from which replicas without a static address get one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub ip_range: Option<Cidr>,
-    /// The host's address in it.
+    /// The host's address in the network.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub gateway: Option<Ipv6Addr>,
 }
 
 impl NetworkOptions {
-    /// The addresses that the service's replica has of its own.
+    /// The static addresses of the service's replica.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.ipv4_address.map(IpAddr::V4);
         v4.into_iter().chain(self.ipv6_address.map(IpAddr::V6))
@@ -156,7 +154,7 @@ impl NetworkOptions {
     }
 }
 
-/// The full names of what a service is in: the default network of its namespace if it names none.
+/// The full names of a service's networks; its namespace's default network if it names none.
 pub fn networks_of(key: &ServiceKey, named: &BTreeSet<Network>) -> Networks {
     let namespace = key.namespace();
     if named.is_empty() {
@@ -241,7 +239,7 @@ mod tests {
         for bad in ["", "*/", "*", "a/b", "-a", "a b", "ä", "*/*/a", &long] {
             assert!(bad.parse::<Network>().is_err(), "{bad}");
         }
-        // Nobody can write the name of another namespace's network.
+        // A service cannot name another namespace's network.
         assert!("shop/back".parse::<Network>().is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Schemas of the types that are text in JSON and structured in memory, where nothing can be
+//! Hand-written schemas for types that are strings in JSON but structured in memory, so their schemas cannot be
 //! derived.
 
 use utoipa::openapi::schema::{ObjectBuilder, Schema, Type};

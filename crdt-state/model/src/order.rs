@@ -1,7 +1,7 @@
-//! Which of two claims to one slot wins.
+//! Decides which of two claims to one slot wins.
 //!
-//! This order decides at the award and when partitions heal, on every node alike, and is a pure
-//! function of the claims: nobody has to be asked.
+//! Every node uses this order, both for awards and when partitions heal. It is a pure function of the claims, so it
+//! needs no coordination.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -9,12 +9,12 @@ use super::{Claim, NodeId, Phase, Slot};
 
 /// The order over claims to the same slot: [`Ordering::Greater`] when `a` wins.
 ///
-/// 1. The higher epoch: the newest award, which also is the one that fenced storage accepts.
-/// 2. Running and ready before not: a heal must not replace what answers by what does not yet.
-/// 3. The older claim: what has run for long has state and connections.
-/// 4. The smaller hash of node and slot, so that ties do not all fall on the same node.
+/// 1. The higher epoch: the newest award, which is also the one that fenced storage accepts.
+/// 2. Running and ready first: healing a partition must not replace a serving replica by one that is not ready yet.
+/// 3. The older claim: a long-running replica has state and connections.
+/// 4. The smaller hash of node and slot, so that one node does not win all ties.
 ///
-/// It is total: only a claim of the same node equals another.
+/// The order is total: only claims of the same node can be equal.
 pub fn beats(a: (&NodeId, &Claim), b: (&NodeId, &Claim)) -> Ordering {
     let rank = |(node, claim): (&NodeId, &Claim)| {
         let serving = claim.ready && claim.phase == Phase::Running;
@@ -28,7 +28,7 @@ pub fn beats(a: (&NodeId, &Claim), b: (&NodeId, &Claim)) -> Ordering {
     rank(a).cmp(&rank(b))
 }
 
-/// A random but agreed number of a node for a slot, with the node to break what cannot happen.
+/// A pseudo-random tie-breaker for a node and slot, the same on all nodes. The node id breaks hash collisions.
 fn lot(node: &NodeId, claim: &Claim) -> ([u8; 32], NodeId) {
     let mut hasher = blake3::Hasher::new_derive_key("dunlin 2025 claim tie");
     hasher.update(node.as_bytes());

@@ -1,6 +1,5 @@
-//! Outputs of jobs, for the services that wait for them: names and values, such as
-//! `VERSION=1.2.3`. Their author is not trusted: they have bounds, and nothing in them can be
-//! mistaken for more than one variable.
+//! Outputs of jobs for the services that depend on them: names and values, such as `VERSION=1.2.3`. The job is not
+//! trusted, so outputs are limited in size and one output cannot inject a second variable.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +9,8 @@ use thiserror::Error;
 /// Limit per run.
 pub const MAX_OUTPUTS: usize = 32;
 
-/// Bytes of all its names and values together, and of the file that they are read from. They stand
-/// in registers that every node has.
+/// Limit in bytes for all names and values together, and for the file that they are read from. Outputs are stored in
+/// registers, which every node holds.
 pub const MAX_OUTPUT_BYTES: usize = 4 * 1024;
 
 /// Characters of an invalid name that an error shows.
@@ -52,11 +51,10 @@ pub enum BadOutputs {
 }
 
 impl Outputs {
-    /// Reads a file of lines `NAME=value`; of two with the same name the later one counts. Empty
-    /// lines mean nothing.
+    /// Parses a file of `NAME=value` lines. For duplicate names the last one wins. Empty lines are ignored.
     ///
     /// # Errors
-    /// When the whole cannot be taken: then nothing of it is.
+    /// When any line is invalid or a limit is exceeded; the whole file is then rejected.
     pub fn parse(file: &[u8]) -> Result<Self, BadOutputs> {
         if file.len() > MAX_OUTPUT_BYTES {
             return Err(BadOutputs::TooLarge);
@@ -72,10 +70,10 @@ impl Outputs {
         Ok(outputs)
     }
 
-    /// Adds one, or replaces it.
+    /// Adds or replaces an output.
     ///
     /// # Errors
-    /// When it cannot be taken; then nothing is changed.
+    /// When the output is invalid or exceeds a limit; nothing is changed then.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), BadOutputs> {
         check(name, value)?;
         let old = self.0.get(name).map(|old| name.len() + old.len());
@@ -139,13 +137,13 @@ impl From<Outputs> for BTreeMap<String, String> {
     }
 }
 
-/// The variable in which whoever waits for a job finds one of its outputs: `MIGRATE_DB_VERSION` for
-/// `VERSION` of `migrate-db`.
+/// The environment variable in which a dependent service finds a job's output: `MIGRATE_DB_VERSION` for `VERSION` of
+/// `migrate-db`.
 pub fn output_variable(job: &str, name: &str) -> String {
     format!("{}_{name}", variable_part(job))
 }
 
-/// A name as part of a variable's: upper case, everything else an underscore.
+/// Converts a name for use in a variable name: upper case, with an underscore for each non-alphanumeric character.
 pub fn variable_part(name: &str) -> String {
     name.chars()
         .map(|c| match c.is_ascii_alphanumeric() {

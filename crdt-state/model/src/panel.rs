@@ -1,4 +1,4 @@
-//! Where the panel is published.
+//! Settings for publishing the panel.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{BadItemName, ItemKey, ServiceKey};
 
-/// The host name under which every node serves the panel: the content of a config, in JSON.
+/// The host name under which every node serves the panel. Stored as JSON in a config.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PanelSite {
     pub host: String,
-    /// Who else says who somebody is.
+    /// An external identity provider, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<PanelLogin>,
 }
@@ -22,32 +22,32 @@ pub struct PanelSite {
 pub struct PanelLogin {
     /// The provider's address.
     pub issuer: String,
-    /// By which it knows the panel.
+    /// The panel's client id at the provider.
     pub client: String,
     /// The roles of mail addresses, of `group:NAME`, and of all addresses of a domain (`@example.org`).
     pub roles: BTreeMap<String, String>,
 }
 
 impl PanelSite {
-    /// Operators of single namespaces do not write there.
+    /// Operators of single namespaces cannot write to this namespace.
     pub const NAMESPACE: &str = "dunlin-panel";
 
     const CONFIG: &str = "site";
     const SECRET: &str = "login";
     const SERVICE: &str = "panel";
 
-    /// The config that says so.
+    /// The config that stores these settings.
     ///
     /// # Errors
-    /// Never: the name is a good one.
+    /// Never: the name is valid.
     pub fn config() -> Result<ItemKey, BadItemName> {
         ItemKey::new(Self::NAMESPACE, Self::CONFIG)
     }
 
-    /// The secret by which the provider of logins knows the panel.
+    /// The panel's client secret for the identity provider.
     ///
     /// # Errors
-    /// Never, as above.
+    /// Never: the name is valid.
     pub fn secret() -> Result<ItemKey, BadItemName> {
         ItemKey::new(Self::NAMESPACE, Self::SECRET)
     }
@@ -55,16 +55,16 @@ impl PanelSite {
     /// The label of a webhook's secret: the service that it updates.
     pub const WEBHOOK: &str = "dunlin.webhook";
 
-    /// The secret by which callers of a service's webhook are known.
+    /// The secret that authenticates callers of a service's webhook.
     ///
     /// # Errors
-    /// Never, as above.
+    /// Never: the name is valid.
     pub fn webhook(service: &ServiceKey) -> Result<ItemKey, BadItemName> {
         let hash = blake3::hash(service.to_string().as_bytes()).to_hex();
         ItemKey::new(Self::NAMESPACE, &format!("webhook.{}", &hash[..32]))
     }
 
-    /// The name by which the routes of the HTTP proxy know it. No replica runs under it.
+    /// The panel's service name in the routes of the HTTP proxy. It has no replicas.
     pub fn service() -> Option<ServiceKey> {
         ServiceKey::new(Self::NAMESPACE, Self::SERVICE).ok()
     }

@@ -1,5 +1,5 @@
-//! What a service is worth, and what becomes of it where its node is alone. None of it is a
-//! property of a running replica, so none of it is part of the revision.
+//! Service policy, such as priority and behaviour on an isolated node. These are not properties of a running replica,
+//! so they are not part of the revision.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -8,43 +8,43 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{BackupPolicy, NodeId, SlotId, Standby, is_volume_name};
 
-/// How a service fares among others and in a divided cluster.
+/// A service's priority and its behaviour in a partitioned cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Policy {
-    /// Where there is no room, replicas of services with a lower number make way. From
+    /// When there is no room, replicas of services with a lower priority are preempted. Ranges from
     /// -[`Policy::MAX_PRIORITY`] to [`Policy::MAX_PRIORITY`].
     pub priority: i32,
-    /// Milliseconds after which a node that is cut off stops its replicas; it keeps them when
-    /// absent.
+    /// Milliseconds after which an isolated node stops its replicas; it keeps them running when absent.
     pub stop_isolated_after_ms: Option<u64>,
-    /// Whether replicas may be moved to even out nodes. When absent, those that have no volumes.
+    /// Whether replicas may be moved to balance the nodes. When absent, only replicas without volumes may.
     pub rebalance: Option<bool>,
-    /// Whose votes a replica needs to run, of a service of which there must never be two: the
-    /// majority of these. Anybody may run when empty.
+    /// The voters of a strict singleton: a replica runs only with the votes of a majority of these nodes. No votes are
+    /// needed when empty.
     pub voters: Vec<NodeId>,
-    /// The project whose file made the service: a namespace may hold several. Empty when no file did;
-    /// absent for what releases without projects made.
+    /// The Compose project that created the service; a namespace may hold several. Empty if no file created it; absent
+    /// if a release without projects did.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "project_name"
     )]
     pub project: Option<String>,
-    /// How its volumes are backed up, by their names in the mounts.
+    /// Backup policies of the service's volumes, by their names in the mounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<String, BackupPolicy>,
-    /// Copies of its volumes on other nodes, by the names that its mounts give these.
+    /// Standby copies of the service's volumes on other nodes, by their names in the mounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub standby: BTreeMap<String, Standby>,
-    /// Whether its data may be on another node than that of its project's other services.
+    /// Whether the service's data may be on a different node than the data of its project's other services.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub apart: bool,
-    /// Milliseconds between two looks whether the tag of its image was pushed again, which then updates it. Never when
-    /// absent.
+    /// Milliseconds between checks for a new image under the service's tag; a new image updates the service. No checks
+    /// when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follow_ms: Option<u64>,
-    /// The range of versions, such as `~1.4`, of which it then gets the newest; its own tag alone when absent.
+    /// The range of versions, such as `~1.4`, in which the service follows the newest tag; only its own tag when
+    /// absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follow_tag: Option<String>,
 }
@@ -52,7 +52,7 @@ pub struct Policy {
 fn project_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     match Option::<String>::deserialize(deserializer)? {
         Some(name) if !name.is_empty() && !is_volume_name(&name) => {
-            // It begins the names of the project's volumes.
+            // The project's name is the prefix of its volume names.
             let text = "the name of a project has letters, digits, '_', '-' and '.' alone";
             Err(serde::de::Error::custom(text))
         }
@@ -64,7 +64,7 @@ impl Policy {
     /// The greatest priority, in either direction.
     pub const MAX_PRIORITY: i32 = 1_000;
 
-    /// Most voters: more make it slower and hardly safer.
+    /// Maximum number of voters: more would be slower and hardly safer.
     pub const MAX_VOTERS: usize = 7;
 
     /// Whether two replicas of one slot must never run at once.
@@ -72,14 +72,15 @@ impl Policy {
         !self.voters.is_empty()
     }
 
-    /// How often a tag may be looked at: registries limit it, and a week is as good as never.
+    /// Allowed intervals between checks of a tag: registries have rate limits, and more than a week is as good as
+    /// never.
     pub const FOLLOW_MS: RangeInclusive<u64> = 30_000..=7 * 86_400_000;
 
     /// The longest time in milliseconds until an isolated node stops a replica, a week.
     pub const MAX_ISOLATED_MS: u64 = 7 * 86_400_000;
 }
 
-/// A node's word that it ends a replica to make room for a service of a higher priority.
+/// A node's report that it stops a replica to make room for a service of higher priority.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Preempted {
     pub slot: SlotId,
@@ -88,8 +89,7 @@ pub struct Preempted {
     pub at: u64,
 }
 
-/// Preemptions that a node's report remembers, the newest: enough to say of every waiting slot of
-/// a usual host why it waits.
+/// Number of recent preemptions that a node's report keeps: enough to explain every waiting slot of a typical host.
 pub const MAX_PREEMPTED: usize = 64;
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
-//! Services with many ports, such as TURN and FTP servers: ports that follow each other are one entry where they are
-//! stored and reported.
+//! Services with many ports, such as TURN and FTP servers: consecutive ports are stored and reported as one entry.
 //!
-//! Earlier releases take 128 entries at most, and of each they know the first port. So nothing is folded until there
-//! are more, and such a service stays on nodes that know all of them.
+//! Earlier releases accept at most 128 entries, and read only the first port of each. So ports are folded into ranges
+//! only when there are more, and such a service stays on nodes that understand ranges.
 
 use std::net::SocketAddr;
 
@@ -13,21 +12,21 @@ use super::{
     ServiceSpec,
 };
 
-/// Ports of one service: each takes some 30 KB and three sockets on every node.
+/// Maximum number of ports of one service: each takes about 30 KB and three sockets on every node.
 pub const MAX_PORTS: usize = 1_000;
 
-/// Entries for the ports of one service or replica.
+/// Maximum number of port entries of one service or replica.
 pub const MAX_PORT_ENTRIES: usize = 128;
 
-/// The generation of nodes that know services with more ports than entries.
+/// The first generation of nodes that supports services with more ports than entries.
 const GENERATION: u32 = 3;
 
-/// Ports that follow each other, inside and outside.
+/// A range of ports that is consecutive both in the replica and on the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortRange {
     #[serde(flatten)]
     pub first: PortSpec,
-    /// Ports after the first.
+    /// Number of ports after the first.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more: u16,
 }
@@ -54,7 +53,7 @@ impl PortRange {
         ranges
     }
 
-    /// All ports of these ranges; `None` if they are more than a service may have.
+    /// Expands ranges into single ports; `None` if there are more than a service may have.
     pub fn unfold(ranges: &[Self]) -> Option<Vec<PortSpec>> {
         let number: usize = ranges.iter().map(|range| usize::from(range.more) + 1).sum();
         if number > MAX_PORTS {
@@ -94,7 +93,7 @@ impl PortRange {
 }
 
 impl Endpoint {
-    /// Where a port answers, if this says so.
+    /// The address of port `target`, if this endpoint covers it.
     pub fn at(&self, protocol: Protocol, target: u16) -> Option<SocketAddr> {
         let number = target.checked_sub(self.target)?;
         if protocol != self.protocol || number > self.more {
@@ -105,7 +104,7 @@ impl Endpoint {
         Some(address)
     }
 
-    /// One for each port.
+    /// Expands the range into one endpoint per port.
     pub fn each(&self) -> impl Iterator<Item = Self> + use<> {
         let range = *self;
         (0..=range.more).filter_map(move |number| {
@@ -119,7 +118,8 @@ impl Endpoint {
         })
     }
 
-    /// As a node may report them. What does not fit is left out.
+    /// Folds endpoints into ranges if there are too many for a node's report. Entries that still do not fit are
+    /// dropped.
     pub fn folded(all: Vec<Self>) -> Vec<Self> {
         if all.len() <= MAX_PORT_ENTRIES {
             return all;
@@ -129,7 +129,7 @@ impl Endpoint {
         joined
     }
 
-    /// One for all that follow each other.
+    /// Merges consecutive endpoints into ranges.
     pub fn joined(all: &[Self]) -> Vec<Self> {
         let mut joined: Vec<Self> = Vec::new();
         for end in all {
@@ -151,19 +151,19 @@ impl Endpoint {
 }
 
 impl ServiceSpec {
-    /// Whether only containers on nodes of this release have all its ports.
+    /// Whether the ports must be folded into ranges, which only containers on nodes of this release support.
     pub fn has_many_ports(&self) -> bool {
         self.ports.len() > MAX_PORT_ENTRIES
     }
 
-    /// The constraint that a service with many ports needs and does not have.
+    /// The constraint that a service with many ports needs, if it is missing.
     pub fn lacks_for_ports(&self) -> Option<Constraint> {
         let constraint = ContainerOptions::constraint(GENERATION);
         let lacks = self.has_many_ports() && !self.placement.constraints.contains(&constraint);
         lacks.then_some(constraint)
     }
 
-    /// Keeps a service with many ports where all of them are known.
+    /// Restricts a service with many ports to nodes and runtimes that support all of them.
     pub fn place_many_ports(&mut self) {
         self.placement.constraints.extend(self.lacks_for_ports());
         if self.has_many_ports() && self.runtime == RuntimeKind::Auto {
@@ -202,7 +202,8 @@ mod tests {
         assert_eq!(text[2].get("more"), None);
         let read: Vec<PortRange> = serde_json::from_value(text).unwrap();
         assert_eq!(PortRange::unfold(&read), Some(ports));
-        // A member could write these into the document: they must neither fill the memory nor pass port 65,535.
+        // A member could write these ranges into the document. They must neither exhaust memory nor go past port
+        // 65,535.
         for (target, more) in [(1, 65_535), (65_500, 100)] {
             let first = port(target, 1);
             assert_eq!(PortRange::unfold(&[PortRange { first, more }]), None);

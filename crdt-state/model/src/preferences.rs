@@ -1,15 +1,14 @@
-//! Where replicas would better run: affinities that can be outweighed, even spreading over labels,
-//! and what counts as a full node.
+//! Soft placement rules: weighted affinities, spreading over labels, and the weights that measure a node's load.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Constraint, ServiceKey};
 
-/// Something that makes a node better or worse for a replica, and how much.
+/// A weighted preference for or against certain nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Preference {
-    /// What is preferred or avoided.
+    /// The nodes to prefer or avoid.
     pub of: Preferred,
     /// From -100 to 100, not 0. At 100 it weighs as much as the difference between an empty node
     /// and a full one, and half as much as one more replica of the same service on the node.
@@ -21,28 +20,27 @@ impl Preference {
     pub const MAX_WEIGHT: i32 = 100;
 }
 
-/// What a [`Preference`] is about.
+/// The nodes that a [`Preference`] applies to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Preferred {
     /// A node with a replica of this service.
     Service(ServiceKey),
-    /// A node on which this holds.
+    /// A node that meets this constraint.
     Constraint(Constraint),
 }
 
-/// Replicas are dealt out evenly over the values of a label or fact. Nodes that have none count as
-/// one more value.
+/// Spreads replicas evenly over the values of a label or fact. Nodes without a value count as one more value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SpreadRule {
     /// The key, as in constraints.
     pub key: String,
-    /// How much this one counts beside others, from 1 to 100.
+    /// The weight of this rule relative to others, from 1 to 100.
     pub weight: u32,
-    /// A value may have at most so many replicas more than the one with the fewest; then replicas
-    /// wait rather than break that. Any number when absent.
+    /// Maximum difference in replicas between any value and the value with the fewest. Replicas wait rather than exceed
+    /// it. Unlimited when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_skew: Option<u32>,
 }

@@ -1,19 +1,19 @@
-//! What a node cannot do for a service: open a published port, or start a replica.
+//! Failures that a node reports for a service: published ports it cannot open and replicas it cannot start.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Protocol, ServiceKey};
 
-/// Closed ports that a node reports at most: enough to see what is wrong with a host.
+/// Maximum number of closed ports that a node reports: enough to diagnose the host.
 pub const MAX_CLOSED_PORTS: usize = 32;
 
-/// Specifications that could not be started, which a node reports at most.
+/// Maximum number of failed starts that a node reports.
 pub const MAX_FAILED_STARTS: usize = 32;
 
 /// Longest reason of a [`FailedStart`], in bytes.
 pub const MAX_FAILURE_BYTES: usize = 320;
 
-/// A specification that a node has tried to start in vain, and does not try again for a while.
+/// A specification that a node has failed to start and does not retry for a while.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FailedStart {
     pub service: ServiceKey,
@@ -30,13 +30,13 @@ impl FailedStart {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClosedPort {
-    /// Whose port.
+    /// The service that publishes the port.
     pub service: ServiceKey,
     /// The published port.
     pub port: u16,
     /// TCP or UDP.
     pub protocol: Protocol,
-    /// Why it is closed.
+    /// The reason why the port is closed.
     pub fault: PortFault,
 }
 
@@ -45,20 +45,20 @@ pub struct ClosedPort {
 #[serde(rename_all = "snake_case", from = "String")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum PortFault {
-    /// Another program of the host listens there.
+    /// Another program on the host listens on the port.
     InUse,
-    /// The daemon may not listen there: ports below 1024 need a privilege.
+    /// The daemon lacks permission: ports below 1024 need a privilege.
     Forbidden,
-    /// The host does not have the address that the port names.
+    /// The host does not have the address that the port is published on.
     NoSuchAddress,
-    /// Another service publishes it too, and comes first.
+    /// Another service publishes the same port and takes precedence.
     Conflict,
-    /// Anything else; the node's events say what.
+    /// Any other error; the node's events have the details.
     Other,
 }
 
 impl From<String> for PortFault {
-    /// A newer daemon may know further faults: its register is read all the same.
+    /// Maps unknown faults to `Other`, so that the register of a newer daemon stays readable.
     fn from(text: String) -> Self {
         match text.as_str() {
             "in_use" => Self::InUse,

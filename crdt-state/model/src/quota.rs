@@ -1,8 +1,8 @@
-//! What the services of a namespace may reserve together.
+//! Quotas on the total reservations of a namespace's services.
 
 use serde::{Deserialize, Serialize};
 
-/// Bounds on the sum over all services of a namespace; no bound where absent.
+/// Limits on the sum over all services of a namespace; an absent value means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -18,9 +18,9 @@ pub struct Quota {
     pub replicas: Option<u64>,
 }
 
-/// What the services of a namespace want together: scale times reservation of those that run. A
-/// service for every node counts as one replica, since how many nodes there are is no part of what
-/// people asked for. A job counts with the replicas that its runs can have at a time.
+/// The total demand of a namespace's services: scale times reservation, for the services that are started. A global
+/// service counts as one replica, because the number of nodes is not part of desired state. A job counts with the
+/// replicas that its runs can have at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Usage {
@@ -32,19 +32,19 @@ pub struct Usage {
     pub replicas: u64,
 }
 
-/// A bound that is exceeded.
+/// A quota limit that is exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Excess {
-    /// Which one.
+    /// The limited resource.
     pub of: QuotaOf,
-    /// What is wanted.
+    /// The requested amount.
     pub wanted: u64,
-    /// What is allowed.
+    /// The allowed amount.
     pub allowed: u64,
 }
 
-/// What a quota bounds.
+/// A resource that a quota limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -105,7 +105,7 @@ impl std::fmt::Display for Excess {
                 write!(f, "{} of {} cores", cores(*wanted), cores(*allowed))
             }
             QuotaOf::Memory => {
-                // Rounded up and down, so that what is exceeded looks so.
+                // Round the demand up and the limit down, so that the numbers still show the excess.
                 let mib = 1 << 20;
                 write!(
                     f,

@@ -1,17 +1,17 @@
-//! Whether replicas that run are moved so that nodes are evenly used.
+//! Settings for moving running replicas to balance the load of nodes.
 
 use serde::{Deserialize, Serialize};
 
-/// What people said about moving replicas, for the whole cluster.
+/// The cluster-wide rebalancing settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Rebalancing {
-    /// Whether nothing moves by itself.
+    /// Whether replicas move only on request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub manual: bool,
-    /// When somebody last asked for it, in milliseconds since the Unix epoch by the clock of the
-    /// node that was asked.
+    /// The time of the last rebalancing request, in milliseconds since the Unix epoch by the clock of the node that
+    /// received it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub asked: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! What a node says of itself: the payload of its register.
+//! A node's report about itself: the payload of its register.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,12 +11,13 @@ use super::{
     Problem, Protocol, Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, StandbyCopy,
 };
 
-/// The age of a register: boots count before writes within a boot. Newer is greater.
+/// The version of a register, ordered by `boot`, then by `seq`. Newer is greater.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 pub struct Version {
-    /// How often the node has started; bumped and synced to disk at each start.
+    /// The node's boot epoch; not a count of starts. Each start sets it to `max(previous + 1, seconds since the Unix
+    /// epoch)` and syncs it to disk before the node sends anything. See `docs/decisions/0008-boot-count.md`.
     pub boot: u64,
     /// Writes since the node's last start.
     pub seq: u64,
@@ -37,51 +38,50 @@ pub struct NodeReport {
     /// Not enforced to be unique.
     pub name: String,
     pub dunlin_version: String,
-    /// Where it can be reached: the membership address; the control plane listens on the next port.
+    /// The node's membership address; the control plane listens on the next port.
     pub address: Option<SocketAddr>,
     pub facts: Facts,
-    /// Labels from its command line. Labels set through the cluster are desired state and win.
+    /// Labels from the node's command line. Labels set through the cluster are desired state and override these.
     pub labels: BTreeMap<String, String>,
-    /// What its replicas may use in total.
+    /// The total resources available to replicas.
     pub capacity: Resources,
     /// `process`, `docker` or both.
     pub runtimes: Vec<String>,
-    /// Whether its disk accepts writes; a node that cannot write takes no new work.
+    /// Whether the disk accepts writes; a node that cannot write takes no new work.
     pub disk_ok: bool,
     pub claims: Vec<Claim>,
-    /// Replicas that it ended for services of a higher priority, the oldest first, as far as their
-    /// slots are wanted: at most [`super::MAX_PREEMPTED`].
+    /// Replicas that the node preempted for services of higher priority, oldest first, while their slots are still
+    /// desired: at most [`super::MAX_PREEMPTED`].
     pub preempted: Vec<Preempted>,
-    /// The volumes of which it has data, ordered: at most [`super::MAX_VOLUMES`].
+    /// The volumes that the node holds data of, sorted: at most [`super::MAX_VOLUMES`].
     pub volumes: Vec<HeldVolume>,
-    /// The load of services that follow theirs, as far as this node sees it: at most
-    /// [`super::MAX_SCALED`].
+    /// The load of autoscaled services as measured on this node: at most [`super::MAX_SCALED`].
     pub loads: BTreeMap<ServiceKey, Load>,
-    /// How many replicas such services shall have, decided by this node or passed on from one that
-    /// is gone: at most [`super::MAX_SCALED`].
+    /// Replica counts of autoscaled services, decided by this node or carried over from a node that is gone: at most
+    /// [`super::MAX_SCALED`].
     pub scales: BTreeMap<ServiceKey, ScaleDecision>,
-    /// Published ports on which it does not answer: at most [`super::MAX_CLOSED_PORTS`].
+    /// Published ports that the node could not open: at most [`super::MAX_CLOSED_PORTS`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub closed_ports: Vec<ClosedPort>,
     /// Specifications that cannot be started here: at most [`super::MAX_FAILED_STARTS`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_starts: Vec<FailedStart>,
-    /// What it finds wrong at itself: at most [`super::MAX_PROBLEMS`].
+    /// Problems that the node has detected locally: at most [`super::MAX_PROBLEMS`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<Problem>,
-    /// Messages about what is wrong that it has sent: at most [`super::MAX_NOTICES`].
+    /// Alert notifications that the node has sent: at most [`super::MAX_NOTICES`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<Notice>,
-    /// Whole copies of volumes whose data counts elsewhere, ordered: at most [`super::MAX_VOLUMES`].
+    /// Complete standby copies of volumes that are active on other nodes, sorted: at most [`super::MAX_VOLUMES`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<StandbyCopy>,
-    /// Milliseconds since the Unix epoch at which it started, by its own clock.
+    /// The node's start time, in milliseconds since the Unix epoch by its own clock.
     pub started_at: u64,
 }
 
 impl NodeReport {
-    /// How many replicas run here, or may run yet. Claims of those that have ended stay as the
-    /// memory of what was done, and are nothing that has to move or to stop.
+    /// Number of replicas that run here or may still run. Claims of ended replicas remain only as a record; they do not
+    /// have to be moved or stopped.
     pub fn replicas(&self) -> usize {
         let claims = self.claims.iter();
         claims.filter(|claim| !claim.phase.has_ended()).count()
@@ -109,7 +109,7 @@ pub struct Facts {
     pub disk: u64,
     /// Version of the container engine, if one answers.
     pub engine: Option<String>,
-    /// Kinds of devices that replicas may want, and how many of each there are: `kvm`, `nvidia`, …
+    /// The number of devices of each kind that replicas can request: `kvm`, `nvidia`, …
     pub devices: BTreeMap<String, u32>,
 }
 
@@ -119,10 +119,10 @@ pub struct Claim {
     pub slot: SlotId,
     /// The fencing epoch: the newest award of this slot has the highest.
     pub epoch: u64,
-    /// Identifies the specification that the replica runs: a hash of it.
+    /// The hash of the specification that the replica runs.
     pub revision: String,
     pub phase: Phase,
-    /// Whether it should get traffic.
+    /// Whether the replica should get traffic.
     pub ready: bool,
     /// Whether the holder wants to hand the slot over (drain, or it no longer matches).
     pub leaving: bool,
@@ -131,10 +131,10 @@ pub struct Claim {
     pub resources: Resources,
     pub host_ports: Vec<HostPort>,
     pub endpoints: Vec<Endpoint>,
-    /// Starts beyond the first.
+    /// Number of restarts after the first start.
     pub restarts: u32,
     pub last_exit: Option<ExitReport>,
-    /// Why it is not running, in words, cut to 300 characters.
+    /// The reason why the replica is not running, cut to 300 characters.
     pub message: Option<String>,
     /// The container's or process group's id.
     pub workload: Option<String>,
@@ -142,29 +142,29 @@ pub struct Claim {
     pub started_at: Option<u64>,
     #[serde(default)]
     pub trial: Trial,
-    /// Whose replica it takes the place of, of one that was moved to even out nodes. Until it is
-    /// ready, and while that one serves, it may give up.
+    /// The previous node of a replica that was moved for rebalancing. The new replica may give up as long as it is not
+    /// ready and the old one still serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_from: Option<NodeId>,
     /// Earlier phases, oldest first, at most [`MAX_HISTORY`] entries.
     #[serde(default)]
     pub history: Vec<PhaseChange>,
-    /// The outputs of a slot whose part of a run has succeeded.
+    /// The outputs of a slot that has completed its part of a run.
     #[serde(default, skip_serializing_if = "Outputs::is_empty")]
     pub outputs: Outputs,
-    /// What its health check says of its present or last attempt; absent without one.
+    /// The health check's result for the current or last attempt; absent without a health check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// The update that it has not had, since what that needs cannot be made ready here.
+    /// An update that was not applied because this node could not prepare it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_update: Option<FailedUpdate>,
 }
 
-/// How the message of a claim begins whose replica runs on because its update lacks something that may come:
-/// commands that wait for the update recognise it by that.
+/// Prefix of a claim's message when the old replica keeps running because its update hit a transient failure. Commands
+/// that wait for the update look for this prefix.
 pub const RETRIED_UPDATE: &str = "the old version runs on, and the update is tried again";
 
-/// An update that has failed before it could stop anything.
+/// An update that failed before it stopped the old replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedUpdate {
     /// The revision that the replica was to change to.
@@ -202,31 +202,31 @@ impl Claim {
     }
 }
 
-/// What the health check of a replica says, in Docker's words.
+/// The result of a replica's health check, named as in Docker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Health {
-    /// It has not passed yet, and need not have.
+    /// The check has not passed yet, and is not required to yet.
     Starting,
-    /// It passes.
+    /// The check passes.
     Healthy,
-    /// It has failed too often in a row.
+    /// The check has failed too often in a row.
     Unhealthy,
 }
 
-/// How a replica fares with its revision.
+/// Whether a replica has proven its revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Trial {
-    /// It has not been ready for long enough yet.
+    /// The replica has not been ready for long enough yet.
     #[default]
     Pending,
-    /// It was ready for long enough once.
+    /// The replica has been ready for long enough at least once.
     Proven,
-    /// It ended, could not be started, or was not ready in time, before it was proven, in this
-    /// round of the rollout.
+    /// In this round of the rollout, the replica exited, failed to start, or was not ready in time before it was
+    /// proven.
     Failed(u32),
 }
 
@@ -234,52 +234,52 @@ pub enum Trial {
 /// every register to carry them.
 pub const MAX_HISTORY: usize = 6;
 
-/// Lines of its log that a failed replica leaves in its claim.
+/// Number of log lines that a failed replica leaves in its claim.
 pub const MAX_LAST_WORDS: usize = 5;
 
 /// Limit for all last log lines of a replica together, in bytes.
 pub const MAX_LAST_WORDS_BYTES: usize = 600;
 
-/// A step in the life of a replica.
+/// A phase transition of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PhaseChange {
     /// Milliseconds since the Unix epoch, by its node's clock.
     pub at: u64,
-    /// The phase it came to.
+    /// The new phase.
     pub phase: Phase,
-    /// Whether it should get traffic from then on.
+    /// Whether the replica should get traffic from then on.
     pub ready: bool,
-    /// How the attempt ended, where this step is an end.
+    /// The exit code, if this transition ends an attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<i32>,
-    /// Whether the kernel had killed it for its memory.
+    /// Whether the kernel's OOM killer ended the replica.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub oom: bool,
 }
 
-/// The life of a replica on its node.
+/// The lifecycle phase of a replica on its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Phase {
     /// Awarded; nothing has been started.
     Claimed,
-    /// The image is being fetched.
+    /// The image is being pulled.
     Preparing,
-    /// The runtime has been asked to start it.
+    /// The runtime has been asked to start the replica.
     Starting,
-    /// It runs.
+    /// The replica is running.
     Running,
-    /// It ended and waits to be started again.
+    /// The replica exited and waits for its restart.
     BackOff,
-    /// It has ended so often that waiting is long; still tried.
+    /// The replica has exited so often that the backoff is long; it is still retried.
     CrashLoop,
-    /// It ended and the restart policy says to leave it.
+    /// The replica exited, and the restart policy does not restart it.
     Completed,
-    /// It ended in failure and the restart policy says to leave it.
+    /// The replica failed, and the restart policy does not restart it.
     Failed,
-    /// It has been asked to stop.
+    /// The replica has been asked to stop.
     Stopping,
 }
 
@@ -299,7 +299,7 @@ impl Phase {
     }
 }
 
-/// Where one port of a replica answers.
+/// The address of one port of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Endpoint {
@@ -307,10 +307,10 @@ pub struct Endpoint {
     pub target: u16,
     /// TCP or UDP.
     pub protocol: Protocol,
-    /// Where it answers, as reachable from the replica's node.
+    /// The address, as reachable from the replica's node.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub address: SocketAddr,
-    /// Ports after this one that answer likewise, each at the next port.
+    /// Number of further consecutive ports, mapped to consecutive ports of the address.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more: u16,
 }
@@ -319,13 +319,13 @@ pub struct Endpoint {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ExitReport {
-    /// Exit code; 128 + n when a signal ended it.
+    /// Exit code; 128 + n when signal n ended the replica.
     pub code: i32,
-    /// Whether the kernel killed it for its memory.
+    /// Whether the kernel's OOM killer ended the replica.
     pub oom: bool,
     /// Milliseconds since the Unix epoch.
     pub at: u64,
-    /// The last lines of its log, of a failure: at most [`MAX_LAST_WORDS`].
+    /// After a failure, the last lines of the log: at most [`MAX_LAST_WORDS`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub last_words: Vec<String>,
 }

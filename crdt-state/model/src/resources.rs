@@ -1,9 +1,8 @@
-//! What a node has and a replica takes.
+//! Resources that nodes offer and replicas reserve.
 
 use serde::{Deserialize, Serialize};
 
-/// An amount of the divisible resources. Host ports are exclusive and stand apart
-/// ([`super::HostPort`]).
+/// An amount of the divisible resources. Host ports are exclusive and tracked separately ([`super::HostPort`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -33,7 +32,7 @@ impl Resources {
         }
     }
 
-    /// What is left after taking `other`; never below zero.
+    /// The difference, saturating at zero.
     #[must_use]
     pub fn minus(self, other: Self) -> Self {
         Self {

@@ -11,39 +11,37 @@ use crate::{
     share_network,
 };
 
-/// Who answers for each service right now. A pure projection of desired state, observed state and
-/// membership.
+/// The current backends of each service. A pure projection of desired state, observed state and membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RouteTable {
-    /// Every service that is wanted, also those with no ready replica: their names exist.
+    /// Every desired service, including those with no ready replica, because their names still exist.
     pub services: BTreeMap<ServiceKey, ServiceRoute>,
-    /// The members of the cluster, this node among them; also those that are suspected, but not
-    /// those that are gone.
+    /// The members of the cluster, including this node and suspected nodes, but not nodes that are gone.
     pub nodes: BTreeMap<NodeId, NodeRoute>,
     pub range: VipRange,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceRoute {
-    /// The ports of its specification, and after them those that ready replicas listen on besides.
+    /// The ports of the specification, followed by any other ports that ready replicas listen on.
     pub ports: Vec<PortSpec>,
-    /// How many of the ports, at the end, no specification names: only replicas that report such a
-    /// port answer there.
+    /// How many of the last entries in `ports` are not in the specification. Only replicas that report such a port
+    /// serve it.
     pub learned: usize,
-    /// Its virtual addresses on this node. Empty when the node has no range for them; then only
-    /// the replicas' own addresses lead to it.
+    /// The service's virtual addresses on this node. Empty when the node has no range for them; the service is then
+    /// reachable only at its replicas' own addresses.
     pub vip: Vip,
-    /// The networks it is in, by their full names.
+    /// The full names of the service's networks.
     pub networks: Networks,
     pub traffic: TrafficPolicy,
-    /// Whether it may have no replica until somebody connects, who then waits for one.
+    /// Whether the service can scale to zero. A client that connects then waits for a replica.
     pub wakes: bool,
-    /// Whether a replica is on its way: it is being started, restarted or updated.
+    /// Whether a replica is being started, restarted or updated.
     pub coming: bool,
-    /// The virtual addresses of its replicas on this node, by slot; not of all where there are too
-    /// many ([`ReplicaNumbers`]).
+    /// The virtual addresses of the replicas on this node, by slot. Some replicas have none if there are too many
+    /// ([`ReplicaNumbers`]).
     pub replicas: BTreeMap<Slot, Vip>,
-    /// Its ready replicas on nodes that are not suspected, ordered by slot, then by node.
+    /// The ready replicas on nodes that are not suspected, ordered by slot, then by node.
     pub backends: Vec<Backend>,
 }
 
@@ -52,23 +50,22 @@ pub struct ServiceRoute {
 pub struct Backend {
     pub slot: Slot,
     pub node: NodeId,
-    /// The epoch of its claim: distinguishes it from another holder of the slot, before or after
-    /// it.
+    /// The epoch of the replica's claim, which distinguishes it from earlier and later holders of the slot.
     pub epoch: u64,
-    /// Where its ports answer, as its node sees it. Others may not reach it there.
+    /// The addresses of the replica's ports, as seen from its node. Other nodes may not be able to reach them.
     pub endpoints: Vec<Endpoint>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRoute {
     pub name: String,
-    /// Its membership address, as the node reports it.
+    /// The membership address, as the node reports it.
     pub address: Option<SocketAddr>,
-    /// Its label `zone`.
+    /// The node's label `zone`.
     pub zone: Option<String>,
-    /// Its label `weight`: its replicas' share of connections where they are weighted, 0 to 1000.
+    /// The node's label `weight`: its replicas' share of connections under weighted balancing, 0 to 1000.
     pub weight: u16,
-    /// Whether its replicas get traffic: it answers, and its report is up to date.
+    /// Whether the node's replicas get traffic: the node responds and its report is up to date.
     pub serving: bool,
 }
 
@@ -84,13 +81,13 @@ impl Default for NodeRoute {
     }
 }
 
-/// The label of a node that says how much its replicas take where they are weighted.
+/// The node label that sets its replicas' share of connections under weighted balancing.
 pub const WEIGHT_LABEL: &str = "weight";
 
 /// The greatest weight: more would only make the lists of others coarse.
 pub const MAX_WEIGHT: u16 = 1_000;
 
-/// The label of a node that says which zone it is in.
+/// The node label that names its zone.
 pub const ZONE_LABEL: &str = "zone";
 
 impl RouteTable {

@@ -1,15 +1,15 @@
-//! Data that the replicas of a service would share although each writes as if it were alone.
+//! Detects data that the replicas of a service would share although each expects exclusive access.
 //!
-//! Two databases on one directory destroy it. A specification cannot say whether its program is one, so the
-//! rule goes by the mounts: a volume that all replicas of a node share, or a directory of the host, that is
-//! not read only. What is made for many is none of these: a volume for each replica, `shared: true`, network
-//! drives, sockets, files of the system, and single files of settings.
+//! Two databases on one directory corrupt it. A specification does not say whether its program is a database, so the
+//! rule looks at writable mounts: a volume that all replicas on a node share, or a directory of the host. Mounts meant
+//! for several replicas are exempt: per-replica volumes, `shared: true`, network drives, sockets, system files, and
+//! single configuration files.
 
 use std::path::Path;
 
 use super::{ServiceSpec, VolumeMount, VolumeScope};
 
-/// Places of the host that many programs use at the same time.
+/// Host paths that many programs use at the same time.
 const OF_HOST: [&str; 9] = [
     "/dev",
     "/etc",
@@ -22,14 +22,14 @@ const OF_HOST: [&str; 9] = [
     "/var/run",
 ];
 
-/// How the names of files end that programs read and do not keep data in.
+/// Extensions of files that programs read but do not store data in.
 const OF_SETTINGS: [&str; 16] = [
     "cfg", "cnf", "conf", "config", "crt", "env", "html", "ini", "json", "key", "pem", "sh",
     "sock", "toml", "yaml", "yml",
 ];
 
 impl ServiceSpec {
-    /// The first mount to which several replicas would write as if each had it for itself.
+    /// The first mount that several replicas would write to while each expects exclusive access.
     pub fn shared_data(&self) -> Option<&VolumeMount> {
         let container = self.container.as_deref();
         let is_driven = |mount: &VolumeMount| {
@@ -50,7 +50,7 @@ fn is_for_one(mount: &VolumeMount) -> bool {
     let path = Path::new(&mount.source);
     let extension = path.extension().and_then(|end| end.to_str());
     let of_settings = extension.is_some_and(|end| OF_SETTINGS.contains(&end));
-    // Of a bind mount this says that its files are the same on every node.
+    // On a bind mount, `allow_empty` means that its files are the same on every node.
     let is_shared = mount.allow_empty;
     !is_shared && !of_settings && !OF_HOST.iter().any(|place| path.starts_with(place))
 }

@@ -1,7 +1,7 @@
-//! What a person asks for: the specification of a service.
+//! The specification of a service, as the user requests it.
 //!
-//! Every struct tolerates missing fields (`serde(default)`), so that a cluster with daemons of two
-//! versions reads each other's registers.
+//! Every struct tolerates missing fields (`serde(default)`), so that daemons of different versions can read each
+//! other's registers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +13,8 @@ use super::{
     VolumeMount,
 };
 
-/// Everything about a service but how many replicas it has and whether it runs, which are
-/// registers of their own so that concurrent edits of different aspects both win.
+/// The specification of a service, without its replica count and whether it is started. Those two have their own
+/// registers, so that concurrent edits of different aspects both take effect.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -41,69 +41,69 @@ pub struct ServiceSpec {
     pub runtime: RuntimeKind,
     /// Ports the replicas listen on.
     pub ports: Vec<PortSpec>,
-    /// The networks it is in: it may connect to services that are in one of them, and they to it.
-    /// Its namespace's default network when empty.
+    /// The service's networks: services can connect to each other if they share one. The namespace's default network
+    /// when empty.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub networks: BTreeSet<Network>,
-    /// How the proxies treat its connections. Not part of the revision.
+    /// How the proxies handle the service's connections. Not part of the revision.
     pub traffic: TrafficPolicy,
-    /// What placement reserves for a replica.
+    /// The resources that placement reserves for a replica.
     pub reservation: Resources,
-    /// What a replica may use at most; zero means unlimited.
+    /// Resource limits of a replica; zero means unlimited.
     pub limit: Resources,
-    /// What it is worth among others. Not part of the revision.
+    /// Priority and other cluster-level policy. Not part of the revision.
     pub policy: Policy,
-    /// Where replicas may and should run.
+    /// Placement constraints and preferences.
     pub placement: Placement,
-    /// What happens when a replica ends.
+    /// The policy for restarting a replica that has exited.
     pub restart: RestartPolicy,
     /// How a new specification replaces the old one.
     pub update: UpdatePolicy,
-    /// How it is replaced again when it is rolled back; as in `update` when absent.
+    /// The update policy for rollbacks; the same as `update` when absent.
     pub rollback: Option<UpdatePolicy>,
-    /// How the replica's health is found out: decides about traffic and about restarts, where
-    /// the two below say nothing else. When absent, the image's own check is taken.
+    /// The health check, which controls traffic and restarts unless `readiness` or `liveness` overrides it. When
+    /// absent, the image's own check is used.
     pub health: Option<HealthCheck>,
-    /// Decides about traffic alone.
+    /// A check that controls only traffic.
     pub readiness: Option<HealthCheck>,
-    /// Decides about restarts alone.
+    /// A check that controls only restarts.
     pub liveness: Option<HealthCheck>,
     /// Volumes, by name.
     pub volumes: Vec<VolumeMount>,
-    /// Secrets of its namespace that replicas get as files.
+    /// Secrets of the service's namespace that replicas get as files.
     pub secrets: Vec<FileMount>,
-    /// Configs of its namespace that replicas get as files.
+    /// Configs of the service's namespace that replicas get as files.
     pub configs: Vec<FileMount>,
-    /// Signal that notifies a replica that one of these files has changed; none when absent.
+    /// Signal that notifies a replica that a secret or config file has changed; none when absent.
     pub secret_signal: Option<String>,
     /// Signal that asks a replica to stop; `SIGTERM` when none is named.
     pub stop_signal: Option<String>,
-    /// Milliseconds between that signal and `SIGKILL`.
+    /// Milliseconds between the stop signal and `SIGKILL`.
     pub stop_grace_ms: Option<u64>,
-    /// Milliseconds between leaving the routes and that signal, at least: it comes later while
-    /// connections are open that the proxies let go on.
+    /// Minimum milliseconds between a replica's removal from the routes and the stop signal. The signal is delayed
+    /// further while the proxies are still draining connections.
     pub drain_ms: Option<u64>,
-    /// What the first replica of a revision waits for. Not part of the revision.
+    /// Dependencies that the first replica of a revision waits for. Not part of the revision.
     pub depends_on: Vec<Dependency>,
-    /// Makes it a job, whose replicas do their work and end.
+    /// Makes the service a job: its replicas run to completion.
     pub job: Option<Box<Job>>,
-    /// Jobs that belong to its deploys. Not part of the revision.
+    /// Jobs that run as part of each deploy. Not part of the revision.
     pub hooks: Option<Box<Hooks>>,
     /// Lets the number of replicas follow the load. Not part of the revision.
     pub autoscale: Option<Box<Autoscale>>,
-    /// What is asked of a container engine alone.
+    /// Options that only a container engine supports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container: Option<Box<ContainerOptions>>,
-    /// Names what its replicas take up when they start and no other field holds, such as the content of
-    /// configs: another edition replaces them.
+    /// Identifies inputs that replicas read at startup and that no other field covers, such as the content of configs.
+    /// A new edition replaces the replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub edition: Option<String>,
-    /// How often people have asked for a restart: another number replaces the replicas. A deploy that says less
-    /// keeps what is there.
+    /// Number of restarts that users have requested; a change replaces the replicas. A deploy with a lower number keeps
+    /// the current one.
     #[serde(skip_serializing_if = "is_zero")]
     pub restarts: u32,
-    /// Fields that have changed without a new revision, with the values that it is the hash of. Only the
-    /// document has them, so that no client can choose a revision.
+    /// Fields that have changed without a new revision, with the original values that the revision was hashed from.
+    /// Only the document stores them, so that no client can choose a revision.
     #[serde(skip)]
     pub original: Option<Box<BTreeMap<String, serde_json::Value>>>,
 }
@@ -117,13 +117,13 @@ impl ServiceSpec {
     /// Grace between the stop signal and `SIGKILL` when the specification names none, as Docker.
     pub const DEFAULT_STOP_GRACE_MS: u64 = 10_000;
 
-    /// Milliseconds between leaving the routes and the stop signal when the specification names
-    /// none: some ten times what a register takes to every node, so that nobody sends anything
-    /// new to a replica that is about to stop, and short answers are over.
+    /// Default milliseconds between a replica's removal from the routes and the stop signal. This is about ten times as
+    /// long as a register takes to reach every node, so proxies have stopped sending new connections and short
+    /// responses have finished.
     pub const DEFAULT_DRAIN_MS: u64 = 1_500;
 
-    /// Milliseconds between leaving the routes and the stop signal, at least. A replica without ports
-    /// has nobody to wait for.
+    /// Minimum milliseconds between a replica's removal from the routes and the stop signal. Defaults to zero without
+    /// ports, since there are no clients to drain.
     pub fn drain_ms(&self) -> u64 {
         let usual = if self.ports.is_empty() {
             0
@@ -145,7 +145,7 @@ impl ServiceSpec {
         self.edition = Some(edition.to_string());
     }
 
-    /// Host ports that a replica takes for itself on its node.
+    /// Host ports that a replica reserves exclusively on its node.
     pub fn host_ports(&self) -> impl Iterator<Item = HostPort> + '_ {
         self.ports
             .iter()
@@ -159,7 +159,7 @@ impl ServiceSpec {
     }
 }
 
-/// How many replicas a service has, as a rule.
+/// The rule that determines a service's number of replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -214,7 +214,7 @@ pub enum PublishMode {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PortSpec {
-    /// The port inside the container; for processes a free host port stands for it.
+    /// The port inside the container; a process gets a free host port in its place.
     pub target: u16,
     /// The port published on hosts, if any.
     pub published: Option<u16>,
@@ -222,14 +222,14 @@ pub struct PortSpec {
     pub host_ip: Option<String>,
     /// TCP or UDP.
     pub protocol: Protocol,
-    /// Who answers the published port.
+    /// Whether the proxies or the replica itself serve the published port.
     pub publish_mode: PublishMode,
-    /// Where it is published besides: earlier releases publish it in the first place alone.
+    /// Further places where the port is published; earlier releases use only the first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub also: Vec<Publication>,
 }
 
-/// A place where a port is published.
+/// A host address and port on which a port is published.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -261,51 +261,51 @@ pub struct HostPort {
     pub protocol: Protocol,
 }
 
-/// Where replicas may run (constraints) and would better run (strategy).
+/// Rules for where replicas may run (constraints) and should preferably run (strategy).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Placement {
-    /// All must hold on a node.
+    /// Constraints that a node must all meet.
     pub constraints: Vec<Constraint>,
-    /// Even or dense.
+    /// Whether replicas are spread out or packed.
     pub strategy: Strategy,
-    /// At most so many replicas of this service on one node.
+    /// Maximum number of replicas of this service on one node.
     pub max_per_node: Option<u32>,
     /// Services that must not share a node with this one.
     pub anti_affinity: Vec<ServiceKey>,
-    /// Services of which a node must have a replica to take one of this. Replicas stay when those
-    /// of the other leave.
+    /// Services that must have a replica on a node before it takes one of this service. Placed replicas stay if the
+    /// other service's replicas leave.
     pub affinity: Vec<ServiceKey>,
-    /// What makes nodes better or worse.
+    /// Weighted preferences for or against nodes.
     pub preferences: Vec<Preference>,
-    /// Labels and facts over whose values replicas are dealt out evenly.
+    /// Labels and facts over which replicas are spread evenly.
     pub spread: Vec<SpreadRule>,
     /// How much each resource counts in the load of a node.
     pub weights: ScoreWeights,
-    /// What its image asks of a node: an architecture. Must hold too.
+    /// The architecture that the image requires, which a node must also meet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub for_image: Option<Constraint>,
 }
 
 impl Placement {
-    /// All that must hold on a node.
+    /// All constraints that a node must meet.
     pub fn needs(&self) -> impl Iterator<Item = &Constraint> {
         self.constraints.iter().chain(&self.for_image)
     }
 }
 
-/// How scores compare nodes that may all take a replica.
+/// How eligible nodes are ranked for a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Strategy {
-    /// Replicas far from each other, load even.
+    /// Spreads replicas over nodes and balances the load.
     #[default]
     Spread,
     /// The fullest node that still has room.
     Pack,
-    /// Any node, by a hash, whatever runs there.
+    /// Any node, chosen by a hash, regardless of its load.
     Random,
 }
 
@@ -332,9 +332,9 @@ pub struct RestartPolicy {
     pub condition: RestartCondition,
     /// First delay in milliseconds; doubles with each failure up to five minutes.
     pub delay_ms: u64,
-    /// Give up after so many failures in a row; for ever when absent.
+    /// Consecutive failures after which restarts stop; unlimited when absent.
     pub max_attempts: Option<u32>,
-    /// A replica that ran so many milliseconds counts as recovered, and the back-off starts anew.
+    /// Milliseconds of running after which a replica counts as recovered and the backoff is reset.
     pub window_ms: u64,
 }
 
@@ -362,9 +362,9 @@ pub struct UpdatePolicy {
     pub order: UpdateOrder,
     /// Milliseconds for which a new replica has to be ready without a break to be proven.
     pub monitor_ms: u64,
-    /// Thousandths of the slots that may fail before the update has failed.
+    /// Thousandths of the slots that may fail before the update fails.
     pub max_failure_permille: u32,
-    /// What happens when it has.
+    /// The action taken when the update fails.
     pub failure_action: FailureAction,
 }
 
@@ -389,42 +389,42 @@ pub enum UpdateOrder {
     /// The old one is stopped, then the new one started in its place.
     #[default]
     StopFirst,
-    /// The new one is started on another node; the old one stops once that is ready.
+    /// The new one is started on another node; the old one stops once the new one is ready.
     StartFirst,
 }
 
-/// What happens when an update has failed.
+/// The action taken when an update fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum FailureAction {
-    /// It goes no further.
+    /// The rollout pauses.
     #[default]
     Pause,
-    /// It goes on all the same.
+    /// The rollout continues.
     Continue,
-    /// The specification before it is wanted again.
+    /// The service rolls back to the previous specification.
     Rollback,
 }
 
-/// A health check, as Compose writes it and a little beyond. A zero stands for Docker's value.
+/// A health check as in Compose, with a few extensions. A zero selects Docker's default.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HealthCheck {
-    /// What is tried.
+    /// The test to run.
     pub test: HealthTest,
     /// Milliseconds between checks.
     pub interval_ms: u64,
-    /// Milliseconds after which a check has failed.
+    /// Milliseconds until a check times out.
     pub timeout_ms: u64,
     /// Failures in a row that make a replica unhealthy.
     pub retries: u32,
-    /// Successes in a row that make it healthy again; one when zero.
+    /// Successes in a row that make a replica healthy again; one when zero.
     pub successes: u32,
     /// Milliseconds after the start in which failures do not count.
     pub start_period_ms: u64,
-    /// Milliseconds between checks until the first success; chosen when zero.
+    /// Milliseconds between checks until the first success; chosen automatically when zero.
     pub start_interval_ms: u64,
 }
 
@@ -489,8 +489,8 @@ pub enum Availability {
     /// Takes replicas.
     #[default]
     Active,
-    /// Keeps what it has and takes nothing new.
+    /// Keeps its replicas and takes no new ones.
     Cordoned,
-    /// Hands what it has to others, then is empty.
+    /// Hands all its replicas over to other nodes.
     Drained,
 }

@@ -1,31 +1,31 @@
-//! Copies of volumes on other nodes, for when the one with the data is lost.
+//! Standby copies of volumes on other nodes, for use when the node with the data is lost.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, VolumeId};
 
-/// How many copies of a volume there are on other nodes, and what becomes of them.
+/// The number of standby copies of a volume, and how they are refreshed and used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Standby {
     pub copies: u32,
-    /// Milliseconds between two times that they are brought up to date.
+    /// Milliseconds between refreshes of the copies.
     pub every_ms: u64,
     pub failover: Failover,
 }
 
-/// What happens when the node with the data is lost.
+/// The action taken when the node with the data is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Failover {
-    /// Nothing, and nobody is asked.
+    /// No failover happens or is suggested.
     Never,
-    /// The service waits, and says how old the newest copy is.
+    /// The service waits, and reports the age of the newest copy.
     #[default]
     Ask,
-    /// The node with the newest copy goes on with that, once it has the votes of a strict singleton.
+    /// The node with the newest copy takes over, once it has the votes that a strict singleton needs.
     Auto,
 }
 
@@ -40,19 +40,19 @@ impl Default for Standby {
 }
 
 impl Standby {
-    /// Each copy is sent by the node with the data.
+    /// Limited because the node with the data sends every copy.
     pub const MAX_COPIES: u32 = 4;
-    /// Each time pauses what writes to the volume for a moment.
+    /// Each refresh briefly pauses the writers of the volume.
     pub const EVERY_MS: std::ops::RangeInclusive<u64> = 5_000..=7 * 86_400_000;
-    /// Voters without which no copy may take the place of its original by itself.
+    /// Minimum number of voters for automatic failover.
     pub const LEAST_VOTERS: usize = 3;
 }
 
-/// A node's word that it has a copy of a volume whose data counts elsewhere.
+/// A node's report that it has a standby copy of a volume that is active on another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyCopy {
     pub volume: VolumeId,
-    /// The node that has sent it.
+    /// The node that sent the copy.
     pub from: NodeId,
     /// The generation of the original.
     pub generation: u64,

@@ -1,4 +1,4 @@
-//! How the words of a specification are written and read.
+//! Formats and parses the keywords of a specification.
 
 use std::fmt;
 use std::str::FromStr;

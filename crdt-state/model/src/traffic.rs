@@ -1,7 +1,7 @@
-//! How the proxies treat a service's connections.
+//! How the proxies handle a service's connections.
 //!
-//! None of it changes what a replica runs, so none of it counts towards the revision: an edit takes
-//! effect in the proxies and replaces no replica.
+//! These settings do not change what a replica runs, so they are not part of the revision: an edit takes effect in the
+//! proxies and replaces no replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,25 +13,25 @@ use thiserror::Error;
 
 use super::{HttpRoute, ServiceKey};
 
-/// How the proxies choose and carry a service's connections.
+/// How the proxies balance and forward a service's connections.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TrafficPolicy {
     /// How a replica is chosen.
     pub balance: Balance,
-    /// Which replicas come first.
+    /// Which replicas are preferred.
     pub prefer: Locality,
-    /// Most connections of one node's proxy to one replica; further ones wait.
+    /// Maximum number of connections from one node's proxy to one replica; further ones wait.
     pub max_connections: Option<u32>,
-    /// Most connections that wait for a replica on one node; further ones are refused.
+    /// Maximum number of connections that wait for a replica on one node; further ones are refused.
     pub max_pending: Option<u32>,
-    /// Connections that one source may open through one node.
+    /// Rate limit for the connections that one source opens through one node.
     pub rate_limit: Option<RateLimit>,
     /// Sources that may connect; all when empty.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub allow: Vec<Cidr>,
-    /// Sources that may not connect, also when they are allowed.
+    /// Sources that may not connect, even if `allow` includes them.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub deny: Vec<Cidr>,
     /// Whether replicas get the client's address in the PROXY protocol.
@@ -40,28 +40,27 @@ pub struct TrafficPolicy {
     pub split: Option<Split>,
     /// Milliseconds that one replica may take to accept a connection.
     pub connect_timeout_ms: Option<u64>,
-    /// Milliseconds without a byte after which a connection is ended.
+    /// Milliseconds without traffic after which a connection is closed.
     pub idle_timeout_ms: Option<u64>,
-    /// Milliseconds for which connections go on to a replica that has left.
+    /// Milliseconds for which existing connections to a departing replica stay open.
     pub drain_ms: Option<u64>,
-    /// Further names that it answers to in its namespace, as people wrote them: `web_app`,
-    /// `store-db`, `room-one.chat-service`.
+    /// Aliases of the service in its namespace, as the user wrote them: `web_app`, `store-db`, `room-one.chat-service`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub names: BTreeSet<String>,
-    /// What services of its namespace call services elsewhere: `external_links` of a Compose file.
+    /// Names by which services of this namespace reach services elsewhere: `external_links` of a Compose file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<String, ServiceKey>,
-    /// Requests that the cluster's HTTP proxy leads to it.
+    /// Routes by which the cluster's HTTP proxy forwards requests to the service.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub http: Vec<HttpRoute>,
 }
 
 impl TrafficPolicy {
-    /// Milliseconds for which connections go on to a replica that has left, when none are named. As
-    /// long as Docker waits before it kills a container that was asked to stop.
+    /// Default milliseconds for which connections to a departing replica stay open: as long as Docker waits before it
+    /// kills a container that was asked to stop.
     pub const DEFAULT_DRAIN_MS: u64 = 10_000;
 
-    /// Milliseconds for which connections go on to a replica that has left.
+    /// Milliseconds for which existing connections to a departing replica stay open.
     pub fn drain_ms(&self) -> u64 {
         self.drain_ms.unwrap_or(Self::DEFAULT_DRAIN_MS)
     }
@@ -72,7 +71,7 @@ impl TrafficPolicy {
 #[serde(rename_all = "kebab-case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Balance {
-    /// Of two drawn at random the one that answers sooner for its number of connections.
+    /// The better of two random replicas, by response time and number of connections.
     #[default]
     RandomOfTwo,
     /// One after the other.
@@ -81,31 +80,31 @@ pub enum Balance {
     LeastConnections,
     /// In proportion to the label `weight` of the replicas' nodes.
     Weighted,
-    /// The same replica for the same source address, as long as it is there.
+    /// The same replica for the same source address, as long as that replica exists.
     SourceHash,
 }
 
-/// Which replicas come first.
+/// Which replicas are preferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Locality {
-    /// All are alike.
+    /// No preference.
     #[default]
     Any,
-    /// Those on this node, then those in its zone, then the others.
+    /// Replicas on this node, then those in its zone, then the others.
     Node,
-    /// Those in this node's zone (label `zone`), then the others.
+    /// Replicas in this node's zone (label `zone`), then the others.
     Zone,
 }
 
-/// A rate for one source: an IPv4 address or an IPv6 network of 64 bits.
+/// A rate limit for one source: an IPv4 address or an IPv6 /64 network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RateLimit {
-    /// Connections a second in the long run, at least 1.
+    /// Sustained connections per second, at least 1.
     pub per_second: u32,
-    /// Connections at once after a pause, at least 1.
+    /// Connections allowed in one burst, at least 1.
     pub burst: u32,
 }
 
@@ -126,7 +125,7 @@ pub enum ProxyProtocol {
 pub struct Split {
     /// The other service. It must have the same target port.
     pub service: ServiceKey,
-    /// Of a hundred connections so many go there, 0 to 100; none while it has no ready replica.
+    /// Percentage of connections that go to the other service, 0 to 100; none while it has no ready replica.
     pub percent: u8,
 }
 
@@ -168,7 +167,7 @@ impl Cidr {
         self.prefix
     }
 
-    /// Whether an address is in it. An IPv4 address is the same in its IPv6-mapped form.
+    /// Whether the network contains `address`. An IPv6-mapped address counts as its IPv4 address.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         address.is_ipv4() == self.address.is_ipv4()

@@ -1,8 +1,8 @@
 //! Virtual addresses: one number for each service, the same on all nodes.
 //!
-//! What the cluster agrees on is a number of 16 bits. A node turns it into addresses of the ranges
-//! that it has: nodes with the same range, which is the rule, give a service the same address, and
-//! daemons that share one host without the right to have routes use loopback ranges of their own.
+//! The cluster agrees only on a 16-bit number. Each node maps it into its own address ranges. Nodes normally have the
+//! same range and give a service the same address; daemons that share one host and may not add routes use separate
+//! loopback ranges.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 pub struct VipIndex(u16);
 
 impl VipIndex {
-    /// The first number of a service. Those below are the range's own: 0 names the network, 1 the
-    /// node itself, which answers DNS there.
+    /// The lowest number for a service. Lower numbers are reserved: 0 is the network, and 1 is the node itself, which
+    /// serves DNS there.
     pub const FIRST: u16 = 16;
 
-    /// One more than the last number of a service. The upper half of a range is not given to
-    /// services. A third of what is given out is used when there are as many services as may be.
+    /// One more than the highest number for a service. The upper half of a range is not assigned to services. The
+    /// maximum number of services uses a third of the available numbers.
     pub const END: u16 = 0x8000;
 
     /// How many services can have a number.
@@ -34,7 +34,7 @@ impl VipIndex {
         }
     }
 
-    /// The number that is `offset` steps after the first, around the end if need be.
+    /// The number `offset` steps after the first, wrapping around at the end.
     pub const fn nth(offset: u64) -> Self {
         Self(Self::FIRST + (offset % Self::COUNT as u64) as u16)
     }
@@ -68,7 +68,7 @@ pub struct Vip {
 }
 
 impl Vip {
-    /// All of them, IPv4 first.
+    /// All addresses, IPv4 first.
     pub fn addresses(self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.v4.map(IpAddr::V4);
         v4.into_iter().chain(self.v6.map(IpAddr::V6))

@@ -1,8 +1,7 @@
-//! Volumes: what keeps data beyond the replicas that write it, and who has it.
+//! Volumes, which keep data beyond the lifetime of replicas, and the nodes that hold them.
 //!
-//! The data of a volume is on the disk of a node and stays there. Which nodes have some is an
-//! observed fact, which each of them reports in its register; where it has to be read next follows
-//! from these facts alone ([`HeldVolume::precedence`]), the same on every node.
+//! A volume's data stays on the disk of a node. Each node reports the volumes it holds in its register. Every node
+//! derives the authoritative copy from these reports alone ([`HeldVolume::precedence`]), with the same result.
 
 mod files;
 
@@ -15,28 +14,28 @@ use thiserror::Error;
 
 use super::{BackupMark, NodeId, RunId, ServiceKey, Slot, SlotId, check_label};
 
-/// Volumes of which a node may hold data, as many as it may have claims: images bring volumes of
-/// their own. The more there are, the longer its register, which every node keeps.
+/// Maximum number of volumes on a node. It equals the limit for claims, because images declare volumes of their own.
+/// Each volume lengthens the node's register, which every node stores.
 pub const MAX_VOLUMES: usize = 2_000;
 
 /// In bytes.
 pub const MAX_VOLUME_NAME: usize = 128;
 
-/// How the names of volumes begin that people gave no name.
+/// Name prefix of anonymous volumes.
 const ANONYMOUS: &str = "anonymous.";
 
-/// Bytes of a path that such a name keeps: the rest is a hash.
+/// Bytes of the path that an anonymous volume's name keeps; the rest is replaced by a hash.
 const MAX_READABLE: usize = 80;
 
-/// Who shares the data of a named volume.
+/// Which replicas share the data of a named volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum VolumeScope {
-    /// All replicas that name it, which therefore run on one node.
+    /// All replicas that mount the volume share it, and therefore run on one node.
     #[default]
     Node,
-    /// Nobody: each slot of each service has its own.
+    /// Each slot of each service has its own volume.
     Replica,
 }
 
@@ -47,28 +46,28 @@ pub enum VolumeScope {
 pub struct VolumeMount {
     /// The volume's name, or for a bind mount the absolute host path.
     pub source: String,
-    /// Where it appears.
+    /// The mount point in the replica.
     pub target: String,
-    /// Whether the replica may only read it.
+    /// Whether the mount is read-only.
     pub read_only: bool,
-    /// Who shares its data. Without meaning for a bind mount.
+    /// Which replicas share the data. Ignored for a bind mount.
     #[serde(skip_serializing_if = "is_node_scope")]
     pub scope: VolumeScope,
-    /// Whether a replica may start with an empty one where another node has the data.
+    /// Whether a replica may start with an empty volume although another node has the data.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_empty: bool,
 }
 
-/// What is absent from a specification must not change its hash, which is its revision.
+/// The default scope is not serialized, so that it does not change a specification's hash, which is its revision.
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde passes a reference.
 fn is_node_scope(scope: &VolumeScope) -> bool {
     *scope == VolumeScope::Node
 }
 
 impl VolumeMount {
-    /// A volume without a name, as an image's `VOLUME` or `volumes: ["/data"]` asks for one. Each slot
-    /// has its own, named after the place, so that the next container of the slot finds it again. It
-    /// follows the node that has the data while that lives, and begins anew when it does not.
+    /// An anonymous volume, as declared by an image's `VOLUME` or by `volumes: ["/data"]`. Each slot has its own, named
+    /// after the mount point, so that the slot's next container finds it again. The slot follows the node with the data
+    /// while that node is alive, and otherwise starts with an empty volume.
     pub fn anonymous(target: &str) -> Self {
         Self {
             source: format!("{ANONYMOUS}{}", name_of_place(target)),
@@ -83,12 +82,12 @@ impl VolumeMount {
         self.scope == VolumeScope::Replica && self.source.starts_with(ANONYMOUS)
     }
 
-    /// Whether it is a directory of the host, which is nobody's to keep.
+    /// Whether this is a bind mount of a host directory, which the cluster does not manage.
     pub fn is_bind(&self) -> bool {
         self.source.starts_with('/')
     }
 
-    /// The volume that this slot gets; `None` for a bind mount, and where the name is none.
+    /// The volume that this slot gets; `None` for a bind mount or an invalid name.
     pub fn volume(&self, slot: &SlotId) -> Option<VolumeId> {
         if self.is_bind() {
             return None;
@@ -96,12 +95,12 @@ impl VolumeMount {
         let service = &slot.service;
         let own = match (self.scope, slot.slot) {
             (VolumeScope::Replica, Slot::Replica(index)) => {
-                // Every run of a job goes on with what the one before has left.
+                // Every run of a job continues with the data of the previous run.
                 let job = RunId::of_service(service).map(|(job, _)| job);
                 let name = job.as_ref().unwrap_or(service).name().to_owned();
                 Some((name, index))
             }
-            // Services of one namespace do not share what has no name.
+            // Services of one namespace do not share anonymous volumes.
             (VolumeScope::Replica, Slot::Node(_)) if self.is_anonymous() => {
                 Some((service.name().to_owned(), 0))
             }
@@ -112,8 +111,8 @@ impl VolumeMount {
         VolumeId::new(namespace, name, own).ok()
     }
 
-    /// The same if the slot has to run where its data is. Daemon services run on every node, each
-    /// with its own data.
+    /// Like [`Self::volume`], but only if the slot must run on the node with the data. Daemon services run on every
+    /// node, each with its own data.
     pub fn pinning(&self, slot: &SlotId) -> Option<VolumeId> {
         match slot.slot {
             Slot::Replica(_) if !self.allow_empty => self.volume(slot),
@@ -122,8 +121,7 @@ impl VolumeMount {
     }
 }
 
-/// Names the data of a volume: `[namespace/]name`, and of one that a replica has for itself
-/// `[namespace/]name@service.slot`.
+/// Identifies a volume: `[namespace/]name`, or `[namespace/]name@service.slot` for a per-replica volume.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct VolumeId {
@@ -140,10 +138,10 @@ pub struct VolumeId {
 pub struct BadVolumeName(pub String);
 
 impl VolumeId {
-    /// Checks the parts; `replica` is whose own it is.
+    /// Validates the parts; `replica` is the service and slot that own a per-replica volume.
     ///
     /// # Errors
-    /// When one of them is no name.
+    /// When a part is not a valid name.
     pub fn new(
         namespace: &str,
         name: &str,
@@ -177,12 +175,12 @@ impl VolumeId {
         Some((service, *slot))
     }
 
-    /// Whether people gave it no name: it belongs to its slot, whatever the specification says.
+    /// Whether the volume is anonymous. It then belongs to its slot, even if the specification does not list it.
     pub fn is_anonymous(&self) -> bool {
         self.replica.is_some() && self.name.starts_with(ANONYMOUS)
     }
 
-    /// The name with its slot, without the namespace: unique within that, and fit for a file.
+    /// The name with its slot but without the namespace. It is unique within the namespace and valid as a file name.
     pub fn local_name(&self) -> String {
         match &self.replica {
             Some((service, slot)) => format!("{}@{service}.{slot}", self.name),
@@ -204,8 +202,8 @@ impl VolumeId {
     }
 }
 
-/// A name for what is mounted at a path: `/var/lib/data` becomes `var.lib.data`. What a name cannot
-/// hold, or what two paths could share, is distinguished by a hash.
+/// Derives a volume name from a mount point: `/var/lib/data` becomes `var.lib.data`. A hash is added if the path is too
+/// long, has characters that a name cannot hold, or could collide with another path.
 fn name_of_place(path: &str) -> String {
     let parts: Vec<&str> = path
         .split('/')
@@ -225,7 +223,7 @@ fn name_of_place(path: &str) -> String {
     format!("{readable}.{}", &hash[..8])
 }
 
-/// Whether a text can be the name of a volume, as Docker has it.
+/// Whether `name` is a valid volume name by Docker's rules.
 pub fn is_volume_name(name: &str) -> bool {
     let inner = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'.' | b'-');
     let bytes = name.as_bytes();
@@ -259,7 +257,7 @@ impl FromStr for VolumeId {
             Some((name, slot)) => {
                 let (service, index) = slot.rsplit_once('.').ok_or_else(bad)?;
                 let number: u32 = index.parse().map_err(|_not_a_number| bad())?;
-                // One volume has one name: neither `01` nor `+1`.
+                // Accept only the canonical spelling, not `01` or `+1`, so that a volume has exactly one name.
                 if number.to_string() != index {
                     return Err(bad());
                 }
@@ -284,32 +282,32 @@ impl From<VolumeId> for String {
     }
 }
 
-/// A node's word that it has the data of a volume.
+/// A node's report that it has the data of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldVolume {
     pub volume: VolumeId,
-    /// Counts how often a person, or an `allow_empty`, has begun anew although there was data.
+    /// Counts how often a user, or `allow_empty`, has started over although data existed.
     pub generation: u64,
-    /// Whether a replica may have written to it; before that it is only reserved.
+    /// Whether a replica may have written to the volume; until then it is only reserved.
     pub used: bool,
     /// When the data came here, in milliseconds since the Unix epoch by the node's clock.
     pub since: u64,
     /// The newest backup, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupMark>,
-    /// To whom this node has handed the data. Nothing is started with this copy any more.
+    /// The node that this node has handed the data to. No replica starts with this copy any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub given: Option<Given>,
-    /// The lost data in whose place this node is about to put its copy. Until then nothing is written to that.
+    /// The lost data that this node is about to replace with its standby copy. Nothing writes to the copy until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeds: Option<Succession>,
 }
 
-/// Where the data of a volume has gone.
+/// A record that a volume's data was handed to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Given {
     pub to: NodeId,
-    /// When, in milliseconds since the Unix epoch.
+    /// The time of the handover, in milliseconds since the Unix epoch.
     pub at: u64,
 }
 
@@ -317,7 +315,7 @@ pub struct Given {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Succession {
     pub generation: u64,
-    /// Since when a copy is to take its place, in milliseconds since the Unix epoch.
+    /// The time at which a copy was chosen to replace the data, in milliseconds since the Unix epoch.
     pub at: u64,
 }
 
@@ -331,9 +329,8 @@ impl HeldVolume {
         }
     }
 
-    /// The one total order among the copies of a volume: the greatest is the one that is used. The
-    /// later generation goes first, then what was written to, then the older; then the smaller
-    /// node id.
+    /// The total order among the copies of a volume; the greatest copy is used. The later generation wins, then a copy
+    /// that was written to, then the older copy, then the smaller node id.
     pub fn precedence(&self, node: NodeId) -> impl Ord + use<> {
         (
             self.generation,

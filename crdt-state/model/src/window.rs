@@ -1,14 +1,14 @@
-//! Times at which a node is to be worked on.
+//! Maintenance windows of nodes.
 
 use serde::{Deserialize, Serialize};
 
-/// A time at which a node is drained; afterwards it takes work again by itself.
+/// A maintenance window: the node is drained, and takes work again automatically afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Window {
-    /// When it opens.
+    /// When the window opens.
     pub opens: Opens,
-    /// Milliseconds for which it is open.
+    /// The window's duration, in milliseconds.
     pub lasts_ms: u64,
 }
 
@@ -19,11 +19,11 @@ pub struct Window {
 pub enum Opens {
     /// Once, at this instant, in milliseconds since the Unix epoch.
     At(u64),
-    /// Again and again.
+    /// On a recurring schedule.
     Cron {
         /// Five fields as in crontab, or six with seconds before them.
         cron: String,
-        /// A name of the IANA database.
+        /// A time zone name from the IANA database.
         timezone: String,
     },
 }
@@ -32,12 +32,12 @@ impl Window {
     /// The longest time for which a window is open, in milliseconds: a week.
     pub const MAX_LASTS_MS: u64 = 7 * 86_400_000;
 
-    /// The shortest one, in milliseconds: a minute, in which work has just gone elsewhere.
+    /// The shortest window, in milliseconds: a minute, which is just enough to move the work elsewhere.
     pub const MIN_LASTS_MS: u64 = 60_000;
 
     pub const MAX_PER_NODE: usize = 16;
 
-    /// A short name that follows from what it is, so that the same window has it everywhere.
+    /// A short id derived from the window's content, so that it is the same on every node.
     pub fn id(&self) -> String {
         let text = serde_json::to_vec(self).unwrap_or_default();
         let hash = blake3::hash(&text);

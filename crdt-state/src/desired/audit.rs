@@ -1,4 +1,4 @@
-//! Who changed what, with which key.
+//! The audit log: each change with its author and signing key.
 
 use dunlin_trust::PublicKey;
 
@@ -7,20 +7,20 @@ use super::keys::Key;
 use super::register::Register;
 use super::rules::{Voids, author};
 
-/// One signed change that is still kept: the newest of each register, and the versions before it
-/// up to [`super::MAX_REVISIONS`].
+/// One signed change that is still kept: the newest of each register, and earlier versions up to
+/// [`super::MAX_REVISIONS`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditRecord {
-    /// Milliseconds since the Unix epoch, by the clock of the node that took it.
+    /// Milliseconds since the Unix epoch, by the clock of the node that accepted the change.
     pub time: u64,
     /// Key of the register that was written.
     pub key: String,
     pub removed: bool,
-    /// The person or program, as the node that took it knew it.
+    /// The user or program, as identified by the node that accepted the change.
     pub author: String,
     pub signer: Option<PublicKey>,
     pub role: Option<String>,
-    /// Whether it counts for nothing, because its signer had been removed.
+    /// Whether the change has no effect because its signer had been removed.
     pub void: bool,
 }
 
@@ -36,7 +36,7 @@ impl Document {
         let voids = Voids::read(&self.engine);
         let mut records = Vec::new();
         for text in self.engine.keys() {
-            // Each version of these is a record of its own; all others have one record.
+            // These keys have one record per version; all others have a single record.
             let key = match Key::parse(&text) {
                 Some(
                     Key::Service(..)

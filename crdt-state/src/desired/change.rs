@@ -1,4 +1,4 @@
-//! What a change of the document means to those who act on desired state.
+//! Events that describe a change of the document to the components that act on desired state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +15,13 @@ pub enum DesiredChange {
     /// The specification changed, or only its image.
     SpecChanged {
         service: ServiceKey,
-        /// The revision that its replicas should have now.
+        /// The revision that the service's replicas should have now.
         revision: String,
         image_only: bool,
     },
     /// The rollout's state changed, but not the revision.
     RolloutChanged(ServiceKey),
-    /// What is said or recorded of the runs of a job is something else.
+    /// The requests or records for a job's runs changed.
     JobsChanged(ServiceKey),
     ScaleChanged {
         service: ServiceKey,
@@ -31,7 +31,7 @@ pub enum DesiredChange {
         service: ServiceKey,
         running: bool,
     },
-    /// Its virtual address is another one: somebody else had it first.
+    /// The service's virtual address changed, because another service had it first.
     VipMoved(ServiceKey),
     AvailabilityChanged {
         node: NodeId,
@@ -43,7 +43,7 @@ pub enum DesiredChange {
         labels: BTreeMap<String, String>,
     },
     WindowsChanged(NodeId),
-    /// A secret or config has come, gone, or has another version.
+    /// A secret or config was created, removed or updated.
     ItemChanged(ItemKind, ItemKey),
     QuotaChanged(String),
     RebalancingChanged,
@@ -93,7 +93,7 @@ impl DesiredChange {
         }
     }
 
-    /// Of services that are only in one of them, their creation or removal says enough.
+    /// Skips services that are in only one of the maps: their creation or removal event is enough.
     pub(super) fn of_vips(
         old: &BTreeMap<ServiceKey, Assigned>,
         new: &BTreeMap<ServiceKey, Assigned>,
@@ -106,7 +106,7 @@ impl DesiredChange {
         }
     }
 
-    /// Walks over all of them, for when a whole document was replaced.
+    /// Compares all items; used when the whole document was replaced.
     pub(super) fn of_items(old: &Items, new: &Items, changes: &mut Vec<Self>) {
         for kind in ItemKind::ALL {
             let (old, new) = (old.of(kind), new.of(kind));
@@ -116,7 +116,7 @@ impl DesiredChange {
         }
     }
 
-    /// Walks over all of them; there are few.
+    /// Compares all quotas; there are few.
     pub(super) fn of_quotas(
         old: &BTreeMap<String, Quota>,
         new: &BTreeMap<String, Quota>,

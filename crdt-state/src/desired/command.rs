@@ -1,4 +1,4 @@
-//! The changes a person can ask for.
+//! The changes that a user can request.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub enum Command {
         service: ServiceKey,
         /// The complete specification, which replaces the current one.
         spec: Box<ServiceSpec>,
-        /// Its scale; when absent a new service gets one replica and an old one keeps its scale.
+        /// The scale; when absent a new service gets one replica and an existing one keeps its scale.
         replicas: Option<u32>,
     },
     Scale {
@@ -38,17 +38,18 @@ pub enum Command {
     },
     Rollout {
         service: ServiceKey,
-        /// Only while this is its revision: a decision about one rollout is none about the next.
+        /// Apply only while this is the service's revision, so that a decision about one rollout cannot affect the
+        /// next.
         revision: Option<String>,
         change: RolloutChange,
     },
-    /// Nothing is changed; but a deploy that follows takes the present revision for proven, and
-    /// thus for what to go back to.
+    /// Changes nothing itself, but a following deploy treats the current revision as proven, and thus as the rollback
+    /// target.
     Proven {
         service: ServiceKey,
     },
-    /// Nothing is changed; but a deploy that follows replaces no replicas. They take up the new
-    /// specification when they start for another reason.
+    /// Changes nothing itself, but a following deploy replaces no replicas. They pick up the new specification when
+    /// they restart for another reason.
     RunsOn {
         service: ServiceKey,
     },
@@ -58,7 +59,7 @@ pub enum Command {
         /// Id of the new run, a [`RunId::Asked`].
         run: RunId,
     },
-    /// End a run of a job, or keep it from beginning.
+    /// Cancel a run of a job, or keep it from starting.
     CancelRun {
         service: ServiceKey,
         run: RunId,
@@ -67,12 +68,12 @@ pub enum Command {
         service: ServiceKey,
         record: RunRecord,
     },
-    /// These replicas of a service that is no job have done their work, and it is not to be done again.
+    /// Record that these replicas of a non-job service have completed and must not run again.
     RecordEnds {
         service: ServiceKey,
         ended: Ended,
     },
-    /// Remove the service and everything about it but its history.
+    /// Remove the service and all its data in the document except its history.
     Remove {
         service: ServiceKey,
     },
@@ -86,18 +87,18 @@ pub enum Command {
         node: NodeId,
         labels: BTreeMap<String, String>,
     },
-    /// Replace the times at which a node is to be worked on.
+    /// Replace a node's maintenance windows.
     SetWindows {
         node: NodeId,
         windows: Vec<Window>,
     },
-    /// Bound what the services of a namespace may reserve together; a quota of nothing is none.
+    /// Limit the total reservations of a namespace's services; an empty quota removes the limit.
     SetQuota {
         namespace: String,
         quota: Quota,
     },
     SetRebalancing(Rebalancing),
-    /// Create a secret or config, or give it another content or labels.
+    /// Create a secret or config, or update its content or labels.
     PutItem {
         kind: ItemKind,
         item: ItemKey,
@@ -124,7 +125,7 @@ pub enum RolloutChange {
     Canary(u32),
     /// All slots get the new specification.
     Promote,
-    /// It is over. Nodes say so once every slot has proven the new specification.
+    /// The rollout is complete. Nodes issue this once every slot has proven the new specification.
     Finish,
     Rollback {
         reason: Option<String>,

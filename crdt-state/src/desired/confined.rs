@@ -1,10 +1,9 @@
-//! What an operator who is limited to namespaces may have run in them.
+//! Restricts the specifications that an operator limited to namespaces may deploy.
 //!
-//! Whoever gets at a host gets at every namespace that has a replica there, and at the node's key. So
-//! these operators get containers, without paths of the host. The rule holds three times: for a
-//! command, before a node writes it for such an operator; for every register that one of them has
-//! signed, when it is read, like what a specification may say at all; and for commands beside
-//! replicas, which an admin may have given more.
+//! Access to a host gives access to the node's key and to every namespace with a replica there. So these operators may
+//! run only containers, without host paths. The rule is enforced in three places: on a command, before a node writes it
+//! for such an operator; on every register that such an operator has signed, when it is read and validated; and on
+//! commands executed alongside replicas, to which an admin may have given more privileges.
 
 mod container;
 
@@ -17,12 +16,12 @@ use super::rejection::Rejection;
 use super::snapshot::Desired;
 use crate::model::{Hook, RuntimeKind, ServiceKey, ServiceSpec};
 
-/// Something in a specification that leads out of its namespace, and what to say instead.
+/// A part of a specification that would escape its namespace. The message suggests an alternative.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Escape {
     #[error("it runs as a process of the host; give it an image, and 'runtime: docker'")]
     Process,
-    /// A process wherever there is no container engine.
+    /// The service would run as a host process on nodes without a container engine.
     #[error(
         "where no container engine answers, its command would run as a process of the host; say 'runtime: docker' (in Compose files 'x-dunlin: {{runtime: docker}}')"
     )]
@@ -37,19 +36,19 @@ pub enum Escape {
         "'{0}' leads out of its container or weakens its walls; remove it, or have an admin deploy the service"
     )]
     Option(&'static str),
-    /// A container that an admin has given more than this one may have.
+    /// The service joins a container to which an admin has given more privileges than it may have itself.
     #[error(
         "it shares the network, processes or memory of '{0}', to which an admin gave more rights; have an admin deploy the service"
     )]
     Joins(String),
 }
 
-/// Checks that a specification leads out of its namespace nowhere.
+/// Checks that a specification cannot escape its namespace.
 ///
 /// # Errors
-/// The first thing that does.
+/// The first escape found.
 pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
-    // All fields are named, so that one that is added has to be thought about.
+    // List every field, so that adding one forces a decision here.
     let ServiceSpec {
         image,
         entrypoint,
@@ -58,7 +57,7 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
         volumes,
         hooks,
         container,
-        // What a container is and sees, its user among it: the engine keeps it in there.
+        // The container's own environment, including its user, which the engine confines.
         environment: _,
         working_dir: _,
         user: _,
@@ -73,16 +72,16 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
         secret_signal: _,
         secrets,
         configs,
-        // Named within the namespace, or those of the cluster, which are meant to be met in.
+        // Networks belong to the namespace, or are cluster-wide and meant to be shared.
         networks: _,
-        // Claims on what all namespaces share, which quotas and placement bound.
+        // Use of resources that all namespaces share, which quotas and placement limit.
         ports: _,
         reservation: _,
         limit: _,
         policy: _,
         placement: _,
         autoscale: _,
-        // When and how it runs, and who is connected.
+        // When and how the service runs, and how traffic reaches it.
         mode: _,
         traffic: _,
         restart: _,
@@ -92,7 +91,7 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
         drain_ms: _,
         depends_on: _,
         job: _,
-        // Decides about the revision alone.
+        // Affects only the revision.
         original: _,
     } = spec;
     let hooks = hooks.as_deref().into_iter();
@@ -123,7 +122,7 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
     }
 }
 
-/// Checks that a container shares no network, processes or memory with one that may have more than it.
+/// Checks that a container shares no network, processes or memory with a more privileged container.
 fn check_joined<'a>(
     service: &ServiceKey,
     spec: &ServiceSpec,
@@ -142,18 +141,17 @@ fn check_joined<'a>(
     }
 }
 
-/// Checks that commands of an operator who is limited to namespaces bring nothing into them that leads
-/// out.
+/// Checks that the commands of an operator limited to namespaces add nothing that escapes them.
 ///
 /// # Errors
-/// What does, and in which service.
+/// The escape and its service.
 pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rejection> {
     let deployed = commands.iter().filter_map(|command| match command {
         Command::Deploy { service, .. } => Some(service),
         _ => None,
     });
     let deployed: BTreeSet<&ServiceKey> = deployed.collect();
-    // What is deployed with it is checked by itself.
+    // Services deployed in the same request are checked separately.
     let known = |service: &ServiceKey| {
         let known = current.services.get(service);
         let known = known.filter(|_| !deployed.contains(service));
@@ -173,7 +171,7 @@ pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rej
                 change: RolloutChange::Finish,
                 ..
             } => {}
-            // Steering a rollout writes down again what it replaces.
+            // A rollout command rewrites the previous specification.
             Command::Rollout {
                 service, change, ..
             } => {
@@ -183,7 +181,7 @@ pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rej
                 if let Some(previous) = &known.rollout.previous {
                     check(service, &previous.spec)?;
                 }
-                // Outside of a canary stays what is there now.
+                // Slots outside a canary keep the current specification.
                 if matches!(change, RolloutChange::Canary(_)) {
                     check(service, &known.spec)?;
                 }

@@ -1,4 +1,4 @@
-//! Services that wait for each other.
+//! Detects dependency cycles between services.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub fn dependency_cycle<'a>(
         let dependencies = found.into_iter().flat_map(|s| &s.depends_on);
         dependencies.map(|d| d.service.clone()).collect::<Vec<_>>()
     };
-    // A walk with its own stack: the depth is that of what people deploy.
+    // Uses an explicit stack, because user input determines the depth.
     let mut path = vec![(start.clone(), of(start))];
     let mut done: BTreeSet<ServiceKey> = BTreeSet::new();
     while let Some((_, ahead)) = path.last_mut() {

@@ -1,28 +1,24 @@
-//! The document: desired state as all nodes share it.
+//! The document: desired state, replicated on all nodes.
 //!
 //! # Choices
-//! - **One key, one aspect.** A service is four registers: specification, image, scale, running.
-//!   Concurrent edits of different aspects both win. For the same aspect the greater
-//!   [`Stamp`](super::Stamp) wins, everywhere and also across compactions; the other edit stays
-//!   visible in [`Document::history`] and [`Document::conflicts`].
-//! - **A service exists while its specification is live.** Removing writes tombstones into all
-//!   four registers. Against a concurrent deploy that wrote a new specification, the greater stamp
-//!   decides; a concurrent deploy that changed only the image, or a scale, does not bring a
-//!   removed service back.
-//! - **A change of another version is kept.** Keys that this version does not know are carried
-//!   along. A register that it cannot read is put aside ([`Document::invalid`]) and the newest
-//!   valid revision stands in for it.
-//! - **Clocks order nothing.** Wall time is shown to people and gives tombstones their age.
+//! - **One key, one aspect.** A service is four registers: specification, image, scale, running. Concurrent edits of
+//!   different aspects both take effect. For the same aspect the greater [`Stamp`](super::Stamp) wins, on every node
+//!   and across compactions; the other edit stays visible in [`Document::history`] and [`Document::conflicts`].
+//! - **A service exists while its specification is live.** Removal writes tombstones into all four registers. Against a
+//!   concurrent deploy that wrote a new specification, the greater stamp decides. A concurrent change of only the image
+//!   or the scale does not bring a removed service back.
+//! - **Changes from other releases are kept.** Keys that this release does not know are preserved. A register that it
+//!   cannot read is set aside ([`Document::invalid`]), and the newest valid revision is used instead.
+//! - **Clocks order nothing.** Wall time is only shown to users and used to age tombstones.
 //!
 //! # Bounded history
-//! Automerge keeps every change. When there are too many, [`Document::compact`] starts a new
-//! document that holds only the newest registers. It is a pure function of the registers, so nodes
-//! that hold the same compact to the same document without a word. Where they do not, the document
-//! with the greater [`DocumentId`] wins and [`Document::adopt`] carries over what the other one
-//! has beyond it, so that nothing that was accepted is lost.
+//! Automerge keeps every change. When there are too many, [`Document::compact`] starts a new document that holds only
+//! the newest registers. Compaction is a pure function of the registers, so nodes with the same registers compact to
+//! the same document without coordination. Otherwise the document with the greater [`DocumentId`] wins, and
+//! [`Document::adopt`] carries over the newer registers of the other, so that no accepted write is lost.
 //!
-//! One limit remains: a tombstone is purged seven days after it was written. A node that was
-//! isolated for longer brings a service that was removed meanwhile back to life when it returns.
+//! One limit remains: a tombstone is purged seven days after it was written. A node that returns after a longer
+//! isolation resurrects services that were removed in the meantime.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -49,30 +45,30 @@ use super::validate::MAX_REGISTER_BYTES;
 use crate::Now;
 use crate::model::ServiceKey;
 
-/// Bytes of one change: a gossip message carries at least one.
+/// Largest change, in bytes: a gossip message must be able to carry one.
 pub const MAX_CHANGE_BYTES: usize = 1024 * 1024;
 
-/// Changes in the history at which a compaction is due, unless there are very many registers. Each
-/// takes up to 17 kB of a daemon's memory until then (12 services that change all the time), so
-/// this bounds the history to 2 MB. Applying a change walks the flat map, too: with 1,000 services
-/// 0.2 ms at 1,000 changes, 6 ms at 20,000 and 40 ms at 50,000.
+/// Number of changes in the history at which a compaction is due, unless there are very many registers. Until then each
+/// change takes up to 17 kB of a daemon's memory (with 12 constantly changing services), so this limits the history to
+/// 2 MB. Applying a change also walks the flat map: with 1,000 services that takes 0.2 ms at 1,000 changes, 6 ms at
+/// 20,000 and 40 ms at 50,000.
 pub const COMPACT_AT: usize = 128;
 
 /// Revisions kept of each aspect.
 pub const MAX_REVISIONS: usize = 10;
 
-/// Bytes of values and keys in one proposal; the rest of [`MAX_CHANGE_BYTES`] is left for what
-/// automerge adds, of which [`OPERATION_BYTES`] is counted already. A change above the bound would
-/// be refused by every peer, so it must never be made.
+/// Limit in bytes for the values and keys of one proposal. The rest of [`MAX_CHANGE_BYTES`] is left for automerge's
+/// overhead beyond [`OPERATION_BYTES`], which is already counted. Every peer would refuse an oversized change, so one
+/// must never be made.
 const MAX_PROPOSAL_BYTES: usize = MAX_CHANGE_BYTES / 4 * 3;
 
-/// What automerge adds to the key and value of one operation: lengths, counters, predecessors.
+/// Automerge's overhead per operation, beyond key and value: lengths, counters, predecessors.
 const OPERATION_BYTES: usize = 32;
 
 const MAX_AUTHOR_BYTES: usize = 128;
 
-/// Identity of a document: only documents of one identity share history and can exchange changes.
-/// The greater one wins and the other's registers are carried over.
+/// Identity of a document: only documents with the same identity share history and can exchange changes. Of two
+/// different documents the greater wins, and the other's registers are carried over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DocumentId {
     /// Counts compactions.
@@ -99,12 +95,12 @@ pub struct InvalidRegister {
 #[derive(Debug)]
 pub struct Recovered {
     pub document: Document,
-    /// Why the rest could not, and where it starts; `None` when all was loaded.
+    /// The position and cause of the damage; `None` if everything was loaded.
     pub dropped: Option<LoadError>,
 }
 
-/// Desired state with its history. See the [module](self) for what it promises. A clone writes as
-/// the same actor, so of two clones that both write, one has to be dropped unseen.
+/// Desired state with its history. See the [module](self) for its guarantees. A clone writes as the same actor, so if
+/// two clones both write, one must be dropped before its changes are published.
 #[derive(Clone)]
 pub struct Document {
     pub(super) engine: Engine,
@@ -112,7 +108,7 @@ pub struct Document {
     pub(super) table: Table,
     pub(super) pending: Pending,
     pub(super) quarantine: Quarantine,
-    /// The signers that it accepts; without rules it accepts all.
+    /// The trust rules that decide which signers are accepted; without rules, all are.
     pub(super) rules: Option<Rules>,
 }
 
@@ -127,8 +123,8 @@ impl fmt::Debug for Document {
 }
 
 impl Document {
-    /// The empty document that every new cluster starts from: the same on all nodes. It believes
-    /// everybody and signs nothing until it is given rules ([`Self::set_rules`]).
+    /// The empty document that every new cluster starts from, identical on all nodes. It accepts every change and signs
+    /// nothing until it is given rules ([`Self::set_rules`]).
     ///
     /// # Panics
     /// When automerge cannot write an empty document, which no input influences.
@@ -155,21 +151,21 @@ impl Document {
         }
     }
 
-    /// Sets whom to believe from now on, and in whose name to write.
+    /// Replaces the trust rules: the accepted signers and this node's signing credentials.
     pub fn set_rules(&mut self, rules: Rules) {
         self.rules = Some(rules);
     }
 
-    /// Credentials that it signs its changes with.
+    /// The credentials with which this node signs its changes.
     pub fn credentials(&self) -> &[Credential] {
         self.rules.as_ref().map_or(&[], Rules::credentials)
     }
 
-    /// Loads a saved document and the changes written after it. `actor` must be one that has never
-    /// written: a new boot's.
+    /// Loads a saved document and the changes written after it. `actor` must never have written before, so use the
+    /// actor of a new boot.
     ///
     /// # Errors
-    /// When any byte is damaged; see [`Self::load_prefix`] for keeping what is whole.
+    /// When any byte is damaged; [`Self::load_prefix`] keeps the intact part.
     pub fn load(saved: &[u8], changes: &[Bytes], actor: Actor) -> Result<Self, LoadError> {
         let recovered = Self::load_prefix(saved, changes, actor, None)?;
         match recovered.dropped {
@@ -178,9 +174,9 @@ impl Document {
         }
     }
 
-    /// Loads as [`Self::load`] does, believing whom the rules say, but stops at the first change that is damaged and reports it.
-    /// What was dropped comes back from peers; nothing else may be written to this disk before the
-    /// whole document has been saved anew.
+    /// Like [`Self::load`], but checks signers against `rules`, and stops at the first damaged change and reports it.
+    /// Peers supply the dropped changes again. The caller must save the whole document before it writes anything else
+    /// to this disk.
     ///
     /// # Errors
     /// When the saved document itself is damaged.
@@ -230,7 +226,7 @@ impl Document {
         self.engine.changes()
     }
 
-    /// Changes that wait for earlier ones; they are bounded and not saved.
+    /// Number of changes that wait for their predecessors. They are limited in number and not saved.
     pub fn waiting(&self) -> usize {
         self.pending.len()
     }
@@ -250,17 +246,17 @@ impl Document {
             .collect()
     }
 
-    /// Whether who writes here has a credential for changes of that service.
+    /// Whether this node has a credential that allows changes to `service`.
     pub fn may_change(&self, service: &ServiceKey) -> bool {
         let key = Key::Service(service.clone(), Aspect::Rollout);
         self.rules.as_ref().is_none_or(|rules| rules.may(&key))
     }
 
-    /// Checks commands and writes them as one change: all or none. Returns the change, which must
-    /// be on disk before it is sent, or `None` when everything is so already.
+    /// Checks commands and writes them atomically as one change. Returns the change, which must be on disk before it is
+    /// sent, or `None` if the commands change nothing.
     ///
     /// # Errors
-    /// Why a command was refused; then nothing has changed.
+    /// When a command is refused; nothing has changed then.
     pub fn propose(
         &mut self,
         commands: &[Command],
@@ -275,10 +271,10 @@ impl Document {
         Ok(Some(change))
     }
 
-    /// The change that [`Self::propose`] would write, without writing it: it counts once it is applied.
+    /// The change that [`Self::propose`] would write, without writing it. It takes effect once it is applied.
     ///
     /// # Errors
-    /// Why a command was refused.
+    /// When a command is refused.
     pub fn prepare(
         &self,
         commands: &[Command],
@@ -290,7 +286,7 @@ impl Document {
         change.transpose().map_err(internal)
     }
 
-    /// What commands write; `None` when everything is so already.
+    /// The registers that the commands write; `None` if they change nothing.
     fn writes(
         &self,
         commands: &[Command],
@@ -307,8 +303,8 @@ impl Document {
         self.registers(writes, author, now).map(Some)
     }
 
-    /// Stamps and signs the values and adds the history: each aspect's new register is also kept
-    /// as a revision. Revisions beyond the newest [`MAX_REVISIONS`] go with the next compaction.
+    /// Stamps and signs the values, and stores each aspect's new register as a revision too. The next compaction drops
+    /// revisions beyond the newest [`MAX_REVISIONS`].
     fn registers(
         &self,
         writes: Writes,
@@ -341,8 +337,8 @@ impl Document {
                 }
             }
             let register = register(self.base(&key), value);
-            // Virtual addresses are written down on the way, also those of services in namespaces
-            // that the author has no business in: somebody else will do it.
+            // A proposal also records virtual addresses, including those of services in namespaces that the author may
+            // not write to. Leave those to a node that may.
             let may_not = |rules: &Rules| {
                 let verdict = rules.may_write(&key, &register);
                 matches!(verdict, Err(Rejection::NotAllowed { .. }))

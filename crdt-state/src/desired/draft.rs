@@ -1,7 +1,7 @@
-//! Commands turned into the registers they write.
+//! Turns commands into register writes.
 //!
-//! The commands of one proposal are tried in order on a working copy of the snapshot. The first
-//! that is refused ends it, and nothing has happened.
+//! The commands of one proposal are applied in order to a working copy of the snapshot. The first refused command
+//! aborts the proposal without any effect.
 
 mod ended;
 mod items;
@@ -33,19 +33,19 @@ use crate::model::{
     VipIndex, check_label,
 };
 
-/// Services in a cluster: ten times the design size of 1,000 nodes with one service each.
+/// Maximum number of services in a cluster: ten times the design size of 1,000 nodes with one service each.
 pub const MAX_SERVICES: usize = 10_000;
 
-/// Commands in one proposal. A Compose file with more services belongs into several requests.
+/// Maximum number of commands in one proposal. A Compose file with more services needs several requests.
 pub const MAX_COMMANDS: usize = 1_000;
 
 /// The registers that a proposal writes; a null value is a tombstone.
 pub(super) type Writes = BTreeMap<Key, serde_json::Value>;
 
-/// Checks all commands and says what to write: nothing when everything is so already.
+/// Checks all commands and returns the writes, which are empty if the commands change nothing.
 pub(super) fn draft(current: &Desired, commands: &[Command]) -> Result<Writes, Rejection> {
     let mut draft = Draft::of(current, commands)?;
-    // Services of one file may name those that come after them.
+    // A service may depend on one that comes later in the same file.
     for command in commands {
         draft.check_dependencies(command)?;
     }
@@ -55,10 +55,10 @@ pub(super) fn draft(current: &Desired, commands: &[Command]) -> Result<Writes, R
     Ok(draft.writes)
 }
 
-/// What would be wanted after these commands, but for the virtual addresses of new services.
+/// The desired state after these commands, except for the virtual addresses of new services.
 ///
 /// # Errors
-/// What they would be refused with.
+/// When a command would be refused.
 pub fn preview(current: &Desired, commands: &[Command]) -> Result<Desired, Rejection> {
     Draft::of(current, commands).map(|draft| draft.desired)
 }
@@ -66,14 +66,14 @@ pub fn preview(current: &Desired, commands: &[Command]) -> Result<Desired, Rejec
 pub(super) struct Draft {
     pub(super) desired: Desired,
     pub(super) writes: Writes,
-    /// Services whose current revision counts as proven, for rollbacks.
+    /// Services for which the current revision counts as proven, for rollbacks.
     proven: BTreeSet<ServiceKey>,
     respecified: BTreeSet<ServiceKey>,
-    /// Services whose replicas run on, whatever the next specification says.
+    /// Services that keep their running replicas regardless of the next specification.
     runs_on: BTreeSet<ServiceKey>,
-    /// Made when the first route is looked at.
+    /// Built when the first route is checked.
     pub(super) hosts: OnceCell<HostIndex>,
-    /// Made when the first port is looked at.
+    /// Built when the first port is checked.
     ports: OnceCell<PublishedPorts>,
 }
 
@@ -177,7 +177,7 @@ impl Draft {
         })
     }
 
-    /// Keeps the revision of a service where its replicas need no successors.
+    /// Keeps the service's revision if its replicas do not have to be replaced.
     fn revise<'a>(&self, key: &ServiceKey, spec: Cow<'a, ServiceSpec>) -> Cow<'a, ServiceSpec> {
         match self.desired.services.get(key) {
             Some(known) if *known.spec != *spec => {
@@ -188,8 +188,8 @@ impl Draft {
         }
     }
 
-    /// Wants this specification. What people ask for has been checked for more: going back to what there
-    /// was must not fail for a rule that came later.
+    /// Sets the service's specification. User input gets further checks before this call; they are not made here,
+    /// because a rollback must not fail on a rule that was added later.
     fn specify(
         &mut self,
         key: &ServiceKey,
@@ -221,7 +221,7 @@ impl Draft {
             self.writes
                 .insert(Key::Service(key.clone(), Aspect::Image), value);
         }
-        // Whoever follows the load does so across deploys.
+        // An autoscaled service keeps its replica count across deploys.
         let followed = service.spec.autoscale.is_some() && spec.autoscale.is_some();
         let replicas = replicas.filter(|_| !followed);
         let revision = revision_of(spec);
@@ -236,8 +236,8 @@ impl Draft {
         }
     }
 
-    /// A new service writes every aspect: what is left in the registers of an earlier service of
-    /// that name must not shine through.
+    /// A new service writes every aspect, so that it inherits no leftover registers from an earlier service of the same
+    /// name.
     fn create(
         &mut self,
         key: &ServiceKey,
@@ -333,7 +333,7 @@ impl Draft {
     /// concurrent change.
     fn number_services(&mut self) {
         let Desired { services, vips, .. } = &self.desired;
-        // Both are in order, so one walk along them finds where they differ.
+        // Both maps are sorted, so one pass finds their differences.
         let mut numbered = vips.iter().peekable();
         let (mut new, mut gone) = (Vec::new(), Vec::new());
         for service in services.keys() {
@@ -374,7 +374,7 @@ impl Draft {
             return;
         }
         intent.availability = availability;
-        // What everybody assumes anyway need not be kept for ever: a tombstone is purged.
+        // Store the default as a tombstone, which is eventually purged.
         let value = match availability {
             Availability::Active => serde_json::Value::Null,
             Availability::Cordoned | Availability::Drained => json(&availability),
@@ -434,7 +434,7 @@ impl Draft {
 
     fn existing(&mut self, key: &ServiceKey) -> Result<&mut Service, Rejection> {
         let Desired { services, .. } = &mut self.desired;
-        // Looked up before it is borrowed for writing, which would bar the search for names.
+        // Search for similar names first: the mutable borrow below would prevent it.
         let near = match services.contains_key(key) {
             true => Vec::new(),
             false => similar(key, services.keys()),
@@ -522,9 +522,8 @@ fn spec_json(spec: &ServiceSpec) -> serde_json::Value {
     fields.into()
 }
 
-/// The fields of a specification but for those that have their default value: registers stay small, and a
-/// field that a newer version adds does not change the text, and with it the revision, of
-/// specifications that do not use it.
+/// The fields of a specification that differ from their defaults. This keeps registers small, and a field added by a
+/// newer release does not change the text, and thus the revision, of specifications that do not use it.
 pub(super) fn plain_fields(spec: &ServiceSpec) -> serde_json::Map<String, serde_json::Value> {
     let mut fields = match json(spec) {
         serde_json::Value::Object(fields) => fields,

@@ -1,10 +1,10 @@
-//! Programs that run once: replicas whose restart policy leaves them ended after a success.
+//! Programs that run once: replicas that their restart policy does not restart after a successful exit.
 //!
-//! That a replica has done its work is a fact of the cluster. If only the register of its node said so, the
-//! slot would look vacant while that host restarts, and another node would do the work again. So it is
-//! written to the document, once for each slot and revision. Failures are not: these are tried again.
+//! Completion must be recorded cluster-wide. If only the node's register recorded it, the slot would look vacant while
+//! that host restarts, and another node would repeat the work. So completion is written to the document, once for each
+//! slot and revision. Failures are not recorded, so they are retried.
 //!
-//! It holds until the service is started, scaled or deployed anew.
+//! The record lasts until the service is started, scaled or deployed again.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use super::snapshot::Service;
 use super::value::Value;
 use crate::model::Slot;
 
-/// Slots that have ended with success.
+/// Slots that have completed successfully.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Ended {
     /// The revision that they ran.
@@ -31,8 +31,7 @@ impl Value for Ended {
 }
 
 impl Service {
-    /// Whether the program of this slot has done its work by what is recorded. Of runs of jobs see
-    /// [`super::Run`].
+    /// Whether this slot is recorded as completed. For runs of jobs see [`super::Run`].
     pub fn has_ended(&self, slot: Slot) -> bool {
         let Slot::Replica(index) = slot else {
             return false;
@@ -41,7 +40,7 @@ impl Service {
         ended.slots.contains(&index) && ended.revision == self.target(slot).0
     }
 
-    /// Wanted slots that need no replica: what has done its work, and parts of a run whose turn comes later.
+    /// Desired slots that need no replica: completed slots, and slots of a run that are not due yet.
     pub fn closed_slots(&self) -> BTreeSet<u32> {
         let wanted = self.wanted_replicas();
         if let Some(run) = &self.jobs.run {

@@ -1,15 +1,13 @@
-//! Automerge behind the few operations that the document needs. Nothing outside this folder names
-//! a type of automerge.
+//! Wraps automerge in the few operations that the document needs. No code outside this folder names an automerge type.
 //!
-//! Three rules make it safe to feed it what peers send:
-//! - Only changes of our own shape come in: puts of bytes and deletions at keys of the root map
-//!   ([`Incoming::inspect`]), continuing their actor's sequence and the operation counter exactly.
-//!   Lists, texts, marks and counters, where most of automerge's panics live, are never applied.
-//!   How much work the bytes ask for is bounded before automerge decodes them ([`chunk`]).
-//! - Whatever still panics is caught. Since an interrupted application may leave anything behind,
-//!   the document is then rebuilt from its last checkpoint and the changes applied since. That
-//!   costs a load (0.1 s at 20,000 changes) on an event that only an attacker causes; cloning the
-//!   document before every change would cost 8 ms each time.
+//! Three rules make it safe to apply input from peers:
+//! - Only changes of Dunlin's own shape are accepted: puts of bytes at keys of the root map ([`Incoming::inspect`])
+//!   that continue their actor's sequence and the operation counter exactly. Lists, texts, marks and counters, which
+//!   cause most of automerge's panics, are never applied. The decoding work is bounded before automerge decodes the
+//!   bytes ([`chunk`]).
+//! - Any remaining panic is caught. An interrupted apply may leave the document inconsistent, so it is then rebuilt
+//!   from its last checkpoint and the changes applied since. That costs a load (0.1 s at 20,000 changes) in a case that
+//!   only an attacker causes; cloning the document before every change would cost 8 ms each time.
 //! - No change waits inside automerge for its dependencies; the caller holds it back.
 
 mod chunk;
@@ -40,20 +38,21 @@ use super::register::Actor;
 
 pub(super) type Hash = [u8; 32];
 
-/// Changes kept in memory since the last checkpoint, in bytes; as much as the checkpoint itself where that is
-/// more. A checkpoint costs a save and a load of the whole document, which is amortised so.
+/// Bytes of changes kept in memory before the next checkpoint, or the checkpoint's own size if that is greater. This
+/// amortises the checkpoint, which costs a save and a load of the whole document.
 const CHECKPOINT_AFTER_BYTES: usize = 2 * 1024 * 1024;
 
-/// Operations applied together after which values lie in large pieces ([`pieces`]). Some ten services have as many.
+/// Applying more operations than this at once leaves the values in large allocations ([`pieces`]). About ten services
+/// have this many.
 const MANY_OPERATIONS: usize = 64;
 
-/// First half of the actor that writes genesis and compactions; the second half is the epoch. No
-/// node has such an actor, since a node's is a hash.
+/// First half of the actor that writes genesis and compactions; the second half is the epoch. No node has such an
+/// actor, because a node's actor is a hash.
 const EPOCH_ACTOR_PREFIX: [u8; 8] = *b"dunlin:\0";
 
 const FORMAT: &[u8] = b"1";
 
-/// The document did not take an operation; it is as it was before.
+/// An operation failed; the document is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum EngineFault {
     #[error("{0}")]
@@ -65,7 +64,7 @@ pub(super) enum EngineFault {
     Foreign(&'static str),
 }
 
-/// An automerge document whose root is a flat map of bytes.
+/// An automerge document with a flat map of bytes as its root.
 #[derive(Clone)]
 pub(super) struct Engine {
     am: Automerge,
@@ -76,7 +75,7 @@ pub(super) struct Engine {
     seqs: BTreeMap<Vec<u8>, (u64, Hash)>,
     /// The hashes of all changes, with the counter of the last operation of each.
     known: BTreeMap<Hash, u64>,
-    /// The document as saved at some time, and what has been applied since.
+    /// The last saved form of the document, and the changes applied since.
     checkpoint: Bytes,
     since: Vec<Bytes>,
     since_bytes: usize,
@@ -103,7 +102,7 @@ impl Engine {
         Self::adopt(am, None, actor)
     }
 
-    /// Loads a saved document, if it asks for no more work than this.
+    /// Loads a saved document if decoding it stays within `limits`.
     pub(super) fn load(saved: &[u8], limits: Limits, actor: Actor) -> Result<Self, EngineFault> {
         if saved.is_empty() {
             return Err(EngineFault::Foreign("it is empty"));
@@ -173,7 +172,7 @@ impl Engine {
             return self.checkpoint.clone();
         }
         contained(|| Ok(Bytes::from(self.am.save()))).unwrap_or_else(|fault| {
-            // A document with its later changes behind it loads as well as a compact one.
+            // The checkpoint followed by the later changes loads just as well as a compact document.
             tracing::error!(%fault, "the state document cannot be saved compactly");
             let parts = std::iter::once(&self.checkpoint).chain(&self.since);
             parts.flat_map(|part| part.iter().copied()).collect()
@@ -193,7 +192,7 @@ impl Engine {
         self.am.keys(ROOT).collect()
     }
 
-    /// All concurrent values of a key; values that are not bytes are no values of ours.
+    /// All concurrent values of a key. Values that are not bytes are not Dunlin's and are skipped.
     pub(super) fn values(&self, key: &str) -> Vec<Bytes> {
         let Ok(values) = self.am.get_all(ROOT, key) else {
             return Vec::new();
@@ -212,7 +211,8 @@ impl Engine {
     ) -> Result<Bytes, EngineFault> {
         let seconds = i64::try_from(wall_ms / 1000).unwrap_or(i64::MAX);
         let am = &mut self.am;
-        // A transaction costs the same in a long document; applying a change costs a look at all of it.
+        // A transaction's cost is independent of the document's size, whereas applying a change scans the whole
+        // document.
         let written = contained(|| {
             let mut tx = am.transaction();
             for (key, value) in writes {
@@ -237,7 +237,7 @@ impl Engine {
         }
     }
 
-    /// Whether all that a change builds on has been applied.
+    /// Whether all dependencies of a change have been applied.
     pub(super) fn is_ready(&self, change: &Incoming) -> bool {
         change.deps.iter().all(|dep| self.has(dep))
     }
@@ -257,7 +257,7 @@ impl Engine {
                 for change in changes {
                     self.note(change);
                 }
-                // Once for all of them: a restart applies thousands together.
+                // Only once per batch: a restart applies thousands of changes together.
                 self.shorten_log();
                 Ok(())
             }
@@ -299,8 +299,8 @@ impl Engine {
         self.known.get(hash).copied()
     }
 
-    /// The greatest operation counter in the document. An honest change starts at most one above
-    /// it; a leap would exhaust the counter for everybody.
+    /// The greatest operation counter in the document. An honest change starts at most one above it; a large jump would
+    /// exhaust the counter for all nodes.
     pub(super) fn max_op(&self) -> u64 {
         self.max_op
     }
@@ -314,7 +314,7 @@ impl Engine {
         self.since.push(change.bytes.clone());
     }
 
-    /// Takes a checkpoint when the log is long by which the document is rebuilt after a panic.
+    /// Takes a checkpoint when the log used for rebuilding after a panic has grown long.
     fn shorten_log(&mut self) {
         if self.since_bytes <= CHECKPOINT_AFTER_BYTES.max(self.checkpoint.len()) {
             return;
@@ -338,11 +338,11 @@ impl Engine {
         self.since_bytes = 0;
     }
 
-    /// Goes back to what had been applied before an operation failed.
+    /// Restores the state from before a failed operation.
     ///
     /// # Panics
-    /// When bytes that have been accepted before are refused now: then nothing in memory can be
-    /// trusted, and the node must restart from its disk.
+    /// When previously accepted bytes are now refused. Nothing in memory can be trusted then, and the node must restart
+    /// from its disk.
     fn restore(&mut self) {
         let actor = self.am.get_actor().clone();
         let (checkpoint, since) = (&self.checkpoint, &self.since);
@@ -367,12 +367,11 @@ impl Engine {
     }
 }
 
-/// Checks that the document gives the changes back as they came in.
+/// Checks that the document reproduces the changes exactly as they were received.
 ///
-/// A saved document holds no changes but operations, from which the changes and their hashes are
-/// made anew on loading. A change that is encoded in an unusual way, or that replaces operations
-/// which do not exist, is applied without complaint and comes back as another one: the document
-/// could be saved, and never loaded again.
+/// A saved document holds operations, not changes; loading rebuilds the changes and their hashes from them. Automerge
+/// silently applies a change that is encoded unusually or that replaces nonexistent operations, but rebuilds it as a
+/// different change. Such a document could be saved but never loaded again.
 fn check_reproduced(
     am: &Automerge,
     before: &[ChangeHash],
@@ -414,7 +413,7 @@ fn refused(error: impl std::fmt::Display) -> EngineFault {
     EngineFault::Refused(error.to_string())
 }
 
-/// Runs what may panic on crafted input. The caller discards or rebuilds what it mutated.
+/// Runs code that may panic on crafted input. The caller discards or rebuilds any state that the code mutated.
 fn contained<T>(run: impl FnOnce() -> Result<T, EngineFault>) -> Result<T, EngineFault> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic

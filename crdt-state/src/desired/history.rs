@@ -1,8 +1,8 @@
-//! Who wanted what, and which edits lost against concurrent ones.
+//! The edit history of services, including edits that lost against concurrent ones.
 //!
-//! Each register names the stamp of the value its writer saw and replaced. From the current value
-//! this gives a chain of versions that were replaced knowingly; a version that is newer than the
-//! end of the chain and not in it was overwritten by someone who had not seen it: it lost.
+//! Each register names the stamp of the value that its writer saw and replaced. Following these stamps from the current
+//! value gives a chain of versions that were replaced knowingly. A version that is newer than the end of the chain but
+//! not in it was overwritten by a writer that had not seen it: it lost.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,26 +17,26 @@ use crate::model::ServiceKey;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HistoryEntry {
     pub aspect: Aspect,
-    /// Orders it among the versions of the cluster; equal counters are concurrent.
+    /// Orders this version among all versions in the cluster; equal counters are concurrent.
     pub counter: u64,
-    /// Milliseconds since the Unix epoch, by the clock of the node that took it.
+    /// Milliseconds since the Unix epoch, by the clock of the node that accepted the edit.
     pub time: u64,
     pub author: String,
     pub summary: String,
-    /// The value; `None` where it was removed.
+    /// The value; `None` for a removal.
     pub value: Option<serde_json::Value>,
     pub current: bool,
-    /// Whether it lost against a concurrent edit: nobody who replaced it had seen it.
+    /// Whether this version lost against a concurrent edit: it was replaced without having been seen.
     pub lost: bool,
 }
 
-/// An aspect for which concurrent edits disagree and that nobody has edited since.
+/// An aspect with disagreeing concurrent edits and no later edit.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Conflict {
     pub service: ServiceKey,
     pub aspect: Aspect,
     pub winner: HistoryEntry,
-    /// The edits that lost against it, newest first.
+    /// The edits that lost, newest first.
     pub lost: Vec<HistoryEntry>,
 }
 
@@ -87,7 +87,7 @@ impl Document {
 
     fn conflict(&self, service: &ServiceKey, aspect: Aspect) -> Option<Conflict> {
         let current = self.table.service(service)?.stamp(aspect)?;
-        // Most have one version, which need not be read to know that it disagrees with none.
+        // Most aspects have one version, which cannot conflict and need not be read.
         self.table.revisions(service, aspect).nth(1)?;
         let base = self.register(service, aspect, current)?.base;
         let versions = self.versions(service, aspect);
@@ -163,7 +163,7 @@ fn chain(registers: &[Register], current: Option<Stamp>) -> Chain {
         }
         end = stamp;
         match registers.iter().find(|r| r.stamp == stamp) {
-            // The first version ever: whatever else there is was concurrent to it.
+            // This is the very first version, so any version outside the chain was concurrent.
             Some(register) if register.base.is_none() => {
                 end = Stamp::default();
                 break;

@@ -1,9 +1,9 @@
-//! Which run of a hook counts.
+//! Selects the current run of a deploy hook.
 //!
-//! Hooks are no part of the revision, so the names of their runs count how often each was begun
-//! anew. One that has succeeded, or still runs, keeps its number whatever becomes of the rollout: a
-//! migration must not run twice because a person let a canary go on. One that has failed gets the
-//! next number with the next word of a person, and so does one that is another command now.
+//! Hooks are not part of the revision, so the name of a hook's run includes a retry number. A run that has succeeded or
+//! is still running keeps its number regardless of the rollout: a migration must not run twice because a user promoted
+//! a canary. A failed hook gets the next number when a user next resumes or deploys, and so does a hook with a changed
+//! command.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ impl Tries {
 }
 
 impl Service {
-    /// The run of its hook before the deploy, if there is one: not for what is being undone.
+    /// The run of the pre-deploy hook, if there is one. A rollback has none.
     pub fn pre_hook(&self) -> Option<RunId> {
         let hooks = self.spec.hooks.as_deref()?;
         let due = hooks.pre_deploy.is_some() && !self.rollout.is_rollback && self.has_runs();
@@ -38,8 +38,7 @@ impl Service {
         due.then(|| RunId::Post(self.revision.clone(), self.rollout.hooks.post))
     }
 
-    /// The numbers of its hooks once a person has let its rollout go on, or has deployed the same
-    /// revision with this specification.
+    /// The hooks' retry numbers after a user has resumed the rollout, or has deployed the same revision with `spec`.
     pub(super) fn next_tries(&self, spec: &ServiceSpec) -> Tries {
         let Tries { pre, post } = self.rollout.hooks;
         let changed = |hook: fn(&Hooks) -> &Option<Hook>| {

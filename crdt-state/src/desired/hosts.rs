@@ -11,7 +11,7 @@ use crate::model::{HttpRoute, ServiceKey, ServiceSpec};
 #[derive(Debug, Default)]
 pub(super) struct HostIndex {
     named: BTreeMap<String, BTreeSet<ServiceKey>>,
-    /// By what follows the first label, which a name such as `*.example.org` covers.
+    /// Indexed by the part after the first label, which a wildcard such as `*.example.org` covers.
     below: BTreeMap<String, BTreeSet<ServiceKey>>,
 }
 
@@ -35,7 +35,7 @@ impl HostIndex {
         }
     }
 
-    /// All services that have, or had, a name for which a request for this one may be.
+    /// All services that have, or had, a host name that overlaps with `host`.
     fn candidates(&self, host: &str) -> impl Iterator<Item = &ServiceKey> {
         let rest = host.split_once('.').map(|(_, rest)| rest);
         let wide = rest.and_then(|rest| self.named.get(&format!("*.{rest}")));
@@ -47,9 +47,9 @@ impl HostIndex {
 }
 
 impl Draft {
-    /// A service of another namespace that has a host name which `spec` of `service` names as well, and
-    /// the name. Services of one namespace may share a name, each with its own paths. A name below
-    /// another one's `*.example.org` is that one's too. Routes that give way do not count.
+    /// A host name in `spec` that a service of another namespace already has, and that service. Services of one
+    /// namespace may share a name, each with its own paths. A wildcard such as `*.example.org` also claims the names
+    /// below it. Routes with `yields` are ignored.
     pub(super) fn host_clash<'a>(
         &'a self,
         service: &ServiceKey,
@@ -62,7 +62,7 @@ impl Draft {
         })
     }
 
-    /// The specification without the routes that give way to those of other namespaces.
+    /// The specification without those `yields` routes that clash with another namespace.
     pub(super) fn without_taken_hosts<'a>(
         &self,
         service: &ServiceKey,
@@ -78,7 +78,7 @@ impl Draft {
         Cow::Owned(spec)
     }
 
-    /// Has later commands find the host names that this one brings.
+    /// Adds the specification's host names to the index, for later commands of the proposal.
     pub(super) fn note_hosts(&mut self, service: &ServiceKey, spec: &ServiceSpec) {
         if let Some(hosts) = self.hosts.get_mut() {
             hosts.add(service, spec);
@@ -88,7 +88,7 @@ impl Draft {
     fn host_holder(&self, service: &ServiceKey, host: &str) -> Option<&ServiceKey> {
         let hosts = self.hosts.get_or_init(|| HostIndex::of(&self.desired));
         hosts.candidates(host).find(|other| {
-            // An earlier command may have taken the name from it.
+            // An earlier command may have removed the name from that service.
             let known = self.desired.services.get(*other).into_iter();
             let mut held = known.flat_map(|known| &known.spec.traffic.http);
             other.namespace() != service.namespace() && held.any(|held| same_name(host, &held.host))
@@ -96,7 +96,7 @@ impl Draft {
     }
 }
 
-/// Whether a request for one name may be one for the other.
+/// Whether one request can match both names.
 fn same_name(one: &str, other: &str) -> bool {
     let covers = |wide: &str, name: &str| {
         let below = wide.strip_prefix("*.");

@@ -1,13 +1,12 @@
 //! Changes of a specification that replace no replicas.
 //!
-//! A revision is a hash of the stored specification, and replicas of another revision are replaced. Much of a
-//! specification is no property of a running replica: whether it is started again, where it may run, how it is updated.
-//! Such a change leaves the stored fields as they are, so that nodes of every release compute the same revision, and
-//! puts the new values into `policy`, which is not part of the hash. Earlier releases do not know them, and go on with
-//! the stored fields.
+//! A revision is a hash of the stored specification, and replicas of another revision are replaced. But many fields do
+//! not affect a running replica: its restart policy, its placement, its update policy. A change to these leaves the
+//! stored fields untouched, so that nodes of every release compute the same revision, and puts the new values into
+//! `policy`, which is not hashed. Earlier releases ignore the new values and keep using the stored fields.
 //!
-//! The same serves a file that this release reads otherwise than the one that deployed it: its replicas run on, and the
-//! next ones start with the new specification.
+//! The same mechanism handles a file that this release interprets differently from the release that deployed it: the
+//! running replicas stay, and later ones start with the new specification.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,14 +15,14 @@ use serde_json::{Map, Value};
 use super::draft::plain_fields;
 use crate::model::ServiceSpec;
 
-/// Where `policy` has the new values.
+/// The field of `policy` that holds the new values.
 const IN_PLACE: &str = "in_place";
 
 const POLICY: &str = "policy";
 
 const RESTARTS: &str = "restarts";
 
-/// Fields that are not part of the hash. The image is, and has a register of its own.
+/// Fields that are not part of the hash. The image is hashed, but has a register of its own.
 pub(super) const UNHASHED: &[&str] = &[
     "image",
     "traffic",
@@ -33,11 +32,11 @@ pub(super) const UNHASHED: &[&str] = &[
     "autoscale",
 ];
 
-/// Rules of `placement` that a node checks only when it starts a replica. All others look at running ones too, or
-/// only compare nodes.
+/// Rules of `placement` that a node checks only when it starts a replica. The other rules also apply to running
+/// replicas, or only rank nodes.
 const CHECKED_AT_START: &[&str] = &["max_per_node", "anti_affinity"];
 
-/// Puts fields into the form in which they are stored. Absent ones are null in `original`.
+/// Converts fields to their stored form. Absent fields are null in `original`.
 pub(super) fn store(fields: &mut Map<String, Value>, original: &BTreeMap<String, Value>) {
     let mut newer = Map::new();
     for (name, old) in original {
@@ -49,7 +48,7 @@ pub(super) fn store(fields: &mut Map<String, Value>, original: &BTreeMap<String,
     }
 }
 
-/// Puts the new values into their places, and returns what was there. The error says what is wrong with them.
+/// Moves the new values into their fields and returns the values they replace. The error describes invalid new values.
 pub(super) fn load(
     fields: &mut Map<String, Value>,
 ) -> Result<Option<BTreeMap<String, Value>>, String> {
@@ -78,8 +77,8 @@ fn exchange(fields: &mut Map<String, Value>, name: &str, new: Value) -> Value {
     old.unwrap_or_default()
 }
 
-/// A new specification of a service: with the revision of the present one if it replaces no replicas.
-/// `runs_on` says that it never does, whatever has changed.
+/// Returns `next` with the current revision if the change replaces no replicas. With `runs_on`, changed fields never
+/// replace replicas.
 pub(super) fn revise(now: &ServiceSpec, mut next: ServiceSpec, runs_on: bool) -> ServiceSpec {
     next.original = None;
     if now.image != next.image {
@@ -105,7 +104,8 @@ pub(super) fn revise(now: &ServiceSpec, mut next: ServiceSpec, runs_on: bool) ->
             before.unwrap_or_else(|| value(&old, name)),
             value(&new, name),
         );
-        // A restart takes up what has waited for the next start, and keeps the containers of all others.
+        // A restart applies the changes that were waiting for the next start. In-place changes stay out of the hash,
+        // so that containers without a waiting change can be kept.
         let stays = match is_restart {
             true => name != RESTARTS && is_in_place(name, &before, &after),
             false => true,
@@ -118,7 +118,7 @@ pub(super) fn revise(now: &ServiceSpec, mut next: ServiceSpec, runs_on: bool) ->
     next
 }
 
-/// Whether a running replica needs no successor for this change of a field.
+/// Whether this change of a field lets a running replica stay.
 fn is_in_place(name: &str, old: &Value, new: &Value) -> bool {
     match name {
         "restart" | "update" | "rollback" | "stop_grace_ms" | "drain_ms" => true,
@@ -138,14 +138,14 @@ fn is_in_place(name: &str, old: &Value, new: &Value) -> bool {
     }
 }
 
-/// Options of a container but for when its image is fetched.
+/// The container options without `pull_policy`.
 fn without_pull(options: &Value) -> Option<Map<String, Value>> {
     let mut options = options.as_object().cloned()?;
     options.remove("pull_policy");
     (!options.is_empty()).then_some(options)
 }
 
-/// Mounts but for whether one may begin empty, which only says where a replica may start.
+/// The mounts without `allow_empty`, which only affects where a replica may start.
 fn without_allowance(mounts: &Value) -> Value {
     let mut mounts = mounts.clone();
     for mount in mounts.as_array_mut().into_iter().flatten() {

@@ -1,8 +1,8 @@
 //! Secrets and configs in desired state.
 //!
-//! A config's content stands in its register. A secret's stands there sealed with a key of its own,
-//! and that key sealed to some nodes; desired state never sees either in plain text. A version is
-//! named by a hash of what is stored, so nobody can put other content under its name.
+//! A config's register holds its content. A secret's register holds the content sealed with a key of its own, and that
+//! key sealed to some nodes; desired state never has either in plain text. A version is named by a hash of the stored
+//! bytes, so other content cannot be substituted under its name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::model::{
     ContentId, ItemKey, ItemKind, MAX_ITEM_BYTES, NodeId, RegistryLogin, ServiceSpec,
 };
 
-/// Secrets, and likewise configs, of a cluster: each may take 64 KiB a version.
+/// Maximum number of secrets, and of configs, in a cluster: each version may take 64 KiB.
 pub const MAX_ITEMS: usize = 1_000;
 
-/// Nodes that one version of a secret is sealed to in desired state. Others get it from these.
+/// Maximum number of nodes that one version of a secret is sealed to in desired state. Other nodes get it from these.
 pub const MAX_SECRET_BOXES: usize = 64;
 
 /// Sealing adds at most this many bytes to a value.
@@ -38,7 +38,7 @@ pub struct Item {
     /// A secret's key, sealed to each of these nodes.
     pub boxes: BTreeMap<NodeId, Bytes>,
     pub labels: BTreeMap<String, String>,
-    /// Milliseconds since the Unix epoch, by the clock of the node that took it.
+    /// Milliseconds since the Unix epoch, by the clock of the node that accepted the update.
     pub updated: u64,
 }
 
@@ -64,9 +64,8 @@ impl Items {
     }
 }
 
-/// The secrets or configs that replicas of a specification in this namespace need on their node: those that
-/// they get as files, and for secrets the logins that may open the registry of their image, which need not
-/// exist.
+/// The secrets or configs that a specification's replicas need on their node: those mounted as files and, for secrets,
+/// the possible logins for the image's registry, which need not exist.
 pub fn items_of<'a>(
     spec: &'a ServiceSpec,
     namespace: &'a str,
@@ -89,12 +88,12 @@ pub fn mounted_items<'a>(
         ItemKind::Secret => &spec.secrets,
         ItemKind::Config => &spec.configs,
     };
-    // A specification with a name that is none is refused before it gets here.
+    // A specification with an invalid name is refused before it gets here.
     let keys = mounts.iter().map(|mount| mount.item(namespace));
     keys.filter_map(Result::ok)
 }
 
-/// The content of a secret or config on its way into desired state.
+/// The content of a secret or config that is to be written to desired state.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewItem {
     /// The content; sealed for a secret.

@@ -1,9 +1,8 @@
-//! What is written of the runs of jobs: what people asked for, and how runs have ended.
+//! The runs of jobs in desired state: user requests and recorded results.
 //!
-//! `job/<namespace>/<name>/<run>` is a person's wish regarding one run: that it be, or that it be
-//! cancelled. `svc/<namespace>/<name>/jobs` is what nodes have recorded of all runs of the job. That
-//! has to outlive the registers of the nodes that ran them, or a run would begin again when its node
-//! is gone. It is written by nodes whose operators may write there, never by one in particular.
+//! `job/<namespace>/<name>/<run>` is a user's request to start or cancel one run. `svc/<namespace>/<name>/jobs` holds
+//! the nodes' records of all runs of the job. These records must outlive the registers of the nodes that executed the
+//! runs, or a run would start again when its node is gone. Any node with write access to the namespace may write them.
 
 #[cfg(test)]
 mod tests;
@@ -16,41 +15,40 @@ use super::ended::Ended;
 use super::value::Value;
 use crate::model::{BadOutputs, Outcome, Outputs, RunId, ServiceKey};
 
-/// Runs of one job that are recorded at a time; the oldest that have ended give way.
+/// Maximum number of recorded runs per job; the oldest finished runs are evicted.
 pub const MAX_RUNS: usize = 48;
 
-/// Runs of one job that people may ask for, or have cancelled, at a time.
+/// Maximum number of requests to start or cancel runs of one job.
 pub const MAX_ASKS: usize = 64;
 
 /// Longest reason for the end of a run, in characters.
 const MAX_REASON: usize = 200;
 
-/// Everything that desired state says of the runs of one job.
+/// All desired state about the runs of one job.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Jobs {
-    /// When its specification was written, in milliseconds since the Unix epoch, by the clock of
-    /// the node that took it: earlier instants of its schedule are no concern of it.
+    /// The time at which the specification was written, in milliseconds since the Unix epoch by the accepting node's
+    /// clock. Earlier scheduled times are ignored.
     pub since: u64,
-    /// When its present revision was written, by the same clock: its image may be younger than its
-    /// specification. Of a service that stands for a run, when the revision was that the run comes
-    /// with; zero for runs by schedule or request.
+    /// The time at which the current revision was written, by the same clock; the image may be newer than the
+    /// specification. For a run's service, the time of the revision that triggered the run, or zero for scheduled and
+    /// requested runs.
     pub deployed: u64,
-    /// The last instant of its schedule, in the same unit, that a run was recorded for.
+    /// The last scheduled time, in the same unit, for which a run was recorded.
     pub until: u64,
     pub runs: BTreeMap<RunId, RunState>,
-    /// Outputs of the last run that succeeded. They stay when that run is forgotten, or the
-    /// job is deployed anew, until another one succeeds.
+    /// Outputs of the last successful run. They stay until another run succeeds, even if that run is forgotten or the
+    /// job is deployed again.
     pub last_outputs: Option<JobOutputs>,
-    /// What people said of its runs; of one that they asked for, that it is there.
+    /// User requests to start or cancel runs.
     pub asks: BTreeMap<RunId, Ask>,
-    /// Of a service that is no job: whose programs have done their work, and shall not begin it again.
+    /// For a service that is not a job: the slots that have completed and must not run again.
     pub ended: Ended,
-    /// Which run this service is, where it is one and not the job itself. That is nowhere written:
-    /// nodes derive it.
+    /// Set if this service represents a run rather than the job itself. Nodes derive this; it is never stored.
     pub run: Option<Run>,
 }
 
-/// A service that stands for one run of a job.
+/// A service that represents one run of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Run {
     pub job: ServiceKey,
@@ -62,7 +60,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Slots that nobody needs to fill: those that are done, and those whose turn has not come.
+    /// Slots that need no replica: those that are done, and those that are not due yet.
     pub fn closed(&self, completions: u32) -> BTreeSet<u32> {
         if self.result.is_some() {
             return (0..completions).collect();
@@ -76,12 +74,12 @@ impl Run {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RunState {
-    /// When it was recorded first, in milliseconds since the Unix epoch.
+    /// The time at which the run was first recorded, in milliseconds since the Unix epoch.
     pub since: u64,
     /// Slots that have ended with success.
     #[serde(with = "ranges", skip_serializing_if = "BTreeSet::is_empty")]
     pub done: BTreeSet<u32>,
-    /// Their outputs, as long as the run has not ended.
+    /// The outputs of the completed slots, until the run ends.
     #[serde(skip_serializing_if = "Collected::is_empty")]
     pub outputs: Collected,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,14 +90,14 @@ pub struct RunState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobOutputs {
     pub run: RunId,
-    /// When its end was recorded, in milliseconds since the Unix epoch.
+    /// The time at which the run's end was recorded, in milliseconds since the Unix epoch.
     pub at: u64,
     #[serde(default, skip_serializing_if = "Outputs::is_empty")]
     pub outputs: Outputs,
 }
 
-/// Outputs of the slots of a run so far. Where several report the same name, the highest slot
-/// counts, in whichever order they end.
+/// Outputs of the slots of a run so far. If several slots report the same name, the highest slot wins, regardless of
+/// the order in which they end.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<u32, Outputs>", into = "BTreeMap<u32, Outputs>")]
 pub struct Collected {
@@ -112,7 +110,7 @@ impl Collected {
     /// Adds the outputs of a slot.
     ///
     /// # Errors
-    /// When a run may not have so many; a part of them may have been added.
+    /// When the run's outputs exceed their limits; some may have been added.
     pub fn add(&mut self, slot: u32, outputs: &Outputs) -> Result<(), BadOutputs> {
         for (name, value) in outputs.iter() {
             if self.slots.get(name).is_none_or(|known| *known < slot) {
@@ -135,7 +133,7 @@ impl Collected {
         let mut slots: BTreeMap<u32, Outputs> = BTreeMap::new();
         for (name, value) in self.outputs.iter() {
             let slot = self.slots.get(name).copied().unwrap_or_default();
-            // A part of what fits fits.
+            // Cannot fail: this is a subset of outputs that are within the limits.
             let _fits = slots.entry(slot).or_default().set(name, value);
         }
         slots
@@ -163,7 +161,7 @@ impl From<Collected> for BTreeMap<u32, Outputs> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunResult {
     pub outcome: Outcome,
-    /// When, in milliseconds since the Unix epoch, by the clock of the node that recorded it.
+    /// The end time, in milliseconds since the Unix epoch by the clock of the node that recorded it.
     pub at: u64,
     /// Set if the run did not succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -217,7 +215,7 @@ impl Value for JobsValue {
 }
 
 impl Jobs {
-    /// Adds what nodes want recorded. What is done stays done, and the first end is the end.
+    /// Merges a node's record. Completed slots stay completed, and the first recorded result is final.
     pub fn record(&mut self, record: &RunRecord) {
         self.until = self.until.max(record.until);
         for (id, new) in &record.runs {
@@ -235,11 +233,11 @@ impl Jobs {
             self.runs.remove(id);
             self.asks.remove(id);
         }
-        // Whoever recorded it saw less than is known here.
+        // The recording node may have known of fewer runs than there are here.
         while self.runs.len() > MAX_RUNS {
             let oldest = self.runs.iter().min_by_key(|(id, run)| {
                 let ended = run.result.as_ref().map(|result| result.at);
-                // Somebody may wait for what has just been recorded, and clocks differ.
+                // Evict a just-recorded run last: a client may be waiting for it, and clocks differ.
                 let new = record.runs.contains_key(*id);
                 (ended.is_none(), id.comes_again(), new, ended)
             });
@@ -247,7 +245,7 @@ impl Jobs {
                 return;
             };
             self.runs.remove(&oldest);
-            // A wish without its run would be one for a new run.
+            // A request without its run would start a new run.
             self.asks.remove(&oldest);
         }
     }
@@ -268,7 +266,7 @@ impl RunState {
         self.result.clone_from(&new.result);
         for (slot, outputs) in new.outputs.by_slot() {
             if let Err(error) = self.outputs.add(slot, &outputs) {
-                // Each of two sides had recorded what fits, and together it does not.
+                // The outputs recorded on two sides each fit the limits, but their union does not.
                 let at = new.result.as_ref().map_or(new.since, |result| result.at);
                 self.result = Some(RunResult::too_much(at, &error));
             }
@@ -284,7 +282,7 @@ impl RunState {
 }
 
 impl RunResult {
-    /// The end of a run whose slots have more outputs than fit.
+    /// The result of a run with more outputs than the limits allow.
     pub fn too_much(at: u64, error: &BadOutputs) -> Self {
         Self {
             outcome: Outcome::Failed,

@@ -3,27 +3,26 @@
 //! | key | value |
 //! |---|---|
 //! | `svc/<namespace>/<name>/<aspect>` | the newest register of one aspect of a service |
-//! | `rev/<namespace>/<name>/<aspect>/<counter>-<actor>` | an older or newer version of it, never changed |
-//! | `job/<namespace>/<name>/<run>` | what people said of one run of a job |
-//! | `vip/<namespace>/<name>` | the number of its virtual address |
-//! | `node/<id>/<aspect>` | the newest register of what people said about a node |
-//! | `noderev/<id>/<aspect>/<counter>-<actor>` | a version of it, never changed |
+//! | `rev/<namespace>/<name>/<aspect>/<counter>-<actor>` | an immutable version of that aspect |
+//! | `job/<namespace>/<name>/<run>` | a user's request to start or cancel one run of a job |
+//! | `vip/<namespace>/<name>` | the number of a service's virtual address |
+//! | `node/<id>/<aspect>` | the newest register of one aspect of a node's settings |
+//! | `noderev/<id>/<aspect>/<counter>-<actor>` | an immutable version of that aspect |
 //! | `secret/<namespace>/<name>` | a secret, sealed |
 //! | `config/<namespace>/<name>` | a config |
-//! | `quota/<namespace>` | what its services may reserve together |
-//! | `rebalancing` | whether replicas are moved to even out nodes |
-//! | these four with `/<counter>-<actor>` | a version of it, never changed |
+//! | `quota/<namespace>` | the limit on the total reservations of a namespace |
+//! | `rebalancing` | whether replicas are moved to balance the nodes |
+//! | these four with `/<counter>-<actor>` | an immutable version |
 //! | `trust/revoked/<key>` | an admin's order: this key was removed |
 //! | `trust/lowered/<key>/<counter>-<actor>` | an admin's order: the role of this key has ended |
-//! | `trust/kept/<key>/<counter>-<actor>/<part>` | what that one had written and granted before, by the order's stamp |
-//! | `trust/role/<key>` | what a member may do, with its certificate |
+//! | `trust/kept/<key>/<counter>-<actor>/<part>` | that key's earlier writes and grants, by the order's stamp |
+//! | `trust/role/<key>` | a member's role, with its certificate |
 //! | `trust/invite/<role>/<invite>` | a ticket for that role |
-//! | `trust/use/<invite>/<key>` | who was let in by it |
-//! | `trust/keyring/<epoch>-<admission key>/<part>` | what members share, sealed to each |
+//! | `trust/use/<invite>/<key>` | a key that was admitted with that ticket |
+//! | `trust/keyring/<epoch>-<admission key>/<part>` | the members' shared keys, sealed to each member |
 //! | `meta/format` | written by genesis and by compaction, so that no document is empty |
 //!
-//! Every other key (something that a newer version invents) is kept and carried along
-//! untouched.
+//! Any other key, such as one from a newer release, is preserved unchanged.
 
 use std::fmt;
 
@@ -33,7 +32,7 @@ use super::register::{Actor, Stamp};
 use crate::model::{ItemKey, ItemKind, NodeId, RunId, ServiceKey, check_label};
 use dunlin_trust::{KeyringOrder, PublicKey, Role};
 
-/// The longest key in bytes. The longest of our own, a revision, has fewer than 200.
+/// Key length limit in bytes. The longest key that Dunlin writes, a revision's, has fewer than 200.
 pub(super) const MAX_KEY_BYTES: usize = 512;
 
 /// The key that every document has.
@@ -48,15 +47,15 @@ pub enum Aspect {
     Image,
     Scale,
     Run,
-    /// How its rollout fares: what it replaces, and whether it is held.
+    /// The rollout's state: the revision it replaces, and whether it is paused.
     Rollout,
-    /// Which revision has been rolled out for good. Apart from what is said of the rollout, since a node
-    /// writes it of its own accord, perhaps while a person deploys the next one.
+    /// The revision that has been fully rolled out. Separate from `Rollout` because a node writes it automatically,
+    /// possibly while a user deploys the next revision.
     Done,
     /// A job's recorded runs.
     Jobs,
-    /// Replicas of a service that is no job whose programs have done their work. Apart from the recorded
-    /// runs, which earlier releases write again without what they do not know.
+    /// The completed replicas of a service that is not a job. Separate from `Jobs` because earlier releases rewrite
+    /// that register without the fields they do not know.
     Ended,
 }
 
@@ -97,7 +96,7 @@ impl fmt::Display for Aspect {
     }
 }
 
-/// An independently editable part of what people said about a node.
+/// An independently editable part of a node's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum NodeAspect {
     /// Active, cordoned or drained.
@@ -114,9 +113,9 @@ pub(super) enum TrustKey {
     Revoked(PublicKey),
     /// The order that ended the role of a key, by its stamp.
     Lowered(PublicKey, Stamp),
-    /// What a member may do beside running workloads.
+    /// A member's rights beyond running workloads.
     Role(PublicKey),
-    /// A part of the lists of what that key had written and granted, by the stamp of the order.
+    /// One part of the lists of that key's earlier writes and grants, by the stamp of the order.
     Kept(PublicKey, Stamp, u16),
     /// A ticket: its role and its public key.
     Invite(String, PublicKey),
@@ -134,7 +133,7 @@ pub(super) enum Key {
     Revision(ServiceKey, Aspect, Stamp),
     /// A user's request to start or cancel a job's run.
     Ask(ServiceKey, RunId),
-    /// The virtual address of a service. People do not edit it, so it has no history.
+    /// The virtual address of a service. Users do not edit it, so it has no history.
     Vip(ServiceKey),
     Node(NodeId, NodeAspect),
     NodeRevision(NodeId, NodeAspect, Stamp),
@@ -204,7 +203,7 @@ impl Key {
         })
     }
 
-    /// The key under which the newest version stands: what a signature is about.
+    /// The key of the newest version. Signatures cover this key.
     pub(super) fn current(&self) -> Self {
         match self {
             Self::Revision(service, aspect, _) => Self::Service(service.clone(), *aspect),
@@ -223,13 +222,12 @@ impl Key {
         }
     }
 
-    /// The key under which one version is kept; `None` for what has no versions.
+    /// The key under which one version is kept; `None` for keys without versions.
     pub(super) fn revision(&self, stamp: Stamp) -> Option<Self> {
         match self {
-            // What is said of a rollout holds a whole specification already, and is no version of
-            // anything.
+            // The rollout register already holds a whole specification, and has no history of its own.
             Self::Service(_, Aspect::Rollout) | Self::Revision(_, Aspect::Rollout, _) => None,
-            // What happened is no wish that anybody would go back to.
+            // These record past events, not requests that a user could roll back to.
             Self::Service(_, Aspect::Jobs | Aspect::Done | Aspect::Ended)
             | Self::Revision(_, Aspect::Jobs | Aspect::Done | Aspect::Ended, _) => None,
             Self::Service(service, aspect) | Self::Revision(service, aspect, _) => {

@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::engine::{Hash, Incoming};
 
-/// Changes that wait for others. Pushes overtake each other by a few changes; whoever lacks more
-/// gets it by anti-entropy, in order.
+/// Maximum number of changes that wait for their dependencies. Pushes arrive out of order by only a few changes; a node
+/// that lacks more gets them in order by anti-entropy.
 const MAX_PENDING: usize = 512;
 
 const MAX_PENDING_BYTES: usize = 4 * 1024 * 1024;
 
-/// Refused changes that are remembered. An attacker can push older ones out, which costs us
-/// another inspection and nothing else.
+/// Maximum number of remembered refused changes. An attacker can evict older ones, which costs only another inspection.
 const MAX_QUARANTINED: usize = 1024;
 
-/// Changes whose predecessors have not arrived.
+/// Changes that wait for their predecessors to arrive.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pending {
     changes: BTreeMap<Hash, Incoming>,
@@ -31,7 +30,7 @@ impl Pending {
         self.changes.len()
     }
 
-    /// Keeps a change, at the cost of the one that has waited longest when there are too many.
+    /// Buffers a change, and evicts the oldest ones when the buffer is full.
     pub(super) fn push(&mut self, change: Incoming) {
         let hash = change.hash;
         let bytes = change.bytes.len();
@@ -47,7 +46,7 @@ impl Pending {
         }
     }
 
-    /// Takes the changes whose predecessors are `known`.
+    /// Removes and returns the changes for which all predecessors are `known`.
     pub(super) fn take_ready(&mut self, known: impl Fn(&Hash) -> bool) -> Vec<Incoming> {
         let ready: Vec<Hash> = self
             .order
@@ -64,8 +63,8 @@ impl Pending {
             .collect()
     }
 
-    /// Changes that others wait for and that are not here. To ask for what is `known` would never
-    /// end: a peer that has it sends it each time.
+    /// The missing dependencies of pending changes. `known` changes are excluded, because a peer would resend them on
+    /// every request and the sync would never end.
     pub(super) fn wanted(&self, known: impl Fn(&Hash) -> bool) -> BTreeSet<Hash> {
         let deps = self.changes.values().flat_map(|c| c.deps.iter().copied());
         deps.filter(|dep| !self.changes.contains_key(dep) && !known(dep))

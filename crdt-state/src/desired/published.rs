@@ -1,4 +1,4 @@
-//! Ports of the hosts belong to one service each.
+//! Ensures that each published host port belongs to one service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -26,9 +26,9 @@ impl PublishedPorts {
         }
     }
 
-    /// Another service that publishes a port which `spec` of `service` publishes as well, and the port. Published ports
-    /// are answered on every node, so each belongs to one service; only two sides of a partition can give one away
-    /// twice. Two services may publish the same port in host mode: placement keeps them on different nodes.
+    /// A port in `spec` that another service already publishes, and that service. Every node serves the published
+    /// ports, so each port belongs to one service; only the two sides of a partition can assign one twice. Two services
+    /// may publish the same port in host mode, because placement keeps them on different nodes.
     pub fn clash<'a>(
         &'a self,
         desired: &Desired,
@@ -37,7 +37,7 @@ impl PublishedPorts {
         publications(spec).find_map(|(port, wanted, mode)| {
             let mut holders = self.0.get(&port)?.iter();
             let holder = holders.find(|other| {
-                // An earlier command may have taken the port from it.
+                // An earlier command may have removed the port from that service.
                 let held = desired.services.get(*other);
                 let mut held = held.into_iter().flat_map(|held| publications(&held.spec));
                 *other != service
@@ -64,10 +64,10 @@ fn publications(
     ports.flat_map(move |port| port.publications().map(move |place| of(port, place)))
 }
 
-/// Whether one host cannot have both, of the same number.
+/// Whether two publications of the same port number conflict.
 fn meet(a: (&Publication, PublishMode), b: (&Publication, PublishMode)) -> bool {
     let both_host = a.1 == PublishMode::Host && b.1 == PublishMode::Host;
-    // Written differently, "all addresses" is the same, and holds every other one.
+    // All spellings of "all addresses" are equivalent, and overlap with every specific address.
     let particular = |place: &Publication| {
         let ip = place.host_ip.as_ref()?.parse::<IpAddr>().ok()?;
         (!ip.is_unspecified()).then_some(ip)

@@ -1,8 +1,7 @@
-//! Quotas of namespaces: kept beside services, and checked when somebody asks for more.
+//! Namespace quotas, which are checked when a command requests more resources.
 //!
-//! What is asked for on two sides of a partition may exceed a quota together, and a quota may be
-//! lowered below what is in use. Neither stops anything that runs: it is shown, and nothing is
-//! added until there is room.
+//! Requests on two sides of a partition may together exceed a quota, and a quota may be lowered below current use.
+//! Neither stops running replicas: the excess is reported, and further increases are refused until there is room.
 
 use std::collections::BTreeSet;
 
@@ -49,9 +48,9 @@ impl Desired {
     }
 }
 
-/// Nodes add replicas by themselves to services that follow their load, and begin runs of jobs, so
-/// these count as if they had all that they may. The services that stand for runs are counted with
-/// their jobs; the one replica of a hook is counted nowhere, as that of an update that starts first.
+/// The number of replicas that count against the quota. Nodes autoscale services and start runs of jobs on their own,
+/// so these count with their maximum. A run's service is counted with its job. A hook's single replica is not counted,
+/// and neither is the extra replica of a start-first update.
 fn counted(service: &Service) -> u64 {
     if service.jobs.run.is_some() {
         return 0;
@@ -63,8 +62,8 @@ fn counted(service: &Service) -> u64 {
     }
 }
 
-/// Runs of a job that there may be at a time without anybody asking for more. It follows from what
-/// is written and not from the clock, so that all nodes count alike.
+/// The number of concurrent runs that a job can have without further requests. It depends on the document and not on
+/// the clock, so that all nodes count alike.
 fn runs(service: &Service, job: &Job) -> u64 {
     if !service.running {
         return 0;
@@ -81,14 +80,14 @@ fn runs(service: &Service, job: &Job) -> u64 {
         RunId::Asked(_) => {
             !ask.cancelled && jobs.runs.get(id).is_none_or(|run| run.result.is_none())
         }
-        // What people say of other runs is that they end.
+        // Requests about other runs can only be cancellations.
         RunId::Revision(_) | RunId::Instant(_) | RunId::Pre(..) | RunId::Post(..) => false,
     });
     (by_itself + asked.count()).min(MAX_ACTIVE_RUNS) as u64
 }
 
-/// Refuses commands that want more of something of which a namespace has no more. Steering a rollout
-/// is never refused: going back must be possible, and nodes do it by themselves.
+/// Refuses commands that increase the use of a resource beyond the namespace's quota. Rollout commands are never
+/// refused: a rollback must always be possible, and nodes issue rollbacks automatically.
 pub(super) fn check(
     before: &Desired,
     after: &Desired,

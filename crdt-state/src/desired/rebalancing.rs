@@ -1,4 +1,4 @@
-//! Whether replicas are moved: one register for the whole cluster.
+//! The rebalancing settings: one register for the whole cluster.
 
 use super::draft::Draft;
 use super::keys::Key;
@@ -17,7 +17,7 @@ impl Draft {
             return;
         }
         self.desired.rebalancing = new;
-        // What everybody assumes anyway need not be kept for ever: a tombstone is purged.
+        // Store the default as a tombstone, which is eventually purged.
         let value = match new == Rebalancing::default() {
             true => serde_json::Value::Null,
             false => super::draft::json(&new),

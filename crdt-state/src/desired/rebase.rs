@@ -1,8 +1,7 @@
-//! Compaction, and the meeting of two documents.
+//! Compaction, and merging two documents with different identities.
 //!
-//! Both build on one function: the registers of a document, one per key, chosen by stamp alone.
-//! Validity plays no part in it, because two versions of Dunlin may judge it differently and must
-//! still compact to the same document.
+//! Both build on one function that picks one register per key, by stamp alone. It ignores validity, because two
+//! releases of Dunlin may judge validity differently and must still compact to the same document.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,31 +20,31 @@ use super::table::Table;
 use super::trust::{PERSON, void_records};
 use super::undo::REMOVED_ITEM_AGE_MS;
 
-/// Bytes of a whole document from a peer. The design size (1,000 services with full history)
-/// takes a tenth of it.
+/// Size limit in bytes for a whole document from a peer. The design size (1,000 services with full history) takes a
+/// tenth of it.
 pub const MAX_DOCUMENT_BYTES: usize = 64 * 1024 * 1024;
 
 /// Age at which a tombstone is purged, in milliseconds: seven days. A node that was isolated for
 /// longer may bring back what was removed meanwhile.
 pub const TOMBSTONE_AGE_MS: u64 = 7 * 24 * 3_600_000;
 
-/// How far a peer's epoch may be ahead of ours. A cluster that compacts every minute for a year is
-/// half a million ahead; a greater leap would use the counter up.
+/// How far a peer's epoch may be ahead of the local one. A cluster that compacts every minute for a year advances by
+/// half a million; a greater jump would exhaust the counter.
 const MAX_EPOCH_LEAP: u64 = 1 << 20;
 
-/// Versions kept of each secret and config: what an older version said is of no use, and a secret
-/// that was replaced is better forgotten. One is enough to keep a replayed older register down.
+/// Versions kept of each secret and config. Older content is of no use, and a replaced secret is better forgotten. One
+/// version is enough to keep a replayed older register from winning.
 const MAX_ITEM_REVISIONS: usize = 1;
 
-/// The same for one that was just removed: a person may want it back.
+/// Versions kept of a recently removed secret or config, which a user may want back.
 const MAX_REMOVED_ITEM_REVISIONS: usize = 2;
 
-/// Registers in the document for each change in its history, when a compaction is due: every peer
-/// gets the new document whole, and that should cost no more than the changes did that led to it.
+/// A compaction is due only once there is one change in the history per this many registers. Every peer receives the
+/// whole new document, which should cost no more than the changes that led to it.
 const REGISTERS_A_CHANGE: usize = 16;
 
-/// Records of who belongs that count for nothing, at which a compaction is due: a removed member has
-/// left more than a cluster is to carry about.
+/// Number of void trust records at which a compaction is due, so that the cluster does not keep carrying a removed
+/// member's records.
 const MAX_VOID_RECORDS: usize = 256;
 
 /// Bytes of registers in one carried-over change; the rest is left for keys and columns.
@@ -56,29 +55,28 @@ const CARRY_BYTES: usize = MAX_CHANGE_BYTES / 2;
 #[must_use]
 pub struct Adopted {
     pub changes: Vec<DesiredChange>,
-    /// The whole document as it is now, to replace everything on disk.
+    /// The whole new document, which replaces everything on disk.
     pub saved: Bytes,
-    /// Our own changes in it, which carry over what the peer did not have; to be sent to peers
-    /// once `saved` is on disk.
+    /// Local changes that carry over the registers that the peer lacked. Send them to peers once `saved` is on disk.
     pub carried: Vec<Bytes>,
 }
 
 impl Document {
-    /// Whether the history has grown so long that [`Self::compact`] is due: `at` changes, or more
-    /// where there are so many registers that a whole document is a lot to send. Or whether there is
-    /// much that only a compaction drops.
+    /// Whether [`Self::compact`] is due. It is due at `at` changes, or later if there are so many registers that the
+    /// whole document is expensive to send. It is also due when there are many void records, which only a compaction
+    /// drops.
     pub fn should_compact(&self, at: usize) -> bool {
         let changes = self.change_count();
         let is_long = changes >= at && changes >= self.engine.len() / REGISTERS_A_CHANGE;
         is_long || self.table.void_records() >= MAX_VOID_RECORDS
     }
 
-    /// Replaces the document by one of the next epoch that holds only the newest registers and
-    /// none of the old tombstones. Nothing that readers see changes, except that tickets are gone
-    /// which ended long ago. Returns the whole new document, to replace everything on disk.
+    /// Replaces the document by one of the next epoch that holds only the newest registers and no old tombstones.
+    /// Readers see no change, except that long-expired tickets are gone. Returns the whole new document, which replaces
+    /// everything on disk.
     ///
     /// # Errors
-    /// When automerge fails; then the document is as before.
+    /// When automerge fails; the document is then unchanged.
     pub fn compact(&mut self) -> Result<Bytes, Refused> {
         let epoch = self.id().epoch.saturating_add(1);
         let all = self.engine.whole();
@@ -92,19 +90,19 @@ impl Document {
         Ok(self.save())
     }
 
-    /// Takes the place of a peer's document that supersedes ours ([`DocumentId`]), and writes into
-    /// it what ours has beyond it: registers with a greater stamp, or of keys that it lacks. Their
-    /// stamps and authors stay as they are.
+    /// Switches to a peer's document that supersedes the local one ([`DocumentId`]), and writes into it the local
+    /// registers that have a greater stamp or that it lacks. Their stamps and authors are preserved.
     ///
     /// # Errors
-    /// When it does not supersede ours or is not what it claims to be; then nothing has changed.
+    /// When the peer's document does not supersede the local one or does not match its claimed identity; nothing has
+    /// changed then.
     pub fn adopt(&mut self, other_saved: &[u8], other_id: DocumentId) -> Result<Adopted, Refused> {
         self.check_adoption(other_saved, other_id)?;
         let malformed = |reason| Refused::Malformed {
             what: "a document",
             reason,
         };
-        // Where nobody signs, as in the simulator, everybody is believed, and documents compress well.
+        // Without signatures, as in the simulator, all peers are trusted, and documents compress well.
         let limits = match &self.rules {
             Some(_) => Limits::of_peer(other_saved.len()),
             None => Limits::OWN,
@@ -174,7 +172,7 @@ impl Document {
 /// The winning value among a register's concurrent values.
 struct Chosen {
     bytes: Bytes,
-    /// `None` when the value is no register; it is carried along all the same.
+    /// `None` when the value is not a register; it is preserved anyway.
     register: Option<Register>,
 }
 
@@ -184,8 +182,7 @@ impl Chosen {
     }
 }
 
-/// The newest register of every key that counts for something: of what stands there, and of the
-/// versions kept beside it.
+/// The newest non-void register of every key, chosen among its current values and its stored versions.
 fn registers(all: &impl Registers, voids: &Voids) -> BTreeMap<String, Chosen> {
     let keys = all.keys();
     let mut versions: BTreeMap<String, Vec<Bytes>> = BTreeMap::new();
@@ -204,7 +201,7 @@ fn registers(all: &impl Registers, voids: &Voids) -> BTreeMap<String, Chosen> {
         };
         versions.entry(text.clone()).or_default().extend(values);
     }
-    // What is not there must not come back from its versions.
+    // An absent key must not be resurrected from its versions.
     versions.retain(|text, _| keys.binary_search(text).is_ok());
     let chosen = versions.into_iter().filter_map(|(key, values)| {
         let (bytes, register) = newest(values)?;
@@ -214,10 +211,10 @@ fn registers(all: &impl Registers, voids: &Voids) -> BTreeMap<String, Chosen> {
     chosen.collect()
 }
 
-/// Drops old tombstones, all that is left of services whose specification is gone with them,
-/// revisions beyond the newest, and tickets that are worth nothing.
+/// Drops old tombstones, the remaining registers of services that those tombstones removed, surplus revisions, and
+/// obsolete tickets.
 fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeMap<String, Chosen> {
-    // Registers that every node may write do not count: one that lies could make everything old.
+    // Ignore registers that every node may write: one node with a false timestamp could make everything look old.
     let by_people = registers.iter().filter(|(text, _)| !is_of_tickets(text));
     let times = by_people.filter_map(|(_, c)| c.register.as_ref());
     let newest_time = times.map(|r| r.time).max().unwrap_or(0);
@@ -284,8 +281,8 @@ fn is_of_tickets(text: &str) -> bool {
     text.starts_with("trust/invite/") || text.starts_with("trust/use/")
 }
 
-/// Drops tickets that ended before the horizon or were void anyway, and records of their use that say
-/// nothing beyond it: of people, who are no members, and of members that were removed.
+/// Drops tickets that expired before the horizon or are void, and the records of their use that no longer matter: those
+/// of users, who are not members, and those of removed members.
 fn drop_tickets(registers: &mut BTreeMap<String, Chosen>, voids: &Voids, horizon: u64) {
     let parsed = registers.iter().filter_map(|(text, chosen)| {
         let Some(Key::Trust(key)) = Key::parse(text) else {
@@ -327,7 +324,7 @@ fn drop_tickets(registers: &mut BTreeMap<String, Chosen>, voids: &Voids, horizon
     }
 }
 
-/// Whether a tombstone under this key says nothing once everybody has seen it.
+/// Whether a tombstone under this key can be purged once all nodes have seen it.
 fn may_vanish(key: &Key) -> bool {
     match key {
         Key::Service(..)
@@ -348,7 +345,7 @@ fn may_vanish(key: &Key) -> bool {
 
 /// Registers that are newer in `ours`, one batch per change.
 fn carry_over(ours: &impl Registers, theirs: &impl Registers) -> Vec<BTreeMap<String, Bytes>> {
-    // What counts for nothing by either side's orders is not carried.
+    // Registers that the orders in `ours` make void are not carried over.
     let voids = Voids::read(ours);
     let mut batches = Vec::new();
     let mut batch = BTreeMap::new();

@@ -1,10 +1,10 @@
-//! Why something from a peer, or from disk, was not taken.
+//! Errors for input from a peer or from disk that was refused.
 
 use thiserror::Error;
 
 use super::document::DocumentId;
 
-/// Why bytes from a peer were not taken. The document is as it was before.
+/// The reason why bytes from a peer were refused. The document is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum Refused {
@@ -21,7 +21,7 @@ pub enum Refused {
         what: &'static str,
         reason: String,
     },
-    /// The same bytes have been refused before and are not looked at again.
+    /// The same bytes have been refused before and are not inspected again.
     #[error("change {0} has been refused before")]
     Quarantined(String),
     /// A change does not continue its writer's earlier ones: two writers share an identity, most
@@ -52,8 +52,8 @@ pub enum Refused {
     Internal(String),
 }
 
-/// Why a saved document could not be loaded. Peers hold the same state: start empty on purpose
-/// (with `Document::new`), and it comes back from them.
+/// The reason why a saved document could not be loaded. Peers hold the same state, so a node can deliberately start
+/// empty (with `Document::new`) and sync from them.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum LoadError {

@@ -1,9 +1,9 @@
 //! The register: one value with the stamp that orders it among all others.
 //!
-//! Automerge keeps every concurrent value of a key but picks its own winner by an internal counter
-//! that starts anew in every document. Dunlin replaces the document when it compacts, so it
-//! carries its own Lamport stamp inside the value, and [`newest`] alone decides who wins: between
-//! concurrent writes of one document, and between registers of two documents that have diverged.
+//! Automerge keeps every concurrent value of a key, but picks its own winner by an internal counter that restarts in
+//! every document. Dunlin replaces the document when it compacts, so it stores its own Lamport stamp inside the value.
+//! [`newest`] alone picks the winner, both among concurrent writes in one document and among the registers of two
+//! diverged documents.
 
 use std::fmt;
 
@@ -12,8 +12,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::model::NodeId;
 
-/// The writer of changes: one life of one node. Two lives never share it, because a reused
-/// (actor, sequence number) splits a document for ever.
+/// The writer of changes: one boot epoch of one node. Two boot epochs never share an actor, because a reused (actor,
+/// sequence number) splits a document permanently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Actor(pub [u8; 16]);
 
@@ -63,14 +63,14 @@ impl<'de> Deserialize<'de> for Actor {
     }
 }
 
-/// When a register was written, in Lamport's sense: greater than every stamp its writer had seen.
+/// A register's Lamport timestamp: greater than every stamp that its writer had seen.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 pub struct Stamp {
     /// One more than the greatest counter that its writer had seen anywhere in the document.
     pub counter: u64,
-    /// Who wrote it; decides between equal counters, that is, between concurrent writes.
+    /// The writer; breaks ties between equal counters, that is, between concurrent writes.
     pub actor: Actor,
 }
 
@@ -78,11 +78,11 @@ pub struct Stamp {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Register {
     pub(super) stamp: Stamp,
-    /// The person or program that asked for it.
+    /// The user or program that requested the write.
     #[serde(default)]
     pub(super) author: String,
-    /// Milliseconds since the Unix epoch by the writer's clock. For people, and for the age of
-    /// tombstones; it orders nothing.
+    /// Milliseconds since the Unix epoch by the writer's clock. Used for display and for the age of tombstones, never
+    /// for ordering.
     #[serde(default)]
     pub(super) time: u64,
     /// The stamp of the value that the writer saw and replaced. It distinguishes a value that was
@@ -95,8 +95,8 @@ pub(super) struct Register {
 }
 
 impl Register {
-    /// Reads a stored register, whatever its value is. A signed one is read without its
-    /// signature, which was checked when it came in.
+    /// Decodes a stored register without validating its value. A signature is skipped, because it was checked on
+    /// receipt.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, serde_json::Error> {
         let signed = dunlin_trust::Signed::decode(bytes);
         serde_json::from_slice(signed.map_or(bytes, |signed| signed.text))
@@ -112,9 +112,9 @@ impl Register {
     }
 }
 
-/// The order of registers, in the one place that decides it: the greater stamp wins. Equal stamps
-/// mean the same write, carried over by several nodes; the bytes decide between those that only an
-/// attacker can make differ, and what is no register at all loses against everything.
+/// The only place that orders registers: the greater stamp wins. Equal stamps mean the same write, carried over by
+/// several nodes. Only an attacker can make such values differ, and then their bytes break the tie. A value that is not
+/// a register loses against every register.
 pub(super) fn newest(values: Vec<Bytes>) -> Option<(Bytes, Result<Register, serde_json::Error>)> {
     values
         .into_iter()

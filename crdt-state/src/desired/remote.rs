@@ -1,4 +1,4 @@
-//! What peers send: changes pushed, and steps of anti-entropy.
+//! Applies input from peers: pushed changes and anti-entropy steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,18 +11,18 @@ use super::refused::{LoadError, Refused};
 use super::register::Register;
 use super::table::Table;
 
-/// Bytes of all changes in one batch or one step: what applying them may cost at most.
+/// Limit in bytes for all changes in one batch or step, which bounds the cost of applying them.
 pub const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
 
-/// Bytes of one step: a batch of changes, and the filter and hashes that come with it.
+/// Limit in bytes for one step: a batch of changes plus its filter and hashes.
 pub const MAX_STEP_BYTES: usize = MAX_BATCH_BYTES + 1024 * 1024;
 
-/// How far a stamp may be above all that we know. Honest ones are ahead by the writes that have
-/// not reached us; a greater leap could use the counter up for everybody.
+/// How far a stamp may be above the highest known one. Honest stamps are ahead only by the writes that have not arrived
+/// yet; a greater jump could exhaust the counter for all nodes.
 pub(super) const MAX_COUNTER_LEAP: u64 = 1 << 32;
 
-/// Changes of one batch that may fail while being applied before the rest is dropped: each costs
-/// a rebuild of the document.
+/// Number of changes in one batch that may fail to apply before the rest is dropped. Each failure costs a rebuild of
+/// the document.
 const MAX_FAILURES: usize = 3;
 
 #[derive(Debug, Default)]
@@ -35,9 +35,8 @@ pub struct Applied {
     pub refused: Vec<Refused>,
 }
 
-/// Anti-entropy with one peer: what is known of its document. Cheap to make anew, which is also
-/// the cure when a step was lost: a session waits for an answer to each step before it repeats
-/// itself.
+/// The state of anti-entropy with one peer. A session waits for the answer to each step and does not resend, so after a
+/// lost step the caller creates a new session, which is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct SyncSession {
     document: Option<DocumentId>,
@@ -51,18 +50,18 @@ impl SyncSession {
 }
 
 impl Document {
-    /// Takes changes that a peer pushed, in any order. Known ones are ignored; those that build on
-    /// unknown ones wait, within bounds.
+    /// Applies changes that a peer pushed, in any order. Known changes are ignored; changes with missing dependencies
+    /// wait in a bounded buffer.
     ///
     /// # Errors
-    /// When the batch is too large or any of its changes is malformed or has been refused before:
-    /// then none is taken.
+    /// When the batch is too large, or any of its changes is malformed or has been refused before. No change is applied
+    /// then.
     pub fn apply_changes(&mut self, changes: &[Bytes]) -> Result<Applied, Refused> {
         let incoming = self.inspect(changes)?;
         Ok(self.integrate(incoming))
     }
 
-    /// The next step of anti-entropy to send to a peer, if there is anything to say.
+    /// The next anti-entropy step to send to a peer, if any.
     pub fn generate_step(&mut self, session: &mut SyncSession) -> Option<Bytes> {
         let state = session.state_for(self.id());
         let wanted = self
@@ -79,10 +78,10 @@ impl Document {
         }
     }
 
-    /// Takes a peer's step of anti-entropy. Ask [`Self::generate_step`] for the answer.
+    /// Applies a peer's anti-entropy step. [`Self::generate_step`] produces the answer.
     ///
     /// # Errors
-    /// When the step is too large or malformed, or any of its changes is: then nothing is taken.
+    /// When the step or any of its changes is too large or malformed. Nothing is applied then.
     pub fn receive_step(
         &mut self,
         session: &mut SyncSession,
@@ -102,8 +101,8 @@ impl Document {
         Ok(applied)
     }
 
-    /// Replays changes from our own disk, in the order in which they were written. Returns where
-    /// and why it stopped, if it did.
+    /// Replays changes from the local disk in the order in which they were written. Returns the error at which it
+    /// stopped, if any.
     pub(super) fn replay(&mut self, changes: &[Bytes]) -> Option<LoadError> {
         let mut ready = Vec::new();
         let mut stopped = None;
@@ -127,7 +126,7 @@ impl Document {
                 });
             match checked {
                 Ok(Some(change)) => ready.push(change),
-                // It was saved with the document already.
+                // The saved document already contains this change.
                 Ok(None) => {}
                 Err(reason) => {
                     let count = changes.len();
@@ -151,7 +150,7 @@ impl Document {
         }
     }
 
-    /// Size, quarantine and shape: everything that can be said of a change by itself.
+    /// Runs the checks that need only the change itself, such as size, quarantine and shape.
     fn inspect(&mut self, changes: &[Bytes]) -> Result<Vec<Incoming>, Refused> {
         let total = changes
             .iter()
@@ -172,7 +171,7 @@ impl Document {
             });
             match believed {
                 Ok(change) => incoming.push(change),
-                // Nobody can be believed yet: it may come again.
+                // Signatures cannot be checked yet. Do not quarantine the change: it may be sent again.
                 Err(_) if self.rules.as_ref().is_some_and(|r| !r.is_ready()) => {
                     return Err(Refused::NotJoined);
                 }
@@ -188,7 +187,7 @@ impl Document {
         Ok(incoming)
     }
 
-    /// Applies what is ready, with what waited for it, and keeps the rest waiting.
+    /// Applies the changes that are ready and the pending ones that they unblock, and buffers the rest.
     fn integrate(&mut self, incoming: Vec<Incoming>) -> Applied {
         let mut refused = Vec::new();
         let mut ready = Vec::new();
@@ -222,8 +221,8 @@ impl Document {
         applied
     }
 
-    /// Applies changes that are ready in this order: together, and if that fails one by one, so
-    /// that one bad change costs only itself and what builds on it.
+    /// Applies changes that are ready in this order: as a batch, and if that fails one by one, so that a bad change
+    /// loses only itself and its dependents.
     fn commit(&mut self, ready: Vec<Incoming>) -> Applied {
         let mut done = Vec::new();
         let mut refused = Vec::new();
@@ -256,7 +255,7 @@ impl Document {
     }
 }
 
-/// Where the document will stand after the changes admitted so far, before any is applied.
+/// The document's position after the changes admitted so far, computed before any is applied.
 struct Position<'a> {
     engine: &'a Engine,
     /// Admitted changes, each with the counter of its last operation.
@@ -285,7 +284,7 @@ impl<'a> Position<'a> {
         change.deps.iter().all(|dep| self.has(dep))
     }
 
-    /// Checks that a change continues what is there, and counts it as there.
+    /// Checks that a change continues the history, and advances the position past it.
     fn admit(&mut self, change: &Incoming) -> Result<(), Refused> {
         let last = self.seqs.get(&change.actor).copied();
         let expected = match last {
@@ -301,8 +300,8 @@ impl<'a> Position<'a> {
         }
         let limit = self.max_counter.saturating_add(MAX_COUNTER_LEAP);
         let counter = max_counter(change);
-        // Automerge would take one that comes before what it builds on, save it, and be unable to
-        // read what it has saved.
+        // Automerge would accept and save a change that starts before its dependencies end, and then fail to load the
+        // saved document.
         let last_op = |dep| self.admitted.get(dep).copied().or(self.engine.last_op(dep));
         let earliest = change.deps.iter().filter_map(last_op).max().unwrap_or(0);
         let fits = earliest < change.start_op && change.start_op <= self.max_op.saturating_add(1);
@@ -333,7 +332,7 @@ fn check_size(what: &'static str, bytes: usize, max: usize) -> Result<(), Refuse
 }
 
 impl SyncSession {
-    /// What was known of the peer's copy of an earlier document is worth nothing.
+    /// The sync state for `document`. The state for an earlier document is useless and is discarded.
     fn state_for(&mut self, document: DocumentId) -> &mut SyncState {
         if self.document != Some(document) {
             self.document = Some(document);

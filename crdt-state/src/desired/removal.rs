@@ -1,10 +1,9 @@
-//! What a key had written before it was removed, or lost its role.
+//! Records the writes that a key made before it was removed or lost its role.
 //!
-//! An order says up to which number the writings of a key count. The key can still sign under
-//! such a number, though, and a member that lies can pass that on. Therefore the order comes together
-//! with lists of what its author had seen: short hashes of the statements of that key, and of the
-//! certificates for roles that it had granted. What is not on them counts for nothing, whatever number it
-//! bears.
+//! An order gives the counter up to which a key's writes stay valid. But the key can still sign with a lower counter,
+//! and a malicious member can relay such a write. So the order comes with lists of everything its author had seen:
+//! short hashes of the key's statements, and of the role certificates that the key had granted. Anything not on the
+//! lists is void, regardless of its counter.
 
 use std::collections::BTreeSet;
 
@@ -16,14 +15,14 @@ use super::register::{Register, newest};
 use super::roles;
 use super::rules::chain_of;
 
-/// Hashes in one part of a list: as text they take 61 KB of the 64 that a register has.
+/// Hashes in one part of a list: as text they take 61 KB of a register's 64.
 const PART: usize = 3_800;
 
-/// Parts of a list. An operator of a thousand services has written some 8,000 registers that are
-/// still there; of somebody who has written more than fits, only the number counts.
+/// Maximum number of parts in a list. An operator of a thousand services has about 8,000 live registers. If a key has
+/// written more than fits, only the counter is checked.
 const MAX_PARTS: u16 = 4;
 
-/// Parts of the list of certificates, which stand after the others.
+/// Maximum number of parts in the list of certificates, which follow the other parts.
 const MAX_GRANTED_PARTS: u16 = 2;
 
 /// Reads an order and the lists that were written with it.
@@ -52,9 +51,9 @@ pub(super) fn read(all: &impl Registers, key: PublicKey, order: &Register) -> Or
     }
 }
 
-/// Completes an order about this key with what the key has written or vouched for so far, which
-/// stays. Returns the lists of it, in numbered parts. The author of the order may have written nothing
-/// yet, so that its own certificates are known from itself only.
+/// Completes an order about `key` with the writes and grants that the key has made so far, which stay valid. Returns
+/// their lists in numbered parts. The order's author may have written nothing yet, so its own certificates come from
+/// `author`.
 pub(super) fn complete(
     order: &mut serde_json::Value,
     all: &impl Registers,
@@ -74,7 +73,7 @@ pub(super) fn complete(
     author.iter().for_each(|own| note(own.chain()));
     for text in all.keys() {
         let parsed = Key::parse(&text);
-        // Orders count whoever is removed later, and tickets of removed members never do.
+        // Orders stay valid even if their author is removed later, and tickets of removed members are always void.
         let is_apart = matches!(
             parsed,
             Some(Key::Trust(

@@ -1,7 +1,7 @@
-//! What each member may do, as far as it is on record.
+//! The recorded roles of members.
 //!
-//! An admin's node records each role that it gives, with the certificate. So the member gets it without joining
-//! again, every node can list the admins, and a later removal of that admin spares the certificate.
+//! An admin's node records each role that it grants, with the certificate. This way the member gets the role without
+//! joining again, every node can list the admins, and the certificate survives a later removal of that admin.
 
 use std::collections::BTreeMap;
 
@@ -13,28 +13,28 @@ use super::register::Register;
 use super::rules::chain_of;
 use super::trust::PERSON;
 
-/// A member's role beside running workloads.
+/// A member's role beyond running workloads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoleRecord {
     pub role: Role,
-    /// The certificate for it; unknown where an older daemon has let the member in.
+    /// The role's certificate; unknown if an older daemon admitted the member.
     pub chain: Option<Chain>,
-    /// Whether the root key lies on that host.
+    /// Whether the root key is stored on the member's host.
     pub has_root: bool,
 }
 
-/// Gathers the roles from the records of who belongs, best source last.
+/// Collects roles from the trust records. Later sources override earlier ones.
 #[derive(Debug, Default)]
 pub(super) struct Roles {
-    /// By the tickets that they came with.
+    /// Roles from the tickets that members joined with.
     tickets: BTreeMap<PublicKey, Role>,
-    /// By the certificates with which they sign.
+    /// Roles from the certificates that members sign with.
     signers: BTreeMap<PublicKey, Chain>,
     records: BTreeMap<PublicKey, RoleRecord>,
 }
 
 impl Roles {
-    /// Looks at a record that counts.
+    /// Collects the roles in one valid record.
     pub(super) fn note(&mut self, key: &TrustKey, bytes: &Bytes, register: &Register) {
         let author = chain_of(bytes);
         let is_by_admin = author
@@ -48,7 +48,7 @@ impl Roles {
         }
         let role = || register.value.get("role")?.as_str();
         match key {
-            // Nodes write such records too, but only an admin's lets in more than nodes.
+            // Nodes write such records too, but only an admin's record can grant more than the node role.
             TrustKey::Use(_, node) if is_by_admin => {
                 let role = role().filter(|role| !role.starts_with(PERSON));
                 if let Some(role) = role.and_then(|role| role.parse().ok()) {
@@ -80,7 +80,7 @@ impl Roles {
         }
     }
 
-    /// The roles that no order has ended; without those who run workloads only.
+    /// The roles that no order has ended, omitting members that only run workloads.
     pub(super) fn finish(self, orders: &Orders) -> BTreeMap<PublicKey, RoleRecord> {
         let signers = self.signers.into_iter().filter_map(|(key, chain)| {
             let role = chain.role()?.clone();

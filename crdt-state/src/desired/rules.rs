@@ -1,18 +1,17 @@
-//! Who is believed, and in whose name this node writes.
+//! Trust rules: which signers this node accepts, and with which credentials it signs.
 //!
-//! Every register travels as a [`Signed`] statement about its key: the author's certificates, the
-//! signature, and then the register's JSON. It is checked wherever it comes from, a push, a step of
-//! anti-entropy, a whole document or the disk, before automerge sees it. Whether a change is taken
-//! is a function of the change alone: signature, chain, right, and the time that the register
-//! itself bears. So all honest nodes come to the same verdict, and no change that one of them takes
-//! can build on one that another refuses. What depends on what else a node knows, the removal of an
-//! author, is applied when registers are read ([`Voids`]).
+//! Every register is sent as a [`Signed`] statement about its key: the author's certificates, the signature, and then
+//! the register's JSON. It is checked before automerge sees it, whether it comes from a push, an anti-entropy step, a
+//! whole document or the disk. Acceptance depends on the change alone: signature, chain, rights, and the register's own
+//! timestamp. So all honest nodes reach the same verdict, and a change that one node accepts never depends on a change
+//! that another refuses. The removal of an author depends on what else a node knows, so it is applied when registers
+//! are read ([`Voids`]).
 //!
-//! A rebase moves statements as they are: any node can do it, without the authors.
+//! A rebase copies statements unchanged, so any node can do it without the authors.
 //!
-//! A member can send again what somebody else once signed. Therefore every version of a register is
-//! also kept under a key that contains its stamp, nothing is ever deleted by a change, and the
-//! newest of all versions counts, not the one that was written last.
+//! A member can replay a register that another member once signed. Therefore every version of a register is also kept
+//! under a key that contains its stamp, a change never deletes anything, and the newest of all versions wins, not the
+//! one that was written last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,13 +28,13 @@ use super::register::Register;
 use super::rejection::Rejection;
 use super::removal;
 
-/// Chains whose verification is remembered; more than a cluster has operators.
+/// Capacity of the cache of verified chains; more than a cluster has operators.
 const MAX_CHAINS: usize = 256;
-/// Signatures that are remembered as verified: the registers of a change share one, and come again
-/// with the next step of anti-entropy.
+/// Capacity of the cache of verified signatures. The registers of a change share one signature, and arrive again with
+/// the next anti-entropy step.
 const MAX_SIGNATURES: usize = 256;
 
-/// Whom a document believes, and how it signs. See the [module](self).
+/// The signers that a document accepts, and its own credentials. See the [module](self).
 #[derive(Debug, Clone, Default)]
 pub struct Rules {
     root: Option<PublicKey>,
@@ -46,8 +45,8 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Believes whom the root key vouches for; nobody while it is not known. Writes with the first
-    /// of the credentials that may write a key.
+    /// Accepts signers with a chain to `root`, and none while `root` is unknown. Signs each key with the first
+    /// credential that may write it.
     pub fn new(root: Option<PublicKey>, credentials: Vec<Credential>) -> Self {
         Self {
             root,
@@ -65,7 +64,7 @@ impl Rules {
         &self.credentials
     }
 
-    /// Whether it writes for an operator who is limited to namespaces.
+    /// Whether this node writes for an operator who is limited to namespaces.
     pub(super) fn is_confined(&self) -> bool {
         let mut roles = self.credentials.iter().filter_map(|c| c.verified().role());
         roles.any(Role::is_confined)
@@ -76,21 +75,20 @@ impl Rules {
         self.root.is_some()
     }
 
-    /// Whether there is a credential for a key, by its role alone.
+    /// Whether any credential's role allows writing `key`.
     pub(super) fn may(&self, key: &Key) -> bool {
         let context = key.to_string();
         let mut credentials = self.credentials.iter();
         credentials.any(|c| rights::check(&c.verified().power, &context).is_ok())
     }
 
-    /// The credential that may write a register. What would count for nothing is refused.
+    /// Checks that a credential may write this register.
     pub(super) fn may_write(&self, key: &Key, register: &Register) -> Result<(), Rejection> {
         self.credential(&key.to_string(), register).map(drop)
     }
 
-    /// The time to note beside a register, in milliseconds: the clock's, but none before the right to
-    /// write it began, which others would refuse. Then the clock is behind, or that of whoever gave the
-    /// right was ahead.
+    /// The timestamp for a register, in milliseconds: the wall clock, but not before the credential became valid, which
+    /// peers would refuse. That happens if the local clock is behind or the issuer's was ahead.
     pub(super) fn time_of(&self, key: &Key, wall: u64) -> u64 {
         let context = key.to_string();
         let may = |c: &&Credential| rights::check(&c.verified().power, &context).is_ok();
@@ -117,8 +115,8 @@ impl Rules {
         Ok(at)
     }
 
-    /// Signs registers together, each with the credential that may write it, in their order. What
-    /// would count for nothing is refused.
+    /// Signs registers together, each with the credential that may write it, and returns them in order. Refuses writes
+    /// that would be void.
     pub(super) fn seal(
         &self,
         registers: &[(Key, Register)],
@@ -154,14 +152,14 @@ impl Rules {
         roles.join(", ")
     }
 
-    /// Checks all that a change writes. The error says what is wrong.
+    /// Checks every write of a change. The error gives the reason for the refusal.
     pub(super) fn check(&mut self, change: &Incoming) -> Result<(), String> {
         change
             .writes()
             .try_for_each(|(key, value)| self.check_write(key, value))
     }
 
-    /// Checks all that a whole document holds, except what `known` holds as well.
+    /// Checks every value of a whole document, except those that `known` also holds.
     pub(super) fn check_all(
         &mut self,
         all: &impl Registers,
@@ -245,13 +243,12 @@ fn seconds(register: &Register) -> Seconds {
     register.time / 1_000
 }
 
-/// Orders that ended keys and roles: what their authors had not seen of those counts for nothing.
+/// The orders that ended keys and roles. Writes of those keys that an order's author had not seen are void.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Voids(Arc<Orders>);
 
 impl Voids {
-    /// Reads the orders. No order undoes another one: of two admins who remove each
-    /// other in two parts of a cluster, both are removed.
+    /// Reads the orders. No order undoes another: if two admins remove each other across a partition, both are removed.
     pub(super) fn read(all: &impl Registers) -> Self {
         let mut orders = Orders::default();
         for text in all.keys() {
@@ -272,8 +269,7 @@ impl Voids {
         &self.0
     }
 
-    /// Whether a register counts for nothing, because its author, or who vouched for its author,
-    /// had been removed.
+    /// Whether a register is void because its author, or the member that vouched for its author, had been removed.
     pub(super) fn covers(&self, value: &[u8]) -> bool {
         if self.0.is_empty() {
             return false;
@@ -288,7 +284,7 @@ impl Voids {
         orders.any(|order| order.voids(stamp.counter, value))
     }
 
-    /// Whether the author of a register has lost what allowed it, whenever that was.
+    /// Whether the register's author has lost the right that allowed the write, whether before or after it.
     pub(super) fn touch(&self, value: &[u8]) -> bool {
         chain_of(value).is_some_and(|chain| !self.0.against(&chain).is_empty())
     }

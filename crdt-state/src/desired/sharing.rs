@@ -1,8 +1,8 @@
-//! Whether a change has several replicas write to data that was one replica's alone.
+//! Detects changes that would let several replicas write to data that a single replica had to itself.
 //!
-//! People scale a web server by habit and a database by mistake, and the mistake destroys the data. So the
-//! first time needs their word. What has had several replicas on such data before goes on without one, and
-//! so does a new service: its file says how many it wants.
+//! Users scale a web server by habit and a database by mistake, and the mistake destroys the data. So the first such
+//! change needs confirmation. A service that has had several replicas on such data before needs none, and neither does
+//! a new service, because its file states the replica count.
 
 use std::fmt;
 
@@ -22,8 +22,7 @@ pub struct SharedData {
 }
 
 impl SharedData {
-    /// What a service would come to with so many replicas, if they share anything that one should have for
-    /// itself.
+    /// The data that `replicas` replicas would share although each expects exclusive access, if any.
     pub fn of(service: &ServiceKey, spec: &ServiceSpec, replicas: u32) -> Option<Self> {
         let replicas = most(spec, replicas);
         let mount = spec.shared_data().filter(|_| replicas > 1)?;
@@ -34,8 +33,8 @@ impl SharedData {
         })
     }
 
-    /// The same for a change of a service that has had one replica at most until now. `history` is that of
-    /// a service.
+    /// Like [`Self::of`], for a command that changes a service that has had at most one replica so far. `history` looks
+    /// up a service's history.
     pub fn by(
         command: &Command,
         current: &Desired,
@@ -57,7 +56,7 @@ impl SharedData {
         Self::of(key, spec, replicas).filter(|_| had_one())
     }
 
-    /// What people mean who want more of such a service.
+    /// Advice for a user who wants more replicas of such a service.
     pub fn fix(&self) -> &'static str {
         match self.source.starts_with('/') {
             true => {
@@ -91,7 +90,7 @@ impl fmt::Display for SharedData {
     }
 }
 
-/// How many replicas there may be: of a service that follows its load, its maximum.
+/// The highest possible number of replicas: the maximum for an autoscaled service.
 fn most(spec: &ServiceSpec, replicas: u32) -> u32 {
     if spec.mode == Mode::Global || spec.job.is_some() {
         return 0;
@@ -100,7 +99,7 @@ fn most(spec: &ServiceSpec, replicas: u32) -> u32 {
     autoscale.map_or(replicas, |autoscale| autoscale.max)
 }
 
-/// Whether several replicas on such data were ever wanted, as far as the history goes.
+/// Whether the kept history shows several replicas on such data at any time.
 fn had_several(mut entries: Vec<HistoryEntry>) -> bool {
     entries.retain(|entry| !entry.lost && matches!(entry.aspect, Aspect::Spec | Aspect::Scale));
     entries.sort_by_key(|entry| entry.counter);

@@ -17,12 +17,12 @@ use crate::model::{
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Desired {
     pub services: BTreeMap<ServiceKey, Service>,
-    /// What people said about nodes; a node nobody spoke of is absent.
+    /// User settings for nodes; a node without any is absent.
     pub nodes: BTreeMap<NodeId, NodeIntent>,
-    /// The number of each service among the virtual addresses; no two have the same.
+    /// The unique virtual address number of each service.
     pub vips: Arc<BTreeMap<ServiceKey, Assigned>>,
     pub items: Arc<Items>,
-    /// What the services of a namespace may reserve together, where somebody said so.
+    /// The quotas of the namespaces that have one.
     pub quotas: Arc<BTreeMap<String, Quota>>,
     pub rebalancing: Rebalancing,
     pub trust: Arc<TrustRecords>,
@@ -37,12 +37,11 @@ pub struct Service {
     pub replicas: u32,
     pub running: bool,
     pub rollout: Arc<Rollout>,
-    /// Of a job, what is known of its runs; of a service that stands for a run, which one it is.
+    /// For a job, its known runs; for a run's service, the run that it represents.
     pub jobs: Arc<Jobs>,
 }
 
-/// What people, or the failure action of an update, say of a rollout. Only the claims show how far
-/// it is.
+/// A rollout's state, as set by users or by an update's failure action. Only the claims show its progress.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rollout {
     /// `None` for a service's first specification.
@@ -51,10 +50,9 @@ pub struct Rollout {
     /// Only this many of the lowest slots get the new specification.
     pub canary: Option<u32>,
     pub is_rollback: bool,
-    /// Whether it is over: every slot has proven the new specification. What fails from then on is
-    /// no reason to go back.
+    /// Whether the rollout is complete: every slot has proven the new specification. Later failures cause no rollback.
     pub done: bool,
-    /// Counts how often it was resumed: failures of earlier rounds are forgiven.
+    /// Counts how often the rollout was resumed; failures of earlier rounds are ignored.
     pub round: u32,
     pub hooks: Tries,
     pub reason: Option<String>,
@@ -67,7 +65,7 @@ pub struct Previous {
 }
 
 impl Service {
-    /// The specification of a revision, if it is this one's or the one before.
+    /// The specification of `revision`, if that is the current or the previous revision.
     pub fn spec_of(&self, revision: &str) -> Option<&Arc<ServiceSpec>> {
         if self.revision == revision {
             return Some(&self.spec);
@@ -76,9 +74,8 @@ impl Service {
         (previous.revision == revision).then_some(&previous.spec)
     }
 
-    /// The specification that a slot should have if it is filled now: while a rollout is paused or
-    /// a canary, slots that it has not reached stay with the one before. What a rollback undoes is
-    /// nothing to go back to.
+    /// The specification that a slot should get if it is filled now. While a rollout is paused or a canary, slots that
+    /// it has not reached keep the previous one. A specification that a rollback undoes is never chosen.
     pub fn target(&self, slot: Slot) -> (&str, &Arc<ServiceSpec>) {
         let held = match (self.rollout.canary, slot) {
             (Some(canary), Slot::Replica(index)) => index >= canary,
@@ -92,10 +89,9 @@ impl Service {
         }
     }
 
-    /// Whether a slot may keep this revision: that of its target, or, unless it is outside a canary,
-    /// the newest.
+    /// Whether a slot may keep this revision: its target's, or the newest unless the slot is outside a canary.
     ///
-    /// A run goes on with what it has begun with.
+    /// A run always keeps the revision that it started with.
     pub fn allows(&self, slot: Slot, revision: &str) -> bool {
         if self.jobs.run.is_some() {
             return true;
@@ -115,12 +111,12 @@ impl Service {
             .unwrap_or(&self.spec.update)
     }
 
-    /// Whether it is a job, which has no replicas itself: its runs have.
+    /// Whether the service is a job. A job has no replicas itself; its runs have.
     pub fn is_job(&self) -> bool {
         self.spec.job.is_some() && self.jobs.run.is_none()
     }
 
-    /// Whether it is a run of a job whose parts must never be begun twice.
+    /// Whether the service is a job's run in which no slot may ever start twice.
     pub fn is_once(&self) -> bool {
         let run = self.jobs.run.as_ref().map(|run| &run.id);
         let of_job = match run {
@@ -130,18 +126,18 @@ impl Service {
         of_job && self.spec.policy.is_strict()
     }
 
-    /// Whether there must never be two replicas of a slot at a time, though one after the other.
+    /// Whether a slot must never have two replicas at once, although it may have one after another.
     pub fn is_single(&self) -> bool {
         self.spec.policy.is_strict() && !self.is_once()
     }
 
-    /// Whether it has runs: it is a job, or has hooks.
+    /// Whether the service has runs: it is a job, or has hooks.
     pub fn has_runs(&self) -> bool {
         self.jobs.run.is_none() && (self.spec.job.is_some() || self.spec.hooks.is_some())
     }
 
-    /// The run that a deploy of this revision begins, until it has ended: that of a job without a
-    /// schedule, unless people have to ask for each run.
+    /// The unfinished run that deploying this revision starts. Only a job that has no schedule and is not manual has
+    /// one.
     pub fn own_run(&self) -> Option<RunId> {
         let job = self.spec.job.as_deref().filter(|_| self.is_job())?;
         let run = RunId::Revision(self.revision.clone());
@@ -150,7 +146,7 @@ impl Service {
         (job.schedule.is_none() && !job.manual && !ended).then_some(run)
     }
 
-    /// Whether it is a job whose run for this revision has ended badly.
+    /// Whether the service is a job and its run for this revision ended without success.
     pub(super) fn has_failed(&self) -> bool {
         let run = RunId::Revision(self.revision.clone());
         let run = self.jobs.runs.get(&run).filter(|_| self.is_job());
@@ -172,14 +168,13 @@ impl Service {
         }
     }
 
-    /// Whether it has no replica when nobody connects, and one again when somebody does.
+    /// Whether the service scales to zero when idle and starts a replica when a client connects.
     pub fn wakes(&self) -> bool {
         let autoscale = self.spec.autoscale.as_deref();
         self.running && autoscale.is_some_and(|autoscale| autoscale.min == 0)
     }
 
-    /// Replicas that there may be without anybody asking: of a service that follows its load, its
-    /// maximum.
+    /// The highest number of replicas possible without a user's request: the maximum for an autoscaled service.
     pub fn most_replicas(&self) -> u32 {
         let autoscale = self.spec.autoscale.as_deref();
         let most = autoscale.map_or(0, |autoscale| autoscale.max);
@@ -203,11 +198,11 @@ impl Service {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeIntent {
     pub availability: Availability,
-    /// Labels that add to, and win over, those of its command line.
+    /// Labels that add to, and override, those of the node's command line.
     pub labels: BTreeMap<String, String>,
     /// Maintenance windows.
     pub windows: Vec<Window>,
-    /// While a window is open, until when: nobody says that, it follows from the clock. See
+    /// The end of the open maintenance window, if any. It is derived from the clock, not written. See
     /// [`crate::windows`].
     pub maintenance: Option<u64>,
     /// When the next window opens; changes with the clock, without a write.

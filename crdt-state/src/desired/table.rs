@@ -1,7 +1,7 @@
-//! The registers as values: what automerge's bytes mean, kept up to date key by key.
+//! The decoded values of the document's registers, kept up to date key by key.
 //!
-//! The table is a pure function of the document. After a change only the keys it touched are read
-//! again, so that one write among thousands of services costs one service.
+//! The table is a pure function of the document. After a change only the touched keys are read again, so the cost of a
+//! write does not grow with the number of services.
 
 mod cells;
 mod derive;
@@ -41,7 +41,7 @@ pub(super) struct Table {
     revisions: BTreeMap<Key, BTreeSet<Stamp>>,
     /// Authors that were removed.
     voids: Voids,
-    /// Records of who belongs that count for nothing and are still there.
+    /// Number of void trust records that are still in the document.
     void_records: usize,
     /// Registers that are not used, with the reason.
     invalid: BTreeMap<String, String>,
@@ -67,12 +67,12 @@ impl Table {
         &self.desired
     }
 
-    /// The registers of a service, also of one that has been removed.
+    /// The registers of a service, even a removed one.
     pub(super) fn service(&self, service: &ServiceKey) -> Option<&ServiceCells> {
         self.services.get(service)
     }
 
-    /// All services with registers, also removed ones.
+    /// All services with registers, including removed ones.
     pub(super) fn service_keys(&self) -> impl Iterator<Item = &ServiceKey> {
         self.services.keys()
     }
@@ -124,7 +124,7 @@ impl Table {
         &self.invalid
     }
 
-    /// Reads these keys again and says what that changed for readers.
+    /// Reads these keys again and returns the resulting changes of desired state.
     pub(super) fn refresh(
         &mut self,
         all: &impl Registers,
@@ -133,7 +133,7 @@ impl Table {
         let keys: Vec<String> = keys.into_iter().collect();
         let trust = keys.iter().any(|key| key.starts_with("trust/"));
         if trust && Voids::read(all) != self.voids {
-            // Somebody was removed, whose registers may be anywhere.
+            // A member was removed, and it may have written any register.
             let before = Arc::clone(&self.desired);
             *self = Self::read(all);
             return differences(&before, &self.desired);
@@ -162,7 +162,7 @@ impl Table {
             match Key::parse(&text) {
                 Some(Key::Trust(_)) | None => self.refresh_foreign(all, text),
                 Some(key) => {
-                    // A version may be newer than what stands there, or stand in for it.
+                    // A stored version may be newer than the current register, or replace an invalid one.
                     if let Some(stamp) = key.stamp() {
                         self.refresh_revision(all, &text, key.current(), stamp);
                     }
@@ -221,7 +221,7 @@ impl Table {
         changes
     }
 
-    /// Keys of newer versions are only looked at for their stamps, so that ours stay greater.
+    /// Reads only the stamps of keys from newer releases, so that local stamps stay greater.
     fn refresh_foreign(&mut self, all: &impl Registers, key: String) {
         if key == FORMAT_KEY {
             return;
@@ -334,8 +334,8 @@ impl Table {
         }
     }
 
-    /// The registers of which the newest counts: what stands there, and the newest version kept
-    /// beside it, in case somebody has put an older one back.
+    /// The candidates for a key's newest register: its current values, plus the newest stored version in case a peer
+    /// has replayed an older value.
     fn candidates(&self, all: &impl Registers, key: &Key, mut values: Vec<Bytes>) -> Vec<Bytes> {
         if values.is_empty() {
             return values;
@@ -353,7 +353,7 @@ impl Table {
         values
     }
 
-    /// The newest register, if it is valid; otherwise it is put aside with the reason.
+    /// The newest register if it is valid; otherwise records it as invalid, with the reason.
     fn decode<T: Value>(&mut self, text: &str, values: Vec<Bytes>) -> Option<Cell<T>> {
         let (bytes, register) = newest(values)?;
         let cell = register
@@ -363,9 +363,8 @@ impl Table {
             .ok()
     }
 
-    /// The same for an aspect of a service, where the newest valid revision stands in for a
-    /// register that is not valid: a service must not vanish because a newer version of Dunlin
-    /// wrote something that this one cannot read.
+    /// Like [`Self::decode`] for an aspect of a service, but falls back to the newest valid revision. A service must
+    /// not vanish because a newer release of Dunlin wrote a value that this one cannot read.
     fn cell<T: Value>(
         &mut self,
         all: &impl Registers,

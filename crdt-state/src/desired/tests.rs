@@ -41,7 +41,7 @@ fn key(name: &str) -> ServiceKey {
     name.parse().unwrap()
 }
 
-/// A wall clock of one second per call would do; tests name the instant themselves.
+/// The time `wall` on both clocks; each test chooses its own times.
 fn at(wall: u64) -> Now {
     Now { mono: wall, wall }
 }
@@ -98,7 +98,7 @@ fn write(document: &mut Document, command: Command, wall: u64) -> Bytes {
         .expect("it changes something")
 }
 
-/// Gives all of one document's changes to another, which must take them all.
+/// Applies one document's changes to another, which must accept them all.
 fn feed(document: &mut Document, changes: &[Bytes]) -> Vec<DesiredChange> {
     let applied = document.apply_changes(changes).unwrap();
     assert_eq!(applied.refused, []);
@@ -109,7 +109,7 @@ fn service(document: &Document, name: &str) -> Option<Service> {
     document.snapshot().services.get(&key(name)).cloned()
 }
 
-/// Runs anti-entropy until both have nothing more to say. Returns the number of steps.
+/// Runs anti-entropy until neither side has a step to send. Returns the number of steps.
 fn sync(a: &mut Document, b: &mut Document) -> usize {
     let (mut with_b, mut with_a) = (SyncSession::new(), SyncSession::new());
     for round in 0..100 {
@@ -130,7 +130,7 @@ fn sync(a: &mut Document, b: &mut Document) -> usize {
     panic!("anti-entropy does not come to an end");
 }
 
-/// Two documents are one: same history, same snapshot, and nothing put aside.
+/// Asserts that two documents have the same history and snapshot, and no invalid registers.
 fn assert_same(a: &Document, b: &Document) {
     assert_eq!(a.id(), b.id());
     assert_eq!(a.fingerprint(), b.fingerprint());
@@ -138,7 +138,7 @@ fn assert_same(a: &Document, b: &Document) {
     assert_eq!(a.invalid(), []);
 }
 
-/// What a fresh reader of the saved document sees must be what the incremental reader sees.
+/// Asserts that loading the saved document gives the same state as the incremental updates did.
 fn assert_reads_the_same_from_disk(document: &Document) {
     let loaded = Document::load(&document.save(), &[], actor(99)).unwrap();
     assert_eq!(loaded.snapshot(), document.snapshot());

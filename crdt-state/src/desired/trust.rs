@@ -1,7 +1,7 @@
-//! The part of desired state that says who belongs: tickets, who used them, who was removed, and
-//! the keyrings that followed. The roles of members are in [`super::roles`].
+//! The trust records in desired state: tickets, their uses, removed members, and the keyrings made after removals. The
+//! roles of members are in [`super::roles`].
 //!
-//! Removals and keyrings are only ever added. Tickets of a member that was removed are void.
+//! Removals and keyrings are only ever added. Tickets of a removed member are void.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,15 +16,14 @@ use super::register::{Register, Stamp, newest};
 use super::roles::{RoleRecord, Roles};
 use super::rules::{Voids, author};
 
-/// Boxes in one register: 200 take 33 KB of its 64.
+/// Maximum number of boxes in one register: 200 take 33 KB of its 64.
 pub(super) const MAX_BOXES: usize = 200;
 
-/// Admissions recorded by members that were removed later, of which so many count, the first ones:
-/// as many as the largest clusters have nodes. Whoever lies can record any number, and each goes into
-/// the next keyring.
+/// Maximum number of valid admissions recorded by members that were later removed; the earliest count. The largest
+/// clusters have this many nodes. A malicious member can record any number, and each one goes into the next keyring.
 const MAX_DOUBTFUL: usize = 1_000;
 
-/// Before the role of a person in the record of a ticket's use: a person is no member.
+/// Prefix of the role in the record of a user's ticket use; a user is not a member.
 pub const PERSON: &str = "person:";
 
 /// A command that changes the cluster's membership.
@@ -33,10 +32,10 @@ pub const PERSON: &str = "person:";
 pub enum TrustCommand {
     /// Publish a ticket.
     Invite {
-        /// Public half of its key, as text.
+        /// The ticket's public key, as text.
         invite: String,
         role: String,
-        /// Until when it can be used, in seconds since the Unix epoch.
+        /// Expiry time, in seconds since the Unix epoch.
         not_after: u64,
         /// 0 means any number of times.
         uses: u32,
@@ -50,30 +49,30 @@ pub enum TrustCommand {
     Revoke {
         key: String,
         reason: String,
-        /// The root key was with this one: the epoch of the newest keyring. Later ones, and admins, are made by
-        /// the admins who are on record, and no more by the root key.
+        /// Set if this member held the root key: the epoch of the newest keyring. From then on the recorded admins, and
+        /// no longer the root key, create keyrings and admins.
         root: Option<u64>,
     },
-    /// End the role of a member, as far as its certificate began until then, in seconds.
+    /// End a member's role, for certificates that became valid up to `until`, in seconds.
     Lower { key: String, until: u64 },
     /// Record the role of a member.
     Role {
         key: String,
         role: String,
-        /// The certificate for it, in base64; empty for a node that runs workloads only.
+        /// The role's certificate, in base64; empty for a node that only runs workloads.
         chain: String,
-        /// Whether the root key lies on that host.
+        /// Whether the root key is stored on the member's host.
         has_root: bool,
     },
     /// Replace the keyring.
     Keyring {
         /// A keyring with a higher epoch replaces earlier ones.
         epoch: u64,
-        /// Public half of its admission key.
+        /// The public half of the keyring's admission key.
         admission: String,
         /// The whole keyring, sealed to each member's key; base64.
         boxes: BTreeMap<String, String>,
-        /// The removed keys that its maker knew of: none of them has it.
+        /// The removed keys that the keyring's creator knew of; none of them has the keyring.
         without: BTreeSet<String>,
     },
 }
@@ -81,7 +80,7 @@ pub enum TrustCommand {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InviteRecord {
     pub role: String,
-    /// Until when it can be used, in seconds since the Unix epoch.
+    /// Expiry time, in seconds since the Unix epoch.
     pub not_after: u64,
     /// 0 means any number of times.
     pub uses: u32,
@@ -108,7 +107,7 @@ pub struct TrustRecords {
     pub keyrings: BTreeMap<KeyringOrder, KeyringRecord>,
     /// Members that may do more than run workloads.
     pub roles: BTreeMap<PublicKey, RoleRecord>,
-    /// What removals and lowered roles leave of certificates.
+    /// The orders that limit certificates: removals and lowered roles.
     pub orders: Arc<Orders>,
 }
 
@@ -125,8 +124,7 @@ impl TrustRecords {
         self.keyrings.last_key_value()
     }
 
-    /// Whether somebody who was removed may have the newest keyring: its maker did not know of the
-    /// removal.
+    /// Whether a removed member may have the newest keyring, because its creator did not know of the removal.
     pub fn is_compromised(&self) -> bool {
         let newest = self.newest_keyring();
         newest.is_some_and(|(_, keyring)| {
@@ -135,8 +133,7 @@ impl TrustRecords {
         })
     }
 
-    /// Everybody on record as a member: who has a box of the newest keyring, and whoever was let
-    /// in, without those who were removed.
+    /// All recorded members: those with a box of the newest keyring and those that were admitted, minus removed ones.
     pub fn members(&self) -> BTreeSet<PublicKey> {
         let boxed = self
             .newest_keyring()
@@ -146,7 +143,7 @@ impl TrustRecords {
         all.filter(|key| !self.revoked.contains_key(key)).collect()
     }
 
-    /// Removed keys without those that are known as people's.
+    /// Removed keys, except those known to belong to users.
     pub fn removed_nodes(&self) -> impl Iterator<Item = &PublicKey> {
         let is_person = move |key: &&PublicKey| {
             let mut used = self.uses.values();
@@ -161,8 +158,7 @@ impl TrustRecords {
         admins.filter_map(|(key, record)| (record.role == Role::Admin).then_some(key))
     }
 
-    /// Reads all records of a document, and how many of them count for nothing. What cannot be
-    /// understood is passed over.
+    /// Reads all trust records of a document, and counts the void ones. Unreadable records are skipped.
     pub(super) fn read(all: &impl Registers, voids: &Voids) -> (Self, usize) {
         let mut chosen = Vec::new();
         for text in all.keys() {
@@ -216,7 +212,7 @@ impl TrustRecords {
                 let record = InviteRecord {
                     role,
                     not_after: number("not_after").unwrap_or(0),
-                    // A number that is not understood must not open the door to everybody.
+                    // An unreadable number must not allow unlimited uses.
                     uses: number("uses").map_or(1, |n| u32::try_from(n).unwrap_or(1)),
                 };
                 self.invites.insert(invite, record);
@@ -246,9 +242,8 @@ impl TrustRecords {
     }
 }
 
-/// Which of these records, the newest of each key, count for nothing because of who signed them:
-/// tickets of removed members, and what such a member recorded of more admissions than can be.
-/// Compaction drops them, so it is decided by the records alone.
+/// The records, among the newest of each key, that are void because of their signer: tickets of removed members, and
+/// such members' admissions beyond the limit. Compaction drops them, so the result depends on the records alone.
 pub(super) fn void_records<'a>(
     records: impl Iterator<Item = (&'a TrustKey, &'a Bytes, Stamp)>,
     voids: &Voids,

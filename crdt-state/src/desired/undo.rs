@@ -1,7 +1,7 @@
-//! What was removed, as it was before: so that it can come back.
+//! The last state of removed objects, so that they can be restored.
 //!
-//! A tombstone leaves the versions before it in place: of services for seven days, of secrets and configs for
-//! [a day](REMOVED_ITEM_AGE_MS).
+//! A tombstone leaves earlier versions in place: for seven days for services, and for [a day](REMOVED_ITEM_AGE_MS) for
+//! secrets and configs.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub struct Removed {
 #[derive(Debug, Clone, PartialEq)]
 pub struct RemovedService {
     pub service: ServiceKey,
-    /// When it was removed, in milliseconds since the Unix epoch, by the clock of the node that took it.
+    /// The time of the removal, in milliseconds since the Unix epoch by the accepting node's clock.
     pub at: u64,
     pub spec: Arc<ServiceSpec>,
     pub replicas: u32,
@@ -96,7 +96,7 @@ impl Document {
         })
     }
 
-    /// The newest kept version that is no tombstone.
+    /// The newest kept version that is not a tombstone.
     fn last<T: Value>(&self, key: &Key) -> Option<Cell<T>> {
         self.table.versions(key).rev().find_map(|stamp| {
             let version = key.revision(stamp)?.to_string();

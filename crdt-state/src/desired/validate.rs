@@ -1,5 +1,5 @@
-//! What a specification may say. The same checks run on a command before it is written and on
-//! every register that a peer wrote, so that no decision ever sees an invalid specification.
+//! Validates specifications. The same checks run on a command before it is written and on every register that a peer
+//! wrote, so that no decision ever sees an invalid specification.
 
 mod autoscale;
 mod container;
@@ -20,26 +20,25 @@ use crate::model::{
 };
 use crate::timetable::BadSchedule;
 
-/// Replicas of one service. Above it a typing error is likelier than an intention: the design size
-/// is 10,000 replicas in the whole cluster.
+/// Maximum number of replicas of one service. A higher number is probably a typo: the design size is 10,000 replicas in
+/// the whole cluster.
 pub const MAX_REPLICAS: u32 = 10_000;
 
-/// Replicas of one run of a job: which of them are done is recorded in one register.
+/// Maximum number of replicas in one run of a job: one register records which of them are done.
 pub const MAX_COMPLETIONS: u32 = 1_000;
 
-/// Bytes of one register as stored: gossip carries it in one message, twice (value and history).
+/// Size limit in bytes for one stored register. Gossip carries it twice in one message (value and history).
 pub const MAX_REGISTER_BYTES: usize = 64 * 1024;
 
-/// Bytes of all environment variables of a service; three quarters of a register, so that the
-/// error names the environment and not the register.
+/// Limit in bytes for all environment variables of a service. It is three quarters of a register, so that the error
+/// names the environment and not the register.
 pub const MAX_ENVIRONMENT_BYTES: usize = 48 * 1024;
 
-/// Entries in each list of a specification (ports, volumes, constraints, anti-affinity, labels):
+/// Maximum number of entries in each list of a specification (ports, volumes, constraints, anti-affinity, labels):
 /// placement walks them for every candidate node.
 pub(super) const MAX_LIST: usize = 128;
 
-/// Characters of a short text: image, host name, user, paths. Twice what Docker allows in an image
-/// reference.
+/// Length limit for a short text: image, host name, user, paths. Twice Docker's limit for an image reference.
 pub(super) const MAX_TEXT: usize = 1024;
 
 /// Longest time allowed in a health check: one day.
@@ -51,7 +50,7 @@ pub(super) const MAX_STOP_GRACE_MS: u64 = 3_600_000;
 /// Longest time allowed in a traffic policy: one day.
 pub(super) const MAX_TRAFFIC_MS: u64 = 24 * 3_600_000;
 
-/// What is wrong with a specification, and what to do about it.
+/// An error in a specification, with advice for fixing it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SpecFault {
     /// Neither image nor command.
@@ -106,7 +105,7 @@ pub enum SpecFault {
         keys = Constraint::FACT_KEYS.join(", ")
     )]
     BadConstraintKey(String),
-    /// A constraint that can be met nowhere because it makes no sense.
+    /// A malformed constraint, which no node can meet.
     #[error("a constraint makes no sense: {fault}; {fix}")]
     BadConstraint { fault: String, fix: String },
     #[error("a preference cannot have the weight {0}; use -100 to 100, and not 0")]
@@ -121,7 +120,7 @@ pub enum SpecFault {
     BadTagRange(String),
     #[error("a strict singleton cannot have {0} voters; name 1, 3, 5 or 7 different nodes")]
     BadVoters(usize),
-    /// A patience with isolation that is too long to mean anything.
+    /// The isolation timeout is too long.
     #[error("an isolated node cannot wait {0} ms; at most a week ({max} ms) is allowed, or 'keep'", max = Policy::MAX_ISOLATED_MS)]
     BadIsolation(u64),
     #[error(
@@ -148,7 +147,7 @@ pub enum SpecFault {
         "the secret or config '{source_name}' cannot appear at '{target}': the target is a file name or an absolute path without '..', each once, and the mode at most 0777"
     )]
     BadFile { source_name: String, target: String },
-    /// A health check that checks nothing.
+    /// A health check with an empty command.
     #[error("the health check has an empty command; give one, or disable the check")]
     EmptyHealthCheck,
     #[error("a time in the health check is longer than a day; use a shorter one")]
@@ -191,7 +190,7 @@ pub enum SpecFault {
     StopGraceTooLong(u64),
 }
 
-/// Checks a whole specification, its image folded in.
+/// Checks a whole specification, including its image.
 ///
 /// # Errors
 /// The first fault found, in the order of the specification's fields.
@@ -277,7 +276,7 @@ fn bad_route(route: &HttpRoute, fault: BadHttpRoute) -> SpecFault {
     }
 }
 
-/// Checks what only a deploy has to keep, and nothing that is stored.
+/// Checks the rules that apply only to new deploys, not to stored routes.
 pub(super) fn check_new_routes(routes: &[HttpRoute]) -> Result<(), SpecFault> {
     let mut routes = routes.iter();
     routes.try_for_each(|route| route.check_new().map_err(|fault| bad_route(route, fault)))
@@ -293,7 +292,7 @@ fn check_routes(routes: &[HttpRoute]) -> Result<(), SpecFault> {
     checked.try_for_each(|(route, checked)| checked.map_err(|fault| bad_route(route, fault)))
 }
 
-/// Whether resolvers can ask for this name. They ask for more than may be a host.
+/// Whether resolvers can query this alias. They accept more than valid host names, such as underscores.
 fn is_further_name(name: &str) -> bool {
     let inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-');
     let mut labels = name.split('.');
@@ -399,7 +398,7 @@ fn check_number_of_ports(spec: &ServiceSpec) -> Result<(), SpecFault> {
         false => Ok(()),
     };
     most("a service", spec.ports.len(), MAX_PORTS)?;
-    // A node reports each of them.
+    // A node reports each host port.
     let of_host = spec.host_ports().take(MAX_PORTS + 1).count();
     most("the mode 'host'", of_host, MAX_PORT_ENTRIES)?;
     if !spec.has_many_ports() {
@@ -432,7 +431,7 @@ fn check_ports(ports: &[PortSpec]) -> Result<(), SpecFault> {
             if port == 0 {
                 return Err(SpecFault::PortZero);
             }
-            // On which address does not matter: within a service ports differ by number.
+            // The address does not matter: within a service, published ports differ by number.
             let owner = *published.entry((port, protocol)).or_insert(spec.target);
             if owner != spec.target || !places.insert((port, host_ip.clone())) {
                 return Err(SpecFault::DuplicatePublished { port, protocol });

@@ -1,4 +1,4 @@
-//! What a register may hold: typed, and checked wherever it comes from.
+//! Typed register values, which are validated regardless of their source.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use super::snapshot::{Previous, Rollout, Service};
 use super::validate::{MAX_REGISTER_BYTES, MAX_REPLICAS, check_image, check_labels, check_spec};
 use crate::model::{Availability, MAX_PORTS, PortRange, ServiceSpec, VipIndex};
 
-/// A register whose value has been read and checked.
+/// A register with a decoded and validated value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Cell<T> {
     pub(super) stamp: Stamp,
-    /// Milliseconds since the Unix epoch, by the clock of the node that took it.
+    /// Milliseconds since the Unix epoch, by the clock of the node that accepted the write.
     pub(super) time: u64,
     /// The value; `None` in a tombstone.
     pub(super) value: Option<T>,
@@ -46,26 +46,26 @@ impl<T: Value> Cell<T> {
 }
 
 pub(super) trait Value: Sized {
-    /// Reads and checks it. The error says why it cannot be used.
+    /// Decodes and validates a value. The error says why it cannot be used.
     fn read(json: serde_json::Value) -> Result<Self, String>;
 
-    /// The same for a value by somebody who is limited to namespaces.
+    /// Like [`Self::read`], for a value written by an operator who is limited to namespaces.
     fn read_confined(json: serde_json::Value) -> Result<Self, String> {
         Self::read(json)
     }
 }
 
-/// A specification, with the hash of what was stored.
+/// A specification, with the hash of its stored form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SpecValue {
     /// As deployed, with the image of that time.
     pub(super) spec: Arc<ServiceSpec>,
-    /// Hash of the stored text without the image and what is no concern of a running replica. Hashing the stored text, and not what this
-    /// version understands of it, gives the same revision on daemons of different versions.
+    /// Hash of the stored text, without the image and the fields that do not affect a running replica. Hashing the
+    /// stored text rather than the parsed value gives the same revision on daemons of different releases.
     digest: [u8; 32],
 }
 
-/// The field of a specification in which ports that follow each other are [one entry](PortRange).
+/// The field of a specification that stores consecutive ports as [one entry](PortRange).
 pub(super) const PORTS: &str = "ports";
 
 /// Reads a specification as it is stored. The error says what is wrong with it.
@@ -86,7 +86,7 @@ pub fn read_spec(mut json: serde_json::Value) -> Result<ServiceSpec, String> {
     Ok(spec)
 }
 
-/// Hexadecimal digits of a revision: 64 bits, so that no two versions of one service collide.
+/// Bytes of the hash in a revision: 64 bits, so that no two versions of one service collide.
 const REVISION_BYTES: usize = 8;
 
 impl SpecValue {
@@ -163,7 +163,7 @@ pub(super) struct RolloutValue {
 #[serde(default)]
 pub(super) struct StoredRollout {
     pub(super) revision: String,
-    /// The specification that is replaced, with its image, in the form of specifications.
+    /// The replaced specification in its stored form, including its image.
     #[serde(skip_serializing_if = "serde_json::Value::is_null")]
     pub(super) previous: serde_json::Value,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -187,7 +187,7 @@ impl Value for RolloutValue {
             serde_json::Value::Null => None,
             json => Some(SpecValue::read(json)?.previous()),
         };
-        // From a revision to itself there is no way back.
+        // A revision cannot be its own rollback target.
         let previous = previous.filter(|previous| previous.revision != stored.revision);
         Ok(Self {
             revision: stored.revision,
@@ -204,8 +204,8 @@ impl Value for RolloutValue {
         })
     }
 
-    /// The value that is replaced may be another author's, who may have more rights. It cannot be
-    /// distinguished from what the author has made up, so there is no going back to it.
+    /// The replaced specification may come from an author with more rights. It cannot be distinguished from one that
+    /// this author forged, so it is no rollback target if it escapes the namespace.
     fn read_confined(json: serde_json::Value) -> Result<Self, String> {
         let mut value = Self::read(json)?;
         let previous = value.rollout.previous.as_ref();
@@ -234,7 +234,7 @@ const MAX_REASON: usize = 300;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ImageValue {
     pub(super) image: String,
-    /// Whether its author is limited to namespaces.
+    /// Whether the author is limited to namespaces.
     pub(super) confined: bool,
 }
 

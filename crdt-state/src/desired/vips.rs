@@ -1,22 +1,20 @@
-//! Which virtual address each service has.
+//! Assigns virtual address numbers to services.
 //!
-//! The node that creates a service draws a number from the hash of its name, goes on to the next
-//! free one when that is taken, and writes it down. From then on the number is the service's for
-//! as long as it exists, whatever else comes and goes.
+//! The node that creates a service derives a number from the hash of its name, takes the next free one on a collision,
+//! and writes it to the document. The service keeps that number for as long as it exists, regardless of other services.
 //!
-//! Two services created at the same time, or on two sides of a partition, may have been given the
-//! same number. [`settle`] decides that the same way everywhere: the one whose number was written
-//! earlier by its stamp keeps it, and the other moves on to the next number that nobody has
-//! written. The next change that anybody makes also writes down where it moved, so that it stays
-//! there when the first one is removed.
+//! Two services created concurrently, or on two sides of a partition, may get the same number. [`settle`] resolves this
+//! identically on all nodes: the service with the earlier stamp keeps the number, and the other moves to the next
+//! number that is not in the document. The next change by any author records the new number, so that it stays when the
+//! first service is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::register::Stamp;
 use crate::model::{ServiceKey, VipIndex};
 
-/// Numbers that one proposal writes down for services that it does not name. The rest waits for
-/// the next one: collisions are rare, and a change has to stay small.
+/// Maximum number of addresses that one proposal records for services that it does not name. The rest waits for the
+/// next proposal: collisions are rare, and a change must stay small.
 pub(super) const MAX_SETTLED: usize = 64;
 
 /// A service's number for its virtual addresses.
@@ -34,20 +32,20 @@ impl Assigned {
     }
 }
 
-/// The numbers in use, while every service has the one that is written down for it: then a change costs as
-/// much as it has services, and not as there are.
+/// The numbers in use, valid while every service has its recorded number. The cost of a change then depends only on the
+/// services that it touches.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Numbers(Option<BTreeSet<VipIndex>>);
 
 impl Numbers {
-    /// After [`settle`] has given these to so many services.
+    /// Builds the set from the result of [`settle`] for `services` services.
     pub(super) fn of(assigned: &BTreeMap<ServiceKey, Assigned>, services: usize) -> Self {
         let plain = assigned.len() == services && assigned.values().all(|a| a.written);
         Self(plain.then(|| assigned.values().map(|a| a.index).collect()))
     }
 
-    /// Gives services the numbers that are written down for them, and none to those that are gone.
-    /// Returns whose number is another one now, or `None` when [`settle`] has to decide.
+    /// Gives services their recorded numbers, and frees those of removed services. Returns the changed assignments, or
+    /// `None` when [`settle`] has to decide.
     pub(super) fn follow<'a>(
         &mut self,
         wanted: impl Iterator<Item = (&'a ServiceKey, Option<Option<VipIndex>>)> + Clone,
@@ -74,7 +72,7 @@ impl Numbers {
     }
 }
 
-/// Gives every service a number of its own, of which `written` says what was written and when.
+/// Gives every service a unique number. Each service comes with its recorded number and stamp, if any.
 pub(super) fn settle<'a>(
     services: impl Iterator<Item = (&'a ServiceKey, Option<(Stamp, VipIndex)>)>,
 ) -> BTreeMap<ServiceKey, Assigned> {

@@ -1,4 +1,4 @@
-//! Bounds on what a peer may say of itself.
+//! Limits on a peer's register.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +11,17 @@ use crate::model::{
     ScaleStamp, Season, VolumeId,
 };
 
-/// Claims in one register: ten times what one host sensibly runs.
+/// Maximum number of claims in one register: ten times as many as a host can sensibly run.
 pub const MAX_CLAIMS: usize = 2_000;
 
-/// Bytes of a register as estimated by [`size`]: 2,000 claims of usual size with their ports.
+/// Size limit in bytes for a register, as estimated by [`size`]: 2,000 typical claims with their ports.
 pub const MAX_REGISTER_BYTES: usize = 1024 * 1024;
 
-/// Parts of one register, removed ones and those of unknown kinds among them.
+/// Maximum number of parts in one register, including removed parts and those of unknown kinds.
 pub(super) const MAX_PARTS: usize = 2 * MAX_CLAIMS;
 
-/// Removed parts that are remembered, so that nodes that missed their removal hear of it. Nodes
-/// that missed more get the register whole.
+/// Number of removed parts that are remembered, so that nodes that missed a removal learn of it. Nodes that missed more
+/// get the whole register.
 pub(super) const MAX_REMOVED: usize = 64;
 
 /// Longest name, version, fact or label, in bytes.
@@ -33,7 +33,7 @@ const MAX_MESSAGE: usize = 1_200;
 /// Limit for a node's labels, and for its runtimes.
 const MAX_LIST: usize = 128;
 
-/// Entries for the ports of one claim, declared and learned.
+/// Maximum number of port entries in one claim, declared and learned.
 pub const MAX_ENDPOINTS: usize = MAX_PORT_ENTRIES;
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -234,9 +234,9 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
 }
 
 fn size_of_volumes(report: &NodeReport) -> usize {
-    // Names of fields, three numbers, and some of the volume's.
+    // Field names, three numbers, and part of the volume's id.
     const VOLUME: usize = 80;
-    // A node and an instant, with names.
+    // A node id and a timestamp, with field names.
     const GIVEN: usize = 64;
     let name = |volume: &VolumeId| {
         let service = volume.replica().map_or(0, |(service, _)| service.len());
@@ -267,7 +267,7 @@ pub fn size(register: &NodeRegister) -> usize {
     let report = &register.report;
     let failed = report.failed_starts.iter();
     let failed = failed.map(|f| CLOSED_PORT + f.revision.len() + f.reason.len());
-    // The names of fields, numbers, and a receiver of full length.
+    // Field names, numbers, and a receiver name of full length.
     const ALERT: usize = 260;
     let problems = report.problems.iter().map(|p| (&p.alert, &p.text));
     let notices = report.notices.iter().map(|n| (&n.alert, &n.text));

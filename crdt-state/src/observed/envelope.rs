@@ -1,4 +1,4 @@
-//! A register as it travels: a header, encoded parts, and the proof.
+//! The wire format of a register: a header, encoded parts, and the proof.
 //!
 //! ```text
 //! 1 byte   format, 1
@@ -12,8 +12,8 @@
 //! 64       the proof
 //! ```
 //!
-//! Numbers are LEB128. Whoever receives it reads the header, and looks at the rest only when that
-//! is newer than what it knows.
+//! Numbers are LEB128. The receiver reads the header first, and decodes the rest only if the version is newer than the
+//! one it has.
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -24,7 +24,7 @@ use crate::model::{NodeId, Version};
 
 pub const ENVELOPE_VERSION: u8 = 1;
 
-/// Bytes of a key at most: a namespace, a name and a node's id fit twice.
+/// Longest key, in bytes: twice the room for a namespace, a name and a node's id.
 pub const MAX_KEY_BYTES: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -41,7 +41,7 @@ pub enum BadEnvelope {
     Number,
     #[error("its {what} is larger than {max}")]
     TooLarge { what: &'static str, max: usize },
-    /// Parts are not ordered by key, or one is there twice.
+    /// Parts are not ordered by key, or a key occurs twice.
     #[error("its parts are not in order")]
     Disorder,
 }
@@ -50,7 +50,7 @@ pub enum BadEnvelope {
 pub struct Header {
     pub node: NodeId,
     pub version: Version,
-    /// Removals up to this seq are not remembered: who knows only what came before needs it whole.
+    /// Removals up to this seq are forgotten, so a peer with an older version needs the whole register.
     pub floor: u64,
 }
 
@@ -68,29 +68,29 @@ pub struct Parcel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Envelope {
     pub header: Header,
-    /// Only parts that changed after this seq are in it; `None`: all are.
+    /// The envelope holds only the parts that changed after this seq; all parts if `None`.
     pub base: Option<u64>,
     /// Ordered by key.
     pub parts: Vec<Parcel>,
-    /// The node's signature over all parts, also those that are not in it.
+    /// The node's signature over all parts, including those that are not in this envelope.
     pub proof: Proof,
 }
 
 impl Envelope {
-    /// Reads header and base only.
+    /// Reads only the header and the base.
     ///
     /// # Errors
-    /// When these are malformed; the rest may be even if they are not.
+    /// When these are malformed. The rest is not checked.
     pub fn peek(bytes: &[u8]) -> Result<(Header, Option<u64>), BadEnvelope> {
         let mut reader = Reader(bytes);
         reader.head()
     }
 
-    /// Reads all of it. The parts are copied, so that one that is kept for long does not keep the
-    /// whole message in memory.
+    /// Decodes the whole envelope. The parts are copied, so that a long-lived part does not keep the whole message in
+    /// memory.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// When the envelope is malformed or too large.
     pub fn decode(bytes: &[u8]) -> Result<Self, BadEnvelope> {
         too_large("size", bytes.len(), 2 * MAX_REGISTER_BYTES)?;
         let mut reader = Reader(bytes);

@@ -1,14 +1,13 @@
-//! A register as it is kept: the parts as they came, what they mean, and the proof.
+//! A register in memory: the encoded parts, their decoded values, and the proof.
 //!
-//! A register is cut into *parts*: one for the host and one for each claim, load and scale. Each remembers the seq
-//! at which it changed last, so that any node that holds the register can send any other what has
-//! changed since any version that one knows, without a log. A part that is removed leaves its key
-//! behind for a while; the *floor* in the header says from which seq on these are complete.
+//! A register is split into *parts*: one for the host and one for each claim, load and scale. Each part records the seq
+//! at which it last changed, so any node that holds the register can send a peer a delta from any version, without a
+//! log. A removed part leaves its key behind for a while; the *floor* in the header is the seq from which these
+//! tombstones are complete.
 //!
-//! The node signs the header and the list of all keys, seqs and hashes of bodies. Whoever applies
-//! a few changed parts to what it knows arrives at the same list, or notices. So nobody can forge a
-//! register, mix parts of two versions, or hold one back, and parts of kinds that this version does
-//! not know are carried along untouched.
+//! The node signs the header and the list of all keys, seqs and body hashes. A receiver that applies a delta either
+//! arrives at the same list or detects the mismatch. So a peer cannot forge a register, mix parts of two versions, or
+//! withhold a part, and parts of kinds that this release does not know are passed on unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,15 +30,15 @@ const CLAIM: u8 = b'c';
 /// Most levels of nesting in a part; a claim needs five.
 const MAX_DEPTH: usize = 16;
 
-/// Why a register that came from a peer is not taken. Nothing has changed.
+/// The reason why a register from a peer is refused. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refused {
     #[error(transparent)]
     Envelope(#[from] BadEnvelope),
-    /// It says what changed since a version that is not known here: it is needed whole.
+    /// The delta's base version is not known here, so the whole register is needed.
     #[error("what it builds on is not known here")]
     NeedsBase,
-    /// It was not written like this by the node that it names.
+    /// The node named in the register did not sign this content.
     #[error("its signature does not fit: it was forged, damaged or put together from two versions")]
     Forged,
     #[error("the part '{key}' cannot be read: {reason}")]
@@ -89,10 +88,10 @@ impl PartialEq for Register {
 impl Eq for Register {}
 
 impl Register {
-    /// The first register of a life, or one that does not build on an earlier one.
+    /// The first register of a boot epoch, or one that does not build on an earlier one.
     ///
     /// # Errors
-    /// When the report breaks a bound, so that no peer would take it.
+    /// When the report exceeds a limit, so that no peer would accept it.
     pub fn first(
         node: NodeId,
         version: Version,
@@ -118,10 +117,10 @@ impl Register {
         Self::sealed(header, parts, report, seal)
     }
 
-    /// The next version in the same life: parts that say what they said before stay as they are.
+    /// The next version in the same boot epoch. Unchanged parts keep their seq.
     ///
     /// # Errors
-    /// When the report breaks a bound, so that no peer would take it.
+    /// When the report exceeds a limit, so that no peer would accept it.
     pub fn next(&self, seq: u64, report: NodeReport, seal: &dyn Seal) -> Result<Self, BadRegister> {
         let mut header = self.header;
         header.version.seq = seq;
@@ -158,7 +157,7 @@ impl Register {
         mut report: NodeReport,
         seal: &dyn Seal,
     ) -> Result<Self, BadRegister> {
-        // As whoever reads the parts puts them together.
+        // Sort the claims as a receiver does when it assembles the parts.
         report.claims.sort_by(|a, b| a.slot.cmp(&b.slot));
         let view = NodeRegister {
             node: header.node,
@@ -176,11 +175,11 @@ impl Register {
         })
     }
 
-    /// Opens what came from a peer: applies it to what is known where it names a base, checks the
-    /// signature, and only then reads the parts that are new.
+    /// Opens an envelope from a peer: applies it to `known` if it is a delta, checks the signature, and only then
+    /// decodes the new parts.
     ///
     /// # Errors
-    /// Why it is not taken.
+    /// The reason why the envelope is refused.
     pub fn open(
         envelope: Envelope,
         known: Option<&Self>,
@@ -221,19 +220,18 @@ impl Register {
         })
     }
 
-    /// Whether the node that it names vouched for it. [`Self::open`] has asked already; this is
-    /// for a register that came whole within one process.
+    /// Whether the named node signed the register. [`Self::open`] already checks this; the method is for a register
+    /// that was passed whole within one process.
     pub fn is_genuine(&self, seal: &dyn Seal) -> bool {
         seal.verify(self.header.node, &self.digest, &self.proof)
     }
 
-    /// Whether a message to `version` that holds what changed after `base` can be applied to this.
+    /// Whether a delta from `base` to `version` can be applied to this register.
     pub fn can_take(&self, version: Version, base: u64) -> bool {
         self.header.version.boot == version.boot && self.header.version.seq >= base
     }
 
-    /// The seq from which on somebody who knows this version needs only changes; `None` when it
-    /// needs everything.
+    /// The base seq of a delta for a peer that has version `known`; `None` if the peer needs the whole register.
     pub fn base_for(&self, known: Option<Version>) -> Option<u64> {
         let known = known.filter(|known| known.boot == self.header.version.boot)?;
         (known.seq >= self.header.floor && known.seq < self.header.version.seq).then_some(known.seq)
@@ -255,7 +253,7 @@ impl Register {
         &self.view
     }
 
-    /// As it travels to somebody who knows what was before `base`, or nothing.
+    /// Encodes the delta from `base`, or the whole register for `None`.
     pub fn encode(&self, base: Option<u64>) -> Bytes {
         envelope::encode(&self.header, base, self.since(base), &self.proof)
     }
@@ -278,7 +276,7 @@ impl Register {
     }
 }
 
-/// What the node signs.
+/// The digest that the node signs.
 fn digest(header: &Header, parts: &BTreeMap<Bytes, Part>) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(b"dunlin register 1");
@@ -327,7 +325,7 @@ fn check_parts(parts: &BTreeMap<Bytes, Part>) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Reads the parts that have come; what has not changed is as it was.
+/// Decodes the received parts and takes the unchanged ones from `before`.
 fn read(before: Option<&NodeReport>, parts: &[Parcel]) -> Result<NodeReport, Refused> {
     let mut claims = before.map(|b| b.claims.clone()).unwrap_or_default();
     let mut loads = before.map(|b| b.loads.clone()).unwrap_or_default();
@@ -354,7 +352,7 @@ fn read(before: Option<&NodeReport>, parts: &[Parcel]) -> Result<NodeReport, Ref
             Some((&scaling::LOAD, _)) => scaling::read_one(&mut loads, key, body)?,
             Some((&scaling::SCALE, _)) => scaling::read_one(&mut scales, key, body)?,
             _ if key == HOST => host = Some(decode::<NodeReport>(key, body)?),
-            // Of a kind that a newer daemon knows.
+            // A kind of part from a newer daemon.
             Some(_) | None => {}
         }
     }
@@ -397,7 +395,7 @@ fn encode_host(report: &NodeReport) -> Result<Bytes, BadRegister> {
     encode(&check::host_of(report))
 }
 
-/// Whether two reports differ at most in what has parts of its own.
+/// Whether two reports have the same host part, ignoring claims, loads and scales.
 fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
     let NodeReport {
         name,
@@ -457,6 +455,6 @@ fn slot_of(name: &[u8]) -> Option<SlotId> {
     };
     let service = service.parse().ok()?;
     let slot = SlotId { service, slot };
-    // One slot has one key: no leading zeros, capitals, or default namespace left out.
+    // Accept only the canonical key: no leading zeros, no capitals, no omitted default namespace.
     (key_of(&slot)[1..] == *name).then_some(slot)
 }

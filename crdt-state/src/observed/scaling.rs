@@ -1,4 +1,4 @@
-//! The parts of a register that are kept by service: loads and scales.
+//! The per-service parts of a register: loads and scales.
 
 use std::collections::BTreeMap;
 
@@ -65,8 +65,7 @@ fn key_of(kind: u8, service: &ServiceKey) -> Bytes {
     Bytes::from(key)
 }
 
-/// The service that a key names. One service has one key: no capitals, no default namespace left
-/// out.
+/// The service that a key names. Accepts only the canonical key: no capitals, no omitted default namespace.
 fn service_of(key: &[u8]) -> Option<ServiceKey> {
     let (kind, name) = key.split_first()?;
     let service: ServiceKey = std::str::from_utf8(name).ok()?.parse().ok()?;

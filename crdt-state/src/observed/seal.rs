@@ -1,4 +1,4 @@
-//! Who vouches for a register.
+//! Signatures of registers.
 
 use std::fmt;
 
@@ -18,20 +18,20 @@ impl fmt::Debug for Proof {
     }
 }
 
-/// Signs this node's registers and checks those of others. It is given to the machine because
-/// keys, like clocks and sockets, belong to the shell: the daemon's is ed25519, and the simulator
-/// has a checksum that costs a hundredth.
+/// Signs this node's registers and verifies those of others. It is injected into the state machine because keys, like
+/// clocks and sockets, belong to the I/O shell. The daemon uses ed25519, and the simulator a checksum that costs a
+/// hundredth as much.
 pub trait Seal: fmt::Debug + Send + Sync {
     fn sign(&self, digest: &[u8; 32]) -> Proof;
 
-    /// Whether `node` vouched for this digest. Called with what strangers sent: no panic, and no
-    /// more work than a signature costs.
+    /// Whether `node` signed this digest. The input comes from unknown peers, so an implementation must not panic or do
+    /// more work than one signature check.
     fn verify(&self, node: NodeId, digest: &[u8; 32], proof: &Proof) -> bool;
 }
 
-/// A checksum under a secret that all nodes share: **for simulations and tests**. Each node signs
-/// for itself only, so the machines cannot forge anything by accident and a simulated liar has to
-/// guess, but whoever holds the secret could sign for anyone.
+/// A checksum under a secret that all nodes share: **for simulations and tests**. Each node signs only for itself, so
+/// state machines cannot forge anything by accident and a simulated attacker has to guess. But any holder of the secret
+/// could sign for any node.
 #[derive(Clone)]
 pub struct SharedSecret {
     me: NodeId,

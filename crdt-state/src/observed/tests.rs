@@ -1,4 +1,4 @@
-//! Registers as they are written, sent and put together.
+//! Tests for writing, sending and reassembling registers.
 
 mod bounds;
 mod envelopes;

@@ -1,11 +1,11 @@
-//! Ports that no specification names, over time.
+//! Keeps learned (undeclared) ports open while replicas are replaced.
 //!
-//! A replica that is replaced or restarted closes them, and its successor opens them again. Callers wait
-//! meanwhile, as they do at ports that are declared, instead of being refused: nginx in front of a web
-//! program that is updated would answer 502.
+//! A replica that is replaced or restarted closes its ports, and its successor opens them again. In between, clients
+//! wait, as they do on declared ports, instead of being refused. Otherwise nginx would answer 502 while the web
+//! application behind it is updated.
 //!
-//! Each node remembers by itself what it has seen. Of services that may have no replica for long, it does so
-//! across restarts too ([`SavedPorts`]): who connects brings such a service back, at any of its ports.
+//! Each node remembers the ports it has seen. For services that scale to zero it also saves them across restarts
+//! ([`SavedPorts`]), because a connection to any of its ports wakes such a service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +13,11 @@ use super::{RouteTable, ServiceRoute};
 use crate::desired::{Desired, Service};
 use crate::model::{Endpoint, Mode, NodeId, PortSpec, Protocol, ServiceKey, Slot};
 
-/// Milliseconds for which a replica that has just become ready may open a port that others had: programs
-/// load for seconds before they listen. After that the port counts as closed.
+/// Milliseconds that a newly ready replica has to open a port that its predecessors had: programs can load for seconds
+/// before they listen. After that the port counts as closed.
 const OPENING_MS: u64 = 10_000;
 
-/// Ports that no specification names, by service.
+/// Learned ports, by service.
 pub type SavedPorts = BTreeMap<ServiceKey, Vec<(Protocol, u16)>>;
 
 /// Keeps the ports of services from one route table to the next.
@@ -28,7 +28,7 @@ pub struct LastingPorts {
 
 #[derive(Debug, Clone, Default)]
 struct Known {
-    /// Ports that no specification names.
+    /// The service's learned ports.
     ports: Vec<PortSpec>,
     /// The replicas of the last table.
     replicas: BTreeSet<(Slot, NodeId, u64)>,
@@ -39,7 +39,7 @@ struct Known {
 }
 
 impl LastingPorts {
-    /// With what [`saved_ports`] has found in an earlier life of the daemon.
+    /// Starts with the ports that [`saved_ports`] returned before the daemon restarted.
     pub fn recovered(saved: SavedPorts) -> Self {
         let port = |(protocol, target)| PortSpec {
             target,
@@ -56,8 +56,8 @@ impl LastingPorts {
         }
     }
 
-    /// Adds ports to a table that services had and whose replicas are being replaced. `now` is in
-    /// milliseconds of a clock that never goes back.
+    /// Adds a service's earlier learned ports to the table while its replicas are being replaced. `now` is in
+    /// milliseconds of a monotonic clock.
     pub fn keep(&mut self, table: &mut RouteTable, desired: &Desired, now: u64) {
         self.services.retain(|key, _| {
             let service = desired.services.get(key);
@@ -82,7 +82,7 @@ impl LastingPorts {
     }
 }
 
-/// What has to be known in a later life of the daemon: nobody may run then that could show it.
+/// The ports to persist across a restart of the daemon: those of services that may then have no replica to report them.
 pub fn saved_ports(table: &RouteTable) -> SavedPorts {
     let waking = table.services.iter().filter(|(_, route)| route.wakes);
     let ports = waking.map(|(key, route)| {
@@ -95,7 +95,7 @@ pub fn saved_ports(table: &RouteTable) -> SavedPorts {
         .collect()
 }
 
-/// Whether a service has replicas, or gets one for whoever connects.
+/// Whether a service has replicas, or starts one when a client connects.
 fn is_served(service: &Service) -> bool {
     let is_wanted = service.spec.mode == Mode::Global || service.wanted_replicas() > 0;
     service.running && (is_wanted || service.wakes())

@@ -1,25 +1,23 @@
 //! Virtual addresses of single replicas: numbers in the upper half of the range.
 //!
-//! Nobody has to agree on them, since an address is only used on the host whose node gave it: its
-//! DNS names it, and its proxy listens there. So no node writes them down. Each begins its search
-//! at a hash of the replica's name, so that nodes, and a node's earlier life, mostly arrive at the
-//! same number; and a number stays with its slot while there is room, so that a cached address
-//! never leads to another replica.
+//! Nodes need not agree on these numbers, because an address is used only on the host that assigned it: that node's DNS
+//! returns it and its proxy listens on it. So the numbers are not stored. The search starts at a hash of the replica's
+//! name, so different nodes, and one node across restarts, mostly pick the same number. A slot keeps its number while
+//! there is room, so that a cached address never leads to another replica.
 
 use std::collections::BTreeMap;
 
 use super::RouteTable;
 use crate::model::{ServiceKey, Slot, VipIndex};
 
-/// One more than the last number. The last of all is left out: it is the broadcast address of a
-/// network of that size.
+/// One more than the last number. The highest number is excluded because it is the network's broadcast address.
 const END: u16 = u16::MAX;
 
-/// Slots whose numbers are remembered, whether they have a replica or not. Half of all numbers, so
-/// that a search finds a free one after two steps.
+/// Maximum number of slots with a remembered number, with or without a replica. This is half of all numbers, so that a
+/// search finds a free one in two steps on average.
 const MAX_KNOWN: usize = (END - VipIndex::END) as usize / 2;
 
-/// Gives numbers to the replicas of route tables, one table after the other.
+/// Assigns numbers to the replicas of successive route tables.
 #[derive(Debug, Clone, Default)]
 pub struct ReplicaNumbers {
     /// Most listeners for single replicas: one per address and port.
@@ -38,17 +36,17 @@ struct Known {
 }
 
 impl ReplicaNumbers {
-    /// With at most so many listeners for them all: one for each port at each address.
+    /// `budget` is the maximum total number of listeners: one for each port at each address.
     pub fn new(budget: usize) -> Self {
         Self {
-            // So that there always is a number for one more than are known.
+            // This guarantees that a free number always exists.
             budget: budget.min(MAX_KNOWN),
             ..Self::default()
         }
     }
 
-    /// Gives every replica of a table its addresses, as far as the budget goes: first those that
-    /// had theirs before.
+    /// Assigns addresses to the replicas of a table as far as the budget allows, starting with those that already had
+    /// addresses.
     pub fn assign(&mut self, table: &mut RouteTable) {
         self.turn += 1;
         let families = [table.range.v4().is_some(), table.range.v6().is_some()];
@@ -70,7 +68,7 @@ impl ReplicaNumbers {
                         let vip = range.at(known.number);
                         route.replicas.insert(backend.slot, vip);
                     }
-                    // The second holder of a slot has its number too.
+                    // A second holder of a slot shares the slot's number.
                     Some(known) if known.seen == self.turn => {}
                     Some(_) | None => newcomers.push((id, cost)),
                 }
@@ -102,7 +100,7 @@ impl ReplicaNumbers {
         let first = hash(id) % count;
         let numbers = (0..count).map(|step| VipIndex::END + (first + step) % count);
         let mut free = numbers.filter(|number| !self.holders.contains_key(number));
-        // There is always one: fewer are known than there are.
+        // A free number always exists: fewer are in use than the range has.
         let number = free.next().unwrap_or(VipIndex::END);
         let seen = self.turn;
         self.known.insert(id.clone(), Known { number, seen });
@@ -110,7 +108,7 @@ impl ReplicaNumbers {
         number
     }
 
-    /// Forgets those that have been without a replica for longest when too many are known.
+    /// When too many slots are remembered, evicts those that have been without a replica longest.
     fn forget(&mut self) {
         let excess = self.known.len().saturating_sub(MAX_KNOWN);
         if excess == 0 {
@@ -151,7 +149,7 @@ mod tests {
         VipRange::new(Some([10, 93, 0, 0].into()), None)
     }
 
-    /// A table of replicas, by service and slot; the first has another on a second node.
+    /// A table of replicas, by service and slot; slot 0 has a second replica on another node.
     fn table(replicas: &BTreeSet<(u8, u32)>) -> RouteTable {
         let mut table = RouteTable {
             range: range(),
@@ -222,7 +220,7 @@ mod tests {
         assert_eq!(before.len(), 2);
         let now = assign(&mut numbers, &[(1, 0), (5, 0), (6, 0)].into());
         assert_eq!(now, before);
-        // One that leaves makes room.
+        // A replica that leaves makes room.
         let then = assign(&mut numbers, &[(1, 0), (6, 0)].into());
         assert_eq!(then.len(), 2);
         assert!(then.values().any(|vip| before.values().any(|b| b == vip)));

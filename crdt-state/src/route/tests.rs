@@ -138,7 +138,7 @@ fn callers_wait_at_the_port_of_a_replica_that_is_not_ready_yet() {
     let learned = route.learned().iter().map(|port| port.target);
     assert_eq!(learned.collect::<Vec<_>>(), [8000]);
     assert!(route.coming);
-    // Nobody waits for long for what has crashed, or goes.
+    // Clients do not wait long for a replica that has crashed or is leaving.
     for (phase, leaving) in [(Phase::BackOff, false), (Phase::Stopping, true)] {
         let mut claim = claim("web", 0, phase, false);
         claim.leaving = leaving;

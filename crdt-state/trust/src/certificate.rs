@@ -1,11 +1,10 @@
-//! One certificate: a key may do something for some time, says the key before it in the chain.
+//! A certificate: the previous key in the chain grants a power to a key for a period of time.
 //!
 //! ```text
 //! subject (32) | power (1 to some 2,000) | not before (8) | not after (8) | signature (64)
 //! ```
 //!
-//! The issuer and the cluster are not written down: both stand before it in the chain, and the
-//! signature covers them.
+//! The issuer and the cluster are not encoded: both follow from the preceding chain, and the signature covers them.
 
 use crate::Seconds;
 use crate::encode::{Malformed, Reader};
@@ -28,8 +27,8 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Signs a certificate with the issuer's key. Whether the issuer may grant that is checked
-    /// where the chain is verified, not here.
+    /// Signs a certificate with the issuer's key. Chain verification, not this function, checks whether the issuer may
+    /// grant the power.
     pub fn issue(
         cluster: ClusterId,
         issuer: &SecretKey,

@@ -8,25 +8,24 @@ use crate::encode::{Malformed, Reader};
 use crate::keys::{ClusterId, PublicKey};
 use crate::power::{Power, Role};
 
-/// Certificates in a chain. Most have one to three: root → admin → admission → node. Each admin who was let in by
-/// another one, when the root key was away, adds one.
+/// Maximum number of certificates in a chain. Most have one to three: root → admin → admission → node. Each admin who
+/// was appointed by another admin, without the root key, adds one.
 const MAX_LINKS: usize = 8;
 
-/// Admins whose keys stand between the root key and another admin's, at most: an admission key and a node come
-/// after that.
+/// Maximum number of admin certificates in a chain, leaving room for an admission key and a node.
 pub(crate) const MAX_ADMINS: usize = MAX_LINKS - 2;
 
-/// Bytes of a certificate for an admin or an admission key, which all but the last in a chain are.
+/// Size in bytes of a certificate for an admin or an admission key. All certificates in a chain but the last are of
+/// these kinds.
 const MAX_ISSUER: usize = 32 + 9 + 16 + 64;
 
 /// Size of the longest chain, in bytes.
 pub const MAX_CHAIN: usize = 1 + (MAX_LINKS - 1) * MAX_ISSUER + MAX_CERTIFICATE;
 
-/// How wrong clocks may be: a certificate is taken so many seconds before it begins and after it
-/// ends.
+/// Tolerated clock skew: a certificate is accepted this many seconds before its start and after its expiry.
 pub const SKEW_SECONDS: Seconds = 300;
 
-/// Certificates from the one that the root key signed to the last, which is about the holder.
+/// A certificate chain, from the certificate that the root key signed to the holder's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chain(Vec<Certificate>);
 
@@ -52,9 +51,9 @@ pub enum ChainError {
 pub struct Verified {
     pub subject: PublicKey,
     pub power: Power,
-    /// The keys on the way, from the one that the root key vouched for; without the subject.
+    /// The intermediate keys, starting with the one that the root key certified; excludes the subject.
     pub issuers: Vec<PublicKey>,
-    /// The epoch of the admission key on the way, if there is one.
+    /// The epoch of the chain's admission key, if it has one.
     pub epoch: Option<u64>,
     /// Latest start of validity among the chain's certificates.
     pub not_before: Seconds,
@@ -81,9 +80,8 @@ impl Verified {
         self.check_end(at)
     }
 
-    /// Checks that none of its certificates has ended. One that begins later says only that the clocks
-    /// of two hosts differ: many boot with one that stands at 1970, and certificates are made to be used
-    /// at once.
+    /// Checks only that no certificate has expired. A start in the future means only that two hosts' clocks differ:
+    /// many hosts boot with their clock at 1970, and certificates are issued for immediate use.
     pub fn check_end(&self, at: Seconds) -> Result<(), ChainError> {
         if at > self.not_after.saturating_add(SKEW_SECONDS) {
             let subject = self.subject.short();
@@ -93,7 +91,7 @@ impl Verified {
         Ok(())
     }
 
-    /// Whether half of its life is over, so that it should be renewed.
+    /// Whether half of the validity period is over, so that the chain should be renewed.
     pub fn is_half_over(&self, at: Seconds) -> bool {
         let lifetime = self.not_after.saturating_sub(self.not_before);
         at >= self.not_before.saturating_add(lifetime / 2)
@@ -106,7 +104,7 @@ impl Chain {
         Self(vec![certificate])
     }
 
-    /// The chain with one certificate more, signed by the key that this one is about.
+    /// The chain extended by a certificate that this chain's subject has signed.
     #[must_use]
     pub fn with(&self, certificate: Certificate) -> Self {
         let mut links = self.0.clone();
@@ -114,34 +112,34 @@ impl Chain {
         Self(links)
     }
 
-    /// Whose key it is about, as it claims; not to be believed before it is verified.
+    /// The subject's key; untrusted until the chain is verified.
     pub fn subject(&self) -> Option<PublicKey> {
         self.0.last().map(|certificate| certificate.subject)
     }
 
-    /// What it says that key may do; not to be believed before it is verified.
+    /// The subject's power; untrusted until the chain is verified.
     pub fn power(&self) -> Option<&Power> {
         self.0.last().map(|certificate| &certificate.power)
     }
 
-    /// From the one that the root key signed; not verified.
+    /// The certificates, starting with the one that the root key signed; not verified.
     pub(crate) fn links(&self) -> &[Certificate] {
         &self.0
     }
 
-    /// When its last certificate begins, as it claims.
+    /// The start of the last certificate's validity; not verified.
     pub fn begins(&self) -> Seconds {
         self.0
             .last()
             .map_or(0, |certificate| certificate.not_before)
     }
 
-    /// How many certificates lie between the root key and its holder.
+    /// The number of certificates.
     pub fn length(&self) -> usize {
         self.0.len()
     }
 
-    /// The role that it says that key has; not to be believed before it is verified.
+    /// The subject's role; untrusted until the chain is verified.
     pub fn role(&self) -> Option<&Role> {
         match self.power()? {
             Power::Role(role) => Some(role),
@@ -149,7 +147,7 @@ impl Chain {
         }
     }
 
-    /// All keys on the way, the last one's included; not verified.
+    /// The subjects of all certificates, including the last; not verified.
     pub fn subjects(&self) -> impl Iterator<Item = PublicKey> + '_ {
         self.0.iter().map(|certificate| certificate.subject)
     }
@@ -192,7 +190,7 @@ impl Chain {
         })
     }
 
-    /// Verifies everything, also that it has not ended at this time.
+    /// Verifies the chain, and that it has not expired at this time.
     pub fn verify_at(&self, root: &PublicKey, at: Seconds) -> Result<Verified, ChainError> {
         let verified = self.verify(root)?;
         verified.check_end(at)?;

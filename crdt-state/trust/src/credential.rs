@@ -1,10 +1,10 @@
-//! A key with what it may do.
+//! A key with the certificates that prove its power.
 
 use crate::chain::{Chain, ChainError, MAX_ADMINS, Verified};
 use crate::keys::{PublicKey, SecretKey};
 use crate::power::Role;
 
-/// A key, its chain, and what that chain proves. Made only from chains that are valid.
+/// A key, its chain, and the result of verifying the chain. It can be built only from a valid chain.
 #[derive(Debug, Clone)]
 pub struct Credential {
     key: SecretKey,
@@ -13,10 +13,10 @@ pub struct Credential {
 }
 
 impl Credential {
-    /// Puts a key and its chain together.
+    /// Combines a key with its chain.
     ///
     /// # Errors
-    /// When the chain is not valid, or about another key.
+    /// When the chain is invalid or certifies another key.
     pub fn new(key: SecretKey, chain: Chain, root: &PublicKey) -> Result<Self, ChainError> {
         let verified = chain.verify(root)?;
         if verified.subject != key.public() {

@@ -1,6 +1,6 @@
-//! The binary form of certificates and keyrings: fields one after the other, lengths before what
-//! varies. There is one encoding of each value and the reader takes no other, so that a signature
-//! over bytes is a signature over their meaning.
+//! The binary form of certificates and keyrings: consecutive fields, with a length before each variable-size field.
+//! Each value has exactly one encoding and the reader accepts no other, so a signature over the bytes is a signature
+//! over their meaning.
 
 use thiserror::Error;
 

@@ -1,5 +1,4 @@
-//! Making certificates: for a new cluster, and for those who come later. How long each kind lives
-//! stands here, and nowhere else.
+//! Issues certificates for a new cluster and for later members. All certificate lifetimes are defined here.
 
 use crate::Seconds;
 use crate::certificate::Certificate;
@@ -11,21 +10,21 @@ use crate::power::{Power, Role};
 
 const DAY: Seconds = 24 * 3_600;
 
-/// How long a node's certificate lives: 90 days; it is renewed after half of them.
+/// Lifetime of a node's certificate: 90 days, renewed after half of that.
 pub const NODE_SECONDS: Seconds = 90 * DAY;
 /// Lifetime of an operator's or viewer's certificate: a year.
 pub const OPERATOR_SECONDS: Seconds = 365 * DAY;
-/// How long an admin's lives: ten years, because only the root key or another admin renews it.
+/// Lifetime of an admin's certificate: ten years, because only the root key or another admin can renew it.
 pub const ADMIN_SECONDS: Seconds = 3_650 * DAY;
-/// How long an admission key is vouched for: ten years, or until a member is removed. A shorter
-/// life would make a cluster whose root key is away and whose admins have gone fall apart.
+/// Lifetime of an admission key's certificate: ten years, or until a member is removed. With a shorter one, a cluster
+/// would fall apart if its root key is offline and its admins have left.
 pub const ADMISSION_SECONDS: Seconds = 3_650 * DAY;
 
-/// A time that has been (1 December 2026). A clock that shows an earlier one is wrong, as that of a host
-/// without a battery is until it has asked somebody.
+/// A time known to be in the past (1 December 2026). A clock that shows an earlier time is wrong, as on a host without
+/// a clock battery before its first time sync.
 const PAST: Seconds = 1_796_083_200;
 
-/// From now on, for so long, also when the clock is set right meanwhile.
+/// A validity period from `now` that lasts `lifetime` even if a clock that is behind gets corrected.
 fn span(now: Seconds, lifetime: Seconds) -> (Seconds, Seconds) {
     (now, now.max(PAST).saturating_add(lifetime))
 }
@@ -98,7 +97,7 @@ pub fn issue_role(
     ))
 }
 
-/// Makes `subject` a node by the admission key that all members hold.
+/// Issues a node certificate to `subject` with the admission key that all members hold.
 pub fn issue_node(
     cluster: ClusterId,
     keyring: &Keyring,
@@ -108,7 +107,7 @@ pub fn issue_node(
     issue_node_until(cluster, keyring, subject, now, 0)
 }
 
-/// The same, and at least until `end`: for a node whose clock may have gone back.
+/// Like [`issue_node`], but valid at least until `end`: for a node with a clock that may have gone back.
 pub fn issue_node_until(
     cluster: ClusterId,
     keyring: &Keyring,

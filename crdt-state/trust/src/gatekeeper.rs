@@ -1,7 +1,7 @@
-//! Who is let in: the rules of the gate that every connection passes before anything else sees it.
+//! The admission handshake, which every connection passes before any other component sees it.
 //!
-//! The transport has proven that each side holds its key; here the two sides show what that key
-//! is worth. The dialer speaks first:
+//! The transport has proven that each side holds its key; in this handshake both sides prove that their key belongs to
+//! the cluster. The dialer speaks first:
 //!
 //! ```text
 //! dialer    MEMBER   (epoch of its keyring, its chain)       or
@@ -12,8 +12,8 @@
 //!           REFUSED  (why; and, if the dialer was removed, the signed order)
 //! ```
 //!
-//! A refusal is believed for what it is worth: a text for the log. Only the order of an admin,
-//! which anybody can check, makes a node believe that it has been removed.
+//! A refusal's reason is untrusted and only logged. A node concludes that it has been removed only from an admin's
+//! signed order, which any node can verify.
 
 mod refusal;
 #[cfg(test)]
@@ -43,7 +43,7 @@ use wire::{Answer, Hello};
 /// Whether a node is invited or already a member.
 #[derive(Debug, Clone)]
 pub enum Admission {
-    /// It holds a ticket and has not been let in yet.
+    /// The node holds a ticket and has not been admitted yet.
     Invited(InviteKey),
     Member {
         root: PublicKey,
@@ -52,7 +52,7 @@ pub enum Admission {
     },
 }
 
-/// What a member knows of a ticket that it, or another member, has given out.
+/// A member's record of a ticket that it or another member has issued.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invite {
     /// Role that the newcomer gets in addition to node.
@@ -67,7 +67,7 @@ pub struct Invite {
 pub struct Knowledge {
     /// Removed keys, each with the signed order.
     pub revoked: BTreeMap<PublicKey, Vec<u8>>,
-    /// What these orders, and those that end roles, leave of certificates.
+    /// The orders that limit certificates: removals and ended roles.
     pub orders: Arc<Orders>,
     pub invites: BTreeMap<PublicKey, Invite>,
     /// Keys of the nodes that used each ticket.
@@ -76,11 +76,11 @@ pub struct Knowledge {
     pub members: BTreeSet<PublicKey>,
     /// Members that may do everything.
     pub admins: BTreeSet<PublicKey>,
-    /// Removed keys that belonged to nodes, as far as is known: the others are people's.
+    /// Removed keys that are known or assumed to belong to nodes; the others belong to users.
     pub removed_nodes: BTreeSet<PublicKey>,
 }
 
-/// What a newly admitted node receives.
+/// The data that a newly admitted node receives.
 #[derive(Debug, Clone)]
 pub struct Welcome {
     pub root: PublicKey,
@@ -104,7 +104,7 @@ pub struct Redeemed {
 pub struct Heard {
     /// Sent to the dialer even when the connection is refused.
     pub answer: Vec<u8>,
-    /// Whether the connection may be used; the ticket that was used for it, if one was.
+    /// Whether the connection may be used, and the ticket that it redeemed, if any.
     pub verdict: Result<Option<Redeemed>, GateError>,
 }
 
@@ -112,7 +112,7 @@ pub struct Heard {
 #[derive(Debug)]
 pub enum Answered {
     Accepted,
-    /// The connection may be used, and the keyring is newer than ours.
+    /// The connection may be used, and the listener sent a newer keyring.
     NewKeyring(Box<Keyring>),
     /// This node is a member now.
     Welcomed(Box<Welcome>),
@@ -146,12 +146,12 @@ impl Gatekeeper {
         &self.admission
     }
 
-    /// Replaces it: after a welcome, a renewal, or a change of the keyring.
+    /// Replaces the admission after a welcome, a renewal, or a change of the keyring.
     pub fn set_admission(&mut self, admission: Admission) {
         self.admission = admission;
     }
 
-    /// With an admin's credential, tickets for every role are redeemed here.
+    /// With an admin's credential, this node can redeem tickets for every role.
     pub fn set_admin(&mut self, admin: Option<Credential>) {
         self.admin = admin;
     }
@@ -279,9 +279,9 @@ impl Gatekeeper {
         Ok(verified)
     }
 
-    /// A certificate older than the keyring is worth something only to members on record: the one
-    /// who was removed could have made others with the old key. Of two keyrings of one epoch, made
-    /// in two parts of a cluster, one is the older as well.
+    /// A certificate older than the keyring is accepted only from recorded members, because the removed member could
+    /// have issued others with the old key. Of two keyrings with the same epoch, made on two sides of a partition, one
+    /// also counts as older.
     fn check_admission(
         &self,
         keyring: &Keyring,
@@ -327,17 +327,17 @@ impl Gatekeeper {
         let recorded = self.knowledge.uses.get(invite);
         let granted = self.granted.get(invite);
         let users: BTreeSet<_> = recorded.into_iter().chain(granted).flatten().collect();
-        // Who has used it already may come again: the answer may have been lost.
+        // A key that has already used the ticket may retry: the answer may have been lost.
         if known.uses > 0 && users.len() >= known.uses as usize && !users.contains(from) {
             return Err(Refusal::UsedUp(known.uses));
         }
         Ok(known.role.clone())
     }
 
-    /// Gives a person who has proven a ticket to this node the role that it stands for.
+    /// Grants a ticket's role to a user who proves possession of the ticket to this node.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason for the refusal.
     pub fn redeem(
         &mut self,
         invite: &PublicKey,
@@ -399,15 +399,15 @@ impl Gatekeeper {
         if *role == Role::Admin && !admin.may_make_admins() {
             return Err(Refusal::TooFar);
         }
-        // One for the same key that an order has ended begins earlier.
+        // The new certificate must start after any certificate of this key that an order has ended.
         let ended = self.knowledge.orders.lowered(subject);
         let begin = ended.map_or(now, |ended| now.max(ended.saturating_add(1)));
         let role = role.clone();
         Ok(issue_role(self.cluster, admin, *subject, role, begin))
     }
 
-    /// Judges the answer of `from`, who was dialed. A welcome is not acted on here: the caller
-    /// keeps it first, and then changes the admission.
+    /// Checks the answer of the dialed node `from`. A welcome is not applied here: the caller persists it first, and
+    /// then changes the admission.
     pub fn judge(
         &self,
         message: &[u8],
@@ -448,7 +448,7 @@ impl Gatekeeper {
                     Some(_) | None => Ok(Answered::Accepted),
                 }
             }
-            // Let in twice, by two calls at once: the first welcome holds.
+            // Two concurrent dials were both welcomed: the first welcome stands.
             (Answer::Welcome { chain, welcome }, Admission::Member { root, keyring, .. })
                 if welcome.root == *root =>
             {
@@ -495,11 +495,11 @@ impl Gatekeeper {
         }
     }
 
-    /// Whether an admin has signed that this node is removed, as `reporter` says.
+    /// Whether `order`, presented by `reporter`, is an admin's valid order that removes this node.
     ///
-    /// Admins who remove each other in two parts of a cluster are both removed, so the order of one
-    /// who was removed may hold. But it may also have been made afterwards, and be shown by whatever
-    /// answers at an address: then only a member on record is believed that it holds.
+    /// Admins who remove each other across a partition are both removed, so a removed admin's order may still be valid.
+    /// But it may also have been signed after the removal, and be presented by any host that answers at an address.
+    /// Such an order is therefore accepted only from a recorded member.
     fn is_removed_by(&self, order: &[u8], reporter: &PublicKey) -> bool {
         let Admission::Member { root, .. } = &self.admission else {
             return false;

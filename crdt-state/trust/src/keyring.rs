@@ -1,8 +1,7 @@
-//! The one secret that all members share, and that is replaced when one of them is removed.
+//! The secret that all members share. It is replaced when a member is removed.
 //!
-//! Two keys are derived from it: the one that seals membership datagrams, and the *admission
-//! key*, which signs certificates of nodes and nothing else. An admission certificate, signed by
-//! the root key or an admin's, vouches for the latter.
+//! Two keys are derived from it: the key that seals membership datagrams, and the *admission key*, which signs only
+//! node certificates. An admission certificate, signed by the root key or an admin's key, certifies the admission key.
 
 use std::fmt;
 
@@ -30,8 +29,7 @@ impl KeyringSecret {
     }
 }
 
-/// Which of two keyrings is newer: the one of the later replacement, and of two that were made
-/// concurrently the one with the greater key.
+/// Orders keyrings: the higher epoch is newer, and the greater key breaks a tie between concurrent keyrings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyringOrder {
     /// Increases each time the keyring is replaced.
@@ -50,7 +48,7 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Which of two keyrings is newer.
+    /// The keyring's position in the order of keyrings.
     pub fn order(&self) -> KeyringOrder {
         KeyringOrder {
             epoch: self.epoch,
@@ -68,7 +66,7 @@ impl Keyring {
         Ok(verified)
     }
 
-    /// As it is kept, and as it travels inside a sealed connection or box.
+    /// The encoding for storage, and for sending inside an encrypted connection or a sealed box.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.epoch.to_be_bytes().to_vec();
         bytes.extend_from_slice(&self.secret.0);

@@ -1,5 +1,5 @@
-//! Keys and signatures: ed25519 (RFC 8032), with the strict verification that refuses keys of
-//! small order and signatures in a second form.
+//! Keys and signatures: ed25519 (RFC 8032), with strict verification that refuses small-order keys and non-canonical
+//! signatures.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 
 use crate::encode::Malformed;
 
-/// A public key. For a node it is its id, its libp2p peer id and its signature.
+/// A public key. A node's key is its id and its libp2p peer id, and verifies its signatures.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublicKey(pub [u8; 32]);
 
@@ -32,7 +32,7 @@ impl PublicKey {
         key.verify_strict(message, &signature).is_ok()
     }
 
-    /// The same point for key agreement (X25519, RFC 7748); `None` when it is no point.
+    /// The key converted for key agreement (X25519, RFC 7748); `None` if it is not a valid point or is weak.
     pub(crate) fn agreement(&self) -> Option<[u8; 32]> {
         let key = VerifyingKey::from_bytes(&self.0).ok()?;
         (!key.is_weak()).then(|| key.to_montgomery().to_bytes())
@@ -51,7 +51,7 @@ impl SecretKey {
         Self(SigningKey::from_bytes(&seed))
     }
 
-    /// The seed; to be written to one file, readable by its owner.
+    /// The seed. Store it in one file that only its owner can read.
     pub fn seed(&self) -> [u8; 32] {
         self.0.to_bytes()
     }

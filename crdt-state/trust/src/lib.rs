@@ -1,18 +1,17 @@
-//! Who may do what, and how it is proven: keys, certificates, tickets, signatures, sealed boxes.
+//! Authentication and authorization: keys, certificates, tickets, signatures, sealed boxes.
 //!
-//! Everything here is a function of its arguments. The time comes in as seconds since the Unix
-//! epoch, randomness as bytes, and nothing is read or written. `docs/protocols/trust.md` says how
-//! the parts are used; in short:
+//! Everything here is a pure function of its arguments. The caller passes the time as seconds since the Unix epoch and
+//! randomness as bytes; the crate does no I/O. `docs/protocols/trust.md` explains how the parts are used. In short:
 //!
 //! - A cluster *is* its root key: [`ClusterId`] is a hash of it.
-//! - A [`Chain`] of [`Certificate`]s leads from the root key to a key and says what that key
-//!   may do ([`Power`]). Which power may grant which is decided in one place, [`Power::may_issue`];
-//!   which may write which key of desired state in another, [`rights::check`].
-//! - The [`Keyring`] is what all members share: it seals membership datagrams and admits nodes. It
-//!   is replaced when a member is removed.
-//! - [`Orders`] say which keys and roles have ended, and what stays of their work.
+//! - A [`Chain`] of [`Certificate`]s leads from the root key to a key and grants that key a [`Power`].
+//!   [`Power::may_issue`] alone decides which power may grant which, and [`rights::check`] which power may write which
+//!   key of desired state.
+//! - The [`Keyring`] is the secret that all members share: it seals membership datagrams and admits nodes. It is
+//!   replaced when a member is removed.
+//! - [`Orders`] record which keys and roles have ended, and which of their signatures stay valid.
 //! - A [`Ticket`] is a secret that a member accepts once or a few times in place of a certificate.
-//! - A [`Credential`] is a key with its chain; [`sign`] and [`Signed`] are statements made by it.
+//! - A [`Credential`] is a key with its chain; [`sign`] makes [`Signed`] statements with it.
 
 mod certificate;
 mod chain;

@@ -1,11 +1,11 @@
-//! What ends certificates before their time: orders of admins.
+//! Revocation: orders of admins that end certificates before they expire.
 //!
-//! An order removes a key from the cluster, or ends the role that a key has. What the key had signed by then
-//! stays good, and so do the certificates that it had granted to members: the order names both by their hashes.
-//! What it signs later counts for nothing, whatever date and number it writes, since it is on no list.
+//! An order removes a key from the cluster, or ends the key's role. The key's earlier statements stay valid, and so do
+//! the certificates that it had granted to members: the order lists both by their hashes. Anything that the key signs
+//! later is on no list and is void, regardless of its date and counter.
 //!
-//! Where the root key lay on a removed node, a thief of that disk has the root key too. Then the same holds for what
-//! the root key signs, and the cluster goes on with the admins that it has.
+//! If the root key was stored on a removed node, a thief of that disk has the root key too. The same rule then applies
+//! to the root key's signatures, and the cluster continues with its existing admins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::chain::Chain;
 use crate::keys::PublicKey;
 use crate::power::{Power, Role};
 
-/// A short hash: another text with one of 15,000 hashes takes 2^82 tries.
+/// A short hash: finding another text that matches one of 15,000 hashes takes 2^82 tries.
 pub type Digest = [u8; 12];
 
 pub fn digest(text: &[u8]) -> Digest {
@@ -25,44 +25,44 @@ pub fn digest(text: &[u8]) -> Digest {
     digest
 }
 
-/// What an order ends.
+/// The scope of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ends {
-    /// The membership of the key, with all that it may do.
+    /// The key's membership, with all its rights.
     Key,
-    /// Certificates for other roles than node that began until then.
+    /// Certificates for roles other than node that became valid up to this time.
     Role(Seconds),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
     pub ends: Ends,
-    /// Statements of the key count up to this number only.
+    /// The key's statements are valid only up to this counter.
     pub counter: u64,
-    /// The statements of the key that count; all up to the number, if there is no list.
+    /// The key's valid statements; without a list, all statements up to `counter`.
     pub kept: Option<BTreeSet<Digest>>,
-    /// Certificates that the key had granted, and that stay good.
+    /// Certificates that the key had granted and that stay valid.
     pub granted: BTreeSet<Digest>,
-    /// The root key was with this one: the last epoch of a keyring that it vouches for.
+    /// Set if the removed node held the root key: the last keyring epoch that the root key may certify.
     pub root: Option<u64>,
 }
 
 impl Order {
-    /// Whether a statement that this order is [against](Orders::against) counts for nothing.
+    /// Whether a statement is void, given that this order is [against](Orders::against) its chain.
     pub fn voids(&self, counter: u64, statement: &[u8]) -> bool {
         let listed = |kept: &BTreeSet<Digest>| kept.contains(&digest(statement));
         counter > self.counter || !self.kept.as_ref().is_none_or(listed)
     }
 
-    /// Whether a certificate by the key that is ended stays good.
+    /// Whether a certificate that the ended key has issued stays valid.
     fn spares(&self, granted: &Certificate) -> bool {
-        // A node that loses a role stays a member, and so do those that its keyring admitted.
+        // A node that loses a role stays a member, and so do the nodes that its keyring admitted.
         let is_lowered = matches!(self.ends, Ends::Role(_));
         (is_lowered && matches!(granted.power, Power::Admission(_)))
             || self.granted.contains(&granted.digest())
     }
 
-    /// The same for one by the root key, where that was lost with this node.
+    /// Whether a certificate that the root key has issued stays valid, in case the root key was lost with this node.
     fn spares_root_signed(&self, granted: &Certificate) -> bool {
         let of_old_keyring = |last: u64| matches!(granted.power, Power::Admission(n) if n <= last);
         self.root.is_none_or(of_old_keyring) || self.granted.contains(&granted.digest())
@@ -76,7 +76,7 @@ impl Order {
     }
 }
 
-/// All orders that a node knows of. None undoes another one.
+/// All orders that a node knows of. No order undoes another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Orders(BTreeMap<PublicKey, Vec<Order>>);
 
@@ -94,7 +94,7 @@ impl Orders {
         self.of(key).any(|order| order.ends == Ends::Key)
     }
 
-    /// Until when certificates for a role of this key have been ended.
+    /// The latest start time of this key's role certificates that orders have ended.
     pub fn lowered(&self, key: &PublicKey) -> Option<Seconds> {
         let times = self.of(key).filter_map(|order| match order.ends {
             Ends::Role(until) => Some(until),
@@ -103,12 +103,12 @@ impl Orders {
         times.max()
     }
 
-    /// Whether the root key may be in wrong hands, so that it makes no more admins.
+    /// Whether the root key may be compromised, so that it can no longer appoint admins.
     pub fn has_lost_root(&self) -> bool {
         self.0.values().flatten().any(|order| order.root.is_some())
     }
 
-    /// The orders by which a chain is worth nothing any more.
+    /// The orders that invalidate a chain.
     pub fn against(&self, chain: &Chain) -> Vec<&Order> {
         if self.0.is_empty() {
             return Vec::new();
@@ -134,7 +134,7 @@ impl Orders {
 }
 
 impl Chain {
-    /// Hashes of the certificates for roles in it that this key has granted, or the root key where none is named.
+    /// Hashes of the chain's role certificates that `issuer` has granted; `None` stands for the root key.
     pub fn granted_by(&self, issuer: Option<&PublicKey>) -> impl Iterator<Item = Digest> {
         let links = self.links();
         let granted = links.iter().enumerate().filter(move |(at, certificate)| {

@@ -1,12 +1,12 @@
-//! A key that two nodes share: each derives it from its own secret key and the other's public one.
+//! A key that two nodes share: each derives it from its own secret key and the other's public key.
 //!
-//! What is authenticated with it can come from one of the two only, and costs a hash instead of a signature.
+//! A message authenticated with this key can come only from one of the two, and costs a hash instead of a signature.
 
 use crate::keys::{PublicKey, SecretKey};
 
 const CONTEXT: &str = "dunlin 2026 key of a pair of nodes";
 
-/// The same for both of them, by X25519 (RFC 7748); `None` when `theirs` is no key.
+/// Derives the shared key by X25519 (RFC 7748); `None` when `theirs` is not a valid key.
 pub fn pair_key(mine: &SecretKey, theirs: &PublicKey) -> Option<[u8; 32]> {
     let ours = mine.public();
     let shared = x25519_dalek::x25519(mine.agreement(), theirs.agreement()?);

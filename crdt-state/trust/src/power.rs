@@ -1,4 +1,4 @@
-//! What a key may do, and which power may grant which.
+//! The powers that a key can have, and which power may grant which.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,12 +8,12 @@ use thiserror::Error;
 
 use crate::encode::{Malformed, Reader};
 
-/// Namespaces in one certificate; who needs more is an operator of all.
+/// Maximum number of namespaces in one certificate; for more, use an operator of all namespaces.
 const MAX_NAMESPACES: usize = 32;
-/// Bytes of a namespace: a DNS label (RFC 1035).
+/// Longest namespace, in bytes: a DNS label (RFC 1035).
 const MAX_NAMESPACE: usize = 63;
 
-/// Where an operator may write. Names match exactly; there are no patterns.
+/// The namespaces in which an operator may write. Names match exactly; there are no patterns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Namespaces {
     All,
@@ -29,11 +29,11 @@ pub enum Role {
     Viewer,
     /// May deploy, scale, stop and remove services.
     Operator(Namespaces),
-    /// May do everything, also remove members and hand out every role.
+    /// May do everything, including removing members and granting every role.
     Admin,
 }
 
-/// What a certificate allows its subject to do.
+/// The power that a certificate grants to its subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Power {
     Role(Role),
@@ -54,8 +54,8 @@ const ADMIN: u8 = 5;
 const ADMISSION: u8 = 6;
 
 impl Power {
-    /// Whether a key with this power may sign a certificate that grants `granted`. The root key
-    /// may grant everything and is not asked here.
+    /// Whether a key with this power may sign a certificate that grants `granted`. The root key may grant everything
+    /// and is not checked here.
     pub fn may_issue(&self, granted: &Self) -> bool {
         match self {
             Self::Role(Role::Admin) => true,
@@ -115,7 +115,7 @@ fn read_names(from: &mut Reader<'_>) -> Result<BTreeSet<String>, Malformed> {
             .ok()
             .filter(|name| is_namespace(name))
             .ok_or(Malformed("a namespace is no name"))?;
-        // Only the ordered list without repetitions is an encoding.
+        // Only a sorted list without duplicates is a valid encoding.
         if names
             .last()
             .is_some_and(|last: &String| last.as_str() >= name)
@@ -141,8 +141,8 @@ impl Role {
         }
     }
 
-    /// Whether it may write, and in some namespaces only: what is outside of them, such as the
-    /// hosts, must stay out of its reach.
+    /// Whether the role may write only in some namespaces. It must then have no access to anything outside them, such
+    /// as the hosts.
     pub fn is_confined(&self) -> bool {
         matches!(self, Self::Operator(Namespaces::Only(_)))
     }

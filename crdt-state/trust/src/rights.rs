@@ -1,7 +1,7 @@
-//! Who may write which key of desired state. Decided by the key's text alone, so that every
-//! version and every node comes to the same verdict.
+//! Write permissions for the keys of desired state. They depend only on the key's text, so that every release and every
+//! node reaches the same verdict.
 //!
-//! | key | who |
+//! | key | writers |
 //! |---|---|
 //! | `svc/`, `vip/`, `job/`, `config/`, `secret/`, `rev/` + `<namespace>/…` | operators of that namespace, admins |
 //! | `node/…`, `noderev/…`, `rebalancing` | operators of all namespaces, admins |
@@ -27,7 +27,7 @@ pub struct Forbidden {
 #[error("a node may write {MAX_NODE_TEXT} bytes under a key, and this takes {0}")]
 pub struct TooLong(pub usize);
 
-/// The key of desired state under which an admin says that a key was removed.
+/// The key of desired state under which an admin records a key's removal.
 pub fn revocation_key(removed: &PublicKey) -> String {
     format!("trust/revoked/{removed}")
 }
@@ -69,8 +69,8 @@ fn scope(key: &str) -> Scope<'_> {
     }
 }
 
-/// Whether it is the key of a ticket for nodes, or of the use of a ticket. Only the spelling that
-/// readers understand counts: nobody would ever clear away what a node writes under another one.
+/// Whether `key` is that of a node ticket or of a ticket's use. Only the canonical spelling counts: readers ignore
+/// other spellings, so compaction would never remove them.
 fn is_of_admission(key: &str) -> bool {
     let is_key = |text: &str| {
         let parsed = text.parse::<PublicKey>();
@@ -84,11 +84,11 @@ fn is_of_admission(key: &str) -> bool {
     both.is_some_and(|(invite, node)| is_key(invite) && is_key(node))
 }
 
-/// Bytes of what a node may write under one key. Its own are a number, a date and a name, some 300;
-/// every member can make nodes, and desired state has to fit into a message.
+/// Size limit in bytes for a node's write to one key. Honest values hold a number, a date and a name, about 300 bytes.
+/// Every member can admit nodes, and desired state must fit into a message.
 pub const MAX_NODE_TEXT: usize = 1024;
 
-/// Checks that who has this power may write so many bytes under one key.
+/// Checks that a signer with this power may write `bytes` bytes under one key.
 pub fn check_size(power: &Power, bytes: usize) -> Result<(), TooLong> {
     let is_node = matches!(power, Power::Role(Role::Node));
     match is_node && bytes > MAX_NODE_TEXT {

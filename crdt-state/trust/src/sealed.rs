@@ -1,11 +1,11 @@
-//! Two ways to close a box: for the holder of a key, and for whoever knows a passphrase.
+//! Two kinds of encryption: to the holder of a key, and with a passphrase.
 //!
-//! A box for a key is `ephemeral key (32) | XChaCha20-Poly1305 (text + 16)`: an X25519 agreement
-//! (RFC 7748) between a key made for this box and the receiver's, hashed with both public keys
-//! into the key of the cipher, as in NaCl's sealed boxes. It says nothing of the sender.
+//! A box for a key is `ephemeral key (32) | XChaCha20-Poly1305 (text + 16)`. The cipher's key is a hash of both public
+//! keys and of an X25519 agreement (RFC 7748) between the ephemeral key and the receiver's, as in NaCl's sealed boxes.
+//! A box does not authenticate its sender.
 //!
-//! A file for a passphrase is text: the key comes from argon2id (RFC 9106) with 64 MiB and three
-//! passes, which costs a guesser some 0.1 s and that memory for every guess.
+//! A file for a passphrase is text. Its key comes from argon2id (RFC 9106) with 64 MiB and three passes, so every guess
+//! costs an attacker about 0.1 s and that much memory.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
@@ -20,8 +20,7 @@ pub const BOX_OVERHEAD: usize = 32 + 16;
 const BOX_CONTEXT: &str = "dunlin 2026 sealed box";
 
 const HEADER: &str = "dunlin sealed file 1";
-/// Memory for a guess in KiB, passes, and lanes: the second recommendation of RFC 9106, which
-/// fits small hosts.
+/// Argon2id's memory in KiB, passes and lanes: the second recommendation of RFC 9106, which suits small hosts.
 const MEMORY_KIB: u32 = 64 * 1024;
 const PASSES: u32 = 3;
 const LANES: u32 = 4;
@@ -49,7 +48,7 @@ pub enum PassphraseError {
     Derivation,
 }
 
-/// Closes a box that only `to` can open. `ephemeral` must be random and used once.
+/// Seals a box that only `to` can open. `ephemeral` must be random and used once.
 pub fn seal_box(to: &PublicKey, ephemeral: [u8; 32], text: &[u8]) -> Result<Vec<u8>, BoxError> {
     let theirs = to.agreement().ok_or(BoxError::NoKey)?;
     let ours = x25519_dalek::x25519(ephemeral, x25519_dalek::X25519_BASEPOINT_BYTES);
@@ -82,7 +81,7 @@ fn box_cipher(shared: &[u8; 32], ephemeral: &[u8; 32], to: &[u8; 32]) -> XChaCha
 pub struct SealedFile;
 
 impl SealedFile {
-    /// The text of a file that holds `content`. `random` must be drawn for every call.
+    /// Encrypts `content` and returns the file's text. `random` must be fresh for every call.
     pub fn seal(
         passphrase: &str,
         random: [u8; SALT + NONCE],

@@ -5,8 +5,8 @@
 //! key     a box (see `seal_box`) with: hash of name and value's hash (32) | content key (32)
 //! ```
 //!
-//! The value is bound to its full name: under another one it does not open. The key is bound to the
-//! name and to the very bytes that it opens, so a box is of no use for another version.
+//! The value is bound to its full name and does not decrypt under another. The key is bound to the name and to the
+//! exact bytes that it decrypts, so a box is useless for another version.
 
 use std::fmt;
 
@@ -32,12 +32,12 @@ pub enum BadSecret {
     Closed,
 }
 
-/// The key that seals one version of one secret. It shows itself to nobody.
+/// The key that seals one version of one secret. It is never displayed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ContentKey([u8; 32]);
 
 impl ContentKey {
-    /// Made of random bytes, which must be used for one value only.
+    /// `random` must be random and used for only one value.
     pub fn new(random: [u8; 32]) -> Self {
         Self(random)
     }
@@ -57,10 +57,10 @@ impl ContentKey {
         Ok([&[VERSION], &nonce[..], &text].concat())
     }
 
-    /// Opens what [`Self::seal`] made under this name.
+    /// Decrypts a value that [`Self::seal`] sealed under this name.
     ///
     /// # Errors
-    /// When it was sealed otherwise.
+    /// When the value was sealed with another key, name or format, or is damaged.
     pub fn open(&self, name: &str, sealed: &[u8]) -> Result<Vec<u8>, BadSecret> {
         let (version, rest) = sealed.split_first().ok_or(BadSecret::Closed)?;
         if *version != VERSION {

@@ -1,15 +1,14 @@
-//! A signed text that carries its author's certificates, so that anybody who knows the root key
-//! can check it at any time, and without the author.
+//! A signed text that carries its author's certificates, so that any holder of the public root key can verify it at any
+//! time without contacting the author.
 //!
 //! ```text
-//! version (1) | length of the chain (2) | chain | way to what is signed | signature (64) | text
+//! version (1) | length of the chain (2) | chain | Merkle path | signature (64) | text
 //! ```
 //!
-//! The signature covers the cluster, a context, such as the key of the register whose value the
-//! text is, and the text. A statement is therefore worth nothing in another place. Statements that
-//! are made together share one signature, which covers a hash of them all: the way from the text to
-//! that hash ([`tree`](crate::tree)) stands in each, so that each is still checked by itself, but the
-//! signature, which takes most of the time, once.
+//! The signature covers the cluster, a context (such as the key of the register that holds the text), and the text, so
+//! a statement is invalid in any other place. Statements that are made together share one signature over the root of a
+//! hash tree ([`tree`](crate::tree)). Each carries its path to that root, so it can still be verified alone, while the
+//! signature, which takes most of the time, is checked only once.
 
 use thiserror::Error;
 
@@ -56,8 +55,7 @@ pub fn sign(credential: &Credential, cluster: ClusterId, context: &str, text: &[
     )
 }
 
-/// Signs texts, each about its context, with one signature for every sixteen of them. In their
-/// order.
+/// Signs texts, each with its context, using one signature per sixteen texts. Returns the statements in the same order.
 pub fn sign_all<C: AsRef<str>, T: AsRef<[u8]>>(
     credential: &Credential,
     cluster: ClusterId,
@@ -118,7 +116,7 @@ impl<'a> Signed<'a> {
         })
     }
 
-    /// Verifies chain and signature; the time and the rights are the caller's to check.
+    /// Verifies chain and signature; the caller must check the time and the rights.
     pub fn verify(&self, root: &PublicKey, context: &str) -> Result<Verified, StatementError> {
         let verified = Chain::decode(self.chain)?.verify(root)?;
         self.verify_by(&verified.subject, ClusterId::of(root), context)?;
@@ -135,8 +133,8 @@ impl<'a> Signed<'a> {
         self.seal(cluster, context).verify_by(author)
     }
 
-    /// What is left to be verified, once the text is known to be in its place. Statements that were
-    /// made together have the same one.
+    /// Computes the root hash for the text in this context, and pairs it with the signature to verify. Statements that
+    /// were made together have the same seal.
     pub fn seal(&self, cluster: ClusterId, context: &str) -> Seal {
         let leaf = tree::leaf(&cluster.0, context, self.text);
         Seal {
@@ -154,7 +152,7 @@ pub struct Seal {
 }
 
 impl Seal {
-    /// Verifies it; the verdict is a function of the author and of [`Self::to_bytes`].
+    /// Verifies the signature. The verdict depends only on the author and on [`Self::to_bytes`].
     pub fn verify_by(&self, author: &PublicKey) -> Result<(), StatementError> {
         match author.verifies(&signed(&self.top), &self.signature) {
             true => Ok(()),

@@ -1,4 +1,4 @@
-//! What each kind of key can and cannot do, and that nothing altered is taken for valid.
+//! Tests the rights of each kind of key, and that altered data is rejected.
 
 use proptest::prelude::*;
 

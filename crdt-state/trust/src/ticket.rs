@@ -1,10 +1,9 @@
 //! The join ticket: everything a fresh host needs to ask for admission, as one line of text.
 //!
-//! It holds the cluster's id, which is a hash of its root key, so that the newcomer recognises a
-//! member by its chain; a secret of 16 bytes, from which the *invite key* is derived; and
-//! addresses. Members know the public half of the invite key, with the role it stands for, its
-//! end and its uses, from desired state. A ticket therefore stays short, can be counted and taken
-//! back, and opens nothing by itself.
+//! A ticket holds the cluster's id (a hash of the root key), with which the newcomer verifies a member's chain; a
+//! 16-byte secret, from which the *invite key* is derived; and addresses. Desired state gives members the public half
+//! of the invite key with its role, expiry and uses. A ticket therefore stays short, its uses can be counted, it can be
+//! revoked, and it grants nothing by itself.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -27,7 +26,7 @@ const PROOF: &[u8] = b"dunlin invite proof 1\0";
 #[derive(Clone, PartialEq, Eq)]
 pub struct Ticket {
     pub cluster: ClusterId,
-    /// Proves that the newcomer was invited. Not to be printed but inside the ticket.
+    /// Proves that the newcomer was invited. Never print it except as part of the ticket.
     pub secret: [u8; 16],
     /// Membership addresses of some members.
     pub addresses: Vec<SocketAddr>,
@@ -50,7 +49,7 @@ impl InviteKey {
         self.0.public()
     }
 
-    /// Proves to `member` that `newcomer` holds the ticket; worth nothing to anybody else.
+    /// Proves to `member` that `newcomer` holds the ticket. The proof is invalid for any other member.
     pub fn prove(&self, cluster: ClusterId, newcomer: &PublicKey, member: &PublicKey) -> Signature {
         self.0.sign(&proof(cluster, newcomer, member))
     }

@@ -1,11 +1,11 @@
-//! One signature for many texts: a hash tree (R. Merkle, 1979) over them, of which the top is signed.
-//! Each text carries the hashes that lead from it to the top, so that it can be checked alone.
+//! One signature for many texts: the root of a hash tree (R. Merkle, 1979) over them is signed. Each text carries the
+//! hashes on its path to the root, so that it can be verified alone.
 //!
-//! Leaves and inner nodes are hashed under different keys, so that none can stand for the other. A
-//! node without a sibling goes up as it is.
+//! Leaves and inner nodes are hashed under different keys, so that neither can pass for the other. A node without a
+//! sibling moves up unchanged.
 
-/// Texts under one signature at most. With more, each would carry more hashes, and a signature for
-/// every sixteen costs next to nothing.
+/// Maximum number of texts under one signature. More would lengthen each path, and one signature per sixteen texts
+/// already costs almost nothing.
 pub(crate) const MAX_TOGETHER: usize = 16;
 
 /// Most hashes on a path from a leaf to the root.
@@ -19,7 +19,7 @@ pub(crate) type Hash = [u8; 32];
 /// The sibling hashes between a leaf and the root.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Path {
-    /// Bit n: the n-th sibling stands to the left.
+    /// Bit n is set if the n-th sibling is on the left.
     sides: u8,
     siblings: Vec<Hash>,
 }
@@ -37,7 +37,7 @@ fn inner(left: &Hash, right: &Hash) -> Hash {
     *hasher.update(left).update(right).finalize().as_bytes()
 }
 
-/// The top over at most [`MAX_TOGETHER`] leaves, and the way to it from each.
+/// Builds the tree over at most [`MAX_TOGETHER`] leaves. Returns its root and each leaf's path.
 pub(crate) fn grow(leaves: &[Hash]) -> (Hash, Vec<Path>) {
     let mut paths = vec![Path::default(); leaves.len()];
     let mut level = leaves.to_vec();

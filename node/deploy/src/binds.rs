@@ -1,12 +1,12 @@
-//! Bind mounts are data of one host: where a service that has some may run.
+//! Places services with bind mounts on the host that has their files.
 //!
-//! The files of a bind mount are on one node. On another one the engine would make an empty directory,
-//! and a database would begin anew in it. So a service that writes to its files, or reads a folder of
-//! its project, gets a placement constraint that keeps it with them ([`home`]). A small file that it
-//! only reads travels instead ([`carry`]), and what every host has ties nobody ([`paths`]).
+//! The files of a bind mount are on one node. On another node the engine would create an empty directory, and a
+//! database would start without its data. So a service that writes to its files, or reads a folder of its project, gets
+//! a placement constraint that pins it to that node ([`home`]). A small read-only file is uploaded to the cluster
+//! instead ([`carry`]), and paths that every host has pin no service ([`paths`]).
 //!
-//! A service for every node has files of its own on each, and so has one that may not have all its
-//! replicas on one node.
+//! A global service has its own files on each node, and so does a service that may not have all its replicas on one
+//! node.
 
 pub(crate) mod carry;
 mod home;
@@ -26,14 +26,14 @@ use home::Home;
 pub(crate) use home::holds;
 use paths::{Tie, is_meant_as_file, tie};
 
-/// Where the files of a service's bind mounts are, and how to move them.
+/// A message that says where the files of a service's bind mounts are, and how to move them.
 pub fn files_of(service: &ServiceDetail) -> Option<String> {
     let ServiceDetail { spec, replicas, .. } = service;
     let binds = spec.volumes.iter().filter(|mount| mount.is_bind());
     let tied = binds.filter(|mount| tie(mount, &[]) != Tie::None);
     let paths: Vec<&str> = tied.map(|mount| mount.source.as_str()).collect();
     let said = home::naming(spec)?.value();
-    // The host may have had another name when it was named.
+    // The host may have been renamed since the constraint was written.
     let by_id = replicas.iter().find(|r| r.node.to_string() == said);
     let node = by_id
         .or(replicas.first())
@@ -47,7 +47,8 @@ pub fn files_of(service: &ServiceDetail) -> Option<String> {
     })
 }
 
-/// Keeps each service with its files, and lets small ones travel. Returns the folders that the caller's machine lacks.
+/// Pins each service to the node with its files, and turns small files into configs and secrets. Returns the folders
+/// that are missing on the caller's machine.
 pub(crate) fn place(
     project: &mut Project,
     facts: &Facts,
@@ -69,7 +70,7 @@ pub(crate) fn place(
             if !mount.is_bind() || tie(&mount, &own) == Tie::None {
                 continue;
             }
-            // Of a daemon elsewhere an absolute path is one of its host.
+            // With a remote daemon, an absolute path refers to the daemon's host.
             let mut own_folders = own.iter();
             let readable = facts.is_node
                 || facts.is_kept
@@ -142,7 +143,7 @@ fn homes(
     let mut new = Vec::new();
     let tied = project.services.iter();
     for service in tied.filter(|service| is_tied(service, (facts, own))) {
-        // Files that it has not had before are where the Compose file is.
+        // Files that the service has not used before are on the host with the Compose file.
         let before = snapshot.service(&service.key);
         let before = before.filter(|before| share_files(&service.spec, &before.spec));
         match cluster.known(&service.spec, before)? {
@@ -150,7 +151,7 @@ fn homes(
             None => new.push(service),
         }
     }
-    // Twice, since what has no node of its own may share files with one that is chosen after it.
+    // Two passes, because a service without a node may share files with one that is placed after it.
     for service in new.iter().chain(&new) {
         if homes.contains_key(&service.key) {
             continue;
@@ -163,7 +164,7 @@ fn homes(
     Ok(homes)
 }
 
-/// The node of a service that is there or chosen already, and whose files this one uses too.
+/// The node of an already placed service that shares files with this one.
 fn shared(
     project: &Project,
     service: &ProjectService,
@@ -202,7 +203,7 @@ fn share_files(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     pairs.any(|(a, b)| a.starts_with(b) || b.starts_with(a))
 }
 
-/// What a person has to know, and what is missing on this host.
+/// Notes for the user, and the paths that are missing on this host.
 #[derive(Default)]
 struct Found {
     folders: Vec<PathBuf>,
@@ -211,7 +212,7 @@ struct Found {
 }
 
 impl Found {
-    /// Looks at a mount that stays one. `here` says whether its service will run on this host.
+    /// Checks a mount that remains a bind mount. `here` says whether its service will run on this host.
     fn look_at(
         &mut self,
         service: &ProjectService,

@@ -1,5 +1,5 @@
-//! Images that are built from a folder of the project, which the caller does. A look at a deploy takes the image that
-//! runs for the one that would come out.
+//! Images that the caller builds from a folder of the project. A dry run assumes that a build would produce the image
+//! that is already deployed.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use dunlin_state::model::{Constraint, ConstraintOp, ImageRef, ServiceKey, Servic
 
 use crate::{Built, Facts, images};
 
-/// What stands before the content in the tag of an image that was built for a project.
+/// Prefix of the content hash in the tag of an image that was built for a project.
 const TAG: &str = "dunlin-";
 
 /// Hexadecimal digits of the content hash in an image tag.
 const TAG_DIGITS: usize = 12;
 
-/// Gives services the images that were built for them. Returns whether all were.
+/// Assigns the built images to their services. Returns whether all images have been built.
 pub(crate) fn find(
     project: &mut Project,
     (facts, is_look): (&Facts, bool),
@@ -53,7 +53,7 @@ fn give(spec: &mut ServiceSpec, built: &Built, known: Option<&ServiceSpec>) {
         return;
     };
     if let Some(known) = known.filter(|known| known.image == *image) {
-        // An earlier release has deployed the same, and it runs on as it is.
+        // An earlier release deployed the same image, so the service keeps running unchanged.
         return take_over(spec, known);
     }
     settle(spec, image);
@@ -65,7 +65,7 @@ fn give(spec: &mut ServiceSpec, built: &Built, known: Option<&ServiceSpec>) {
     }
 }
 
-/// What runs before the start of a service has the image that was built for it, unless it names another.
+/// A service's pre-start steps use the image that was built for it, unless they name their own.
 fn share_with_steps(project: &mut Project) {
     let built = project.services.iter().filter(|one| one.build.is_some());
     let built: BTreeMap<ServiceKey, ServiceSpec> = built
@@ -103,12 +103,12 @@ pub fn tagged(name: &str, content: &str) -> String {
 fn settle(spec: &mut ServiceSpec, image: &str) {
     image.clone_into(&mut spec.image);
     if let Some(options) = &mut spec.container {
-        // No registry has it.
+        // No registry has a built image.
         options.pull_policy = None;
     }
 }
 
-/// Names the image as a specification before does, and where nodes have it.
+/// Copies the image and its placement constraints from an existing specification.
 fn take_over(spec: &mut ServiceSpec, known: &ServiceSpec) {
     settle(spec, &known.image);
     spec.placement
@@ -116,7 +116,7 @@ fn take_over(spec: &mut ServiceSpec, known: &ServiceSpec) {
         .clone_from(&known.placement.for_image);
     let travels = ImageRef::travels();
     let places = &known.placement.constraints;
-    // Where the image travels, what names a node does so for the sake of its files.
+    // If nodes share the image, a node constraint exists only for the service's files.
     let stays = !places.contains(&travels);
     let places = places
         .iter()

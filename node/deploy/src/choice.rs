@@ -1,5 +1,5 @@
-//! A deploy of some services of a file: those that are named, and those that they need. All others stay as they
-//! are, whatever the file says of them by now.
+//! A deploy of selected services of a file: the named ones and their dependencies. All other services stay unchanged,
+//! even if the file has changed them.
 
 #[cfg(test)]
 mod tests;
@@ -11,7 +11,7 @@ use dunlin_state::model::ItemKind;
 
 use crate::Refusal;
 
-/// Leaves out of a project what was not chosen.
+/// Removes the services that were not selected from the project.
 pub fn choose(project: &mut Project, choice: &Choice) -> Result<(), Refusal> {
     let chosen = choice.of(project).map_err(|name| {
         let names = project.services.iter().map(|s| s.written.name.as_str());
@@ -29,7 +29,7 @@ pub fn choose(project: &mut Project, choice: &Choice) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Other services must not notice that the content of a secret or config has changed.
+/// Keeps only the secrets and configs of selected services, so that other services see no changed content.
 fn keep_used_items(project: &mut Project) {
     let specs = project.services.iter().map(|service| &service.spec);
     let used: BTreeSet<(ItemKind, String)> = specs

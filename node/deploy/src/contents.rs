@@ -1,5 +1,5 @@
-//! Secrets and configs of a file: they are there before the services, and a new content replaces the replicas
-//! that read it when they start.
+//! The secrets and configs of a file. They are created before the services, and new content replaces the replicas that
+//! read it at startup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +9,12 @@ use dunlin_state::model::{ContentId, FileMount, ItemKey, ItemKind, ServiceSpec};
 
 use crate::Facts;
 
-/// The label that says which project has brought a secret or config, as Docker Compose has it.
+/// The label with the project that created a secret or config, as in Docker Compose.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 
 pub(crate) type Item = (ItemKind, ItemKey);
 
-/// The content of each secret and config once the project has brought its own, and those that differ from before.
+/// The content of each secret and config after the deploy, and which of them changed.
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
     now: BTreeMap<Item, ContentId>,
@@ -34,7 +34,7 @@ impl Contents {
         for item in &project.items {
             let content = match item.kind {
                 ItemKind::Config => Some(ContentId::of(&item.value)),
-                // Until it is sealed, it counts as unchanged.
+                // A secret counts as unchanged until it is sealed.
                 ItemKind::Secret => facts.sealed.get(&item.key).copied(),
             };
             let name = (item.kind, item.key.clone());
@@ -47,8 +47,8 @@ impl Contents {
         contents
     }
 
-    /// Gives services another edition when what they read at their start has changed. Those that are notified by
-    /// a signal need none.
+    /// Gives a service a new edition when content that it reads at startup has changed. Services that are notified by a
+    /// signal need none.
     pub(crate) fn follow(&self, services: &mut [DeployService], snapshot: &Snapshot) {
         let reads = |spec: &ServiceSpec| spec.secret_signal.is_none();
         for service in services.iter_mut().filter(|s| reads(&s.spec)) {
@@ -58,7 +58,7 @@ impl Contents {
                     Some((kind, ItemKey::new(&namespace, &mount.source).ok()?))
                 })
                 .collect();
-            // What earlier releases started has no edition, and runs on while nothing has changed.
+            // A service deployed by an earlier release has no edition, and keeps running while nothing has changed.
             let known = snapshot.service(&service.service);
             let has_none = known.is_some_and(|known| known.spec.edition.is_none());
             if has_none && !items.iter().any(|item| self.changed.contains(item)) {

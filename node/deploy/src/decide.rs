@@ -1,4 +1,4 @@
-//! The steps of a deploy, in their order. Each has a file of its own.
+//! Runs the steps of a deploy in order. Each step has its own module.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,40 +14,40 @@ use crate::{
     middlewares, once, orphans, ownership,
 };
 
-/// What a deploy does. The fields are in the order in which the caller carries them out.
+/// The plan of a deploy. The fields are in the order in which the caller carries them out.
 #[derive(Debug, Clone)]
 pub struct Deployment {
-    /// What the caller's user should know.
+    /// Notes for the user.
     pub notes: Vec<String>,
-    /// Folders of bind mounts to be made on the caller's machine.
+    /// Folders of bind mounts to create on the caller's machine.
     pub folders: Vec<PathBuf>,
-    /// Registries whose logins nodes need.
+    /// Registries for which nodes need logins.
     pub registries: BTreeSet<String>,
     /// Configs with earlier contents of files, which nothing needs any more.
     pub outdated: Vec<ItemKey>,
-    /// The project as it is deployed. Its secrets and configs have to be there before its services.
+    /// The project as it is deployed. Its secrets and configs must be created before its services.
     pub project: Project,
-    /// Services that have to end before, because others go on with their data.
+    /// Services that must stop first, because other services take over their data.
     pub stops: Vec<ServiceKey>,
-    /// Data to be copied once these have ended.
+    /// Data to copy once those services have stopped.
     pub copies: Vec<VolumeCopy>,
-    /// The change of desired state. What gives ports to others comes first, stopped.
+    /// The change of desired state. Services that give up ports come first, as stopped.
     pub request: DeployRequest,
-    /// Services that have left the file. They are removed last, if at all.
+    /// Services that the file no longer contains. They are removed last, if at all.
     pub orphans: Vec<ServiceKey>,
     /// The secret with the project's files ([`Kept`](crate::Kept)). No service waits for it.
     pub files: Option<ProjectItem>,
 }
 
-/// Why there is no [`Deployment`] yet.
+/// The reason why there is no [`Deployment`] yet.
 #[derive(Debug, Clone)]
 pub enum Undecided {
-    /// The project's services are in this namespace, with which the file has to be read again
+    /// The project's services are in this namespace; the caller must read the file again with it
     /// ([`Options::is_moved`]).
     Elsewhere(String),
     /// Images of this project have to be built ([`Facts::built`]).
     Builds(Box<Project>),
-    /// Somebody has to say what tags mean ([`Facts::images`]).
+    /// The caller must resolve image tags to digests ([`Facts::images`]).
     Images(Lookup),
     Refused(Refusal),
 }
@@ -55,7 +55,7 @@ pub enum Undecided {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lookup {
     pub questions: Vec<ImageQuestion>,
-    /// Whose logins are of use for that: the project's, in this namespace.
+    /// The project's registries; their logins in this namespace may be used for the lookup.
     pub registries: BTreeSet<String>,
     pub namespace: String,
     pub project: String,
@@ -67,10 +67,10 @@ impl From<Refusal> for Undecided {
     }
 }
 
-/// Decides what a deploy of the project does.
+/// Plans a deploy of the project.
 ///
 /// # Errors
-/// When something has to be found out first, or when the deploy is refused. Nothing has changed then.
+/// When the caller must supply more facts first, or when the deploy is refused. Nothing has changed then.
 pub fn decide(
     project: &Project,
     options: &Options,
@@ -153,7 +153,7 @@ fn request(
     for service in &mut services {
         service.canary = options.canary;
         if matches!(options.kind, Kind::Single) {
-            // No project's: a Compose file that names such a service must say so to have it.
+            // The service belongs to no project: a Compose file with the same service name must claim it explicitly.
             service.spec.policy.project = Some(String::new());
         }
         keep_order(service, snapshot);
@@ -183,7 +183,7 @@ fn request(
     }
 }
 
-/// Constraints hold in any order, and another order would be another revision.
+/// Keeps the deployed order of constraints: order has no meaning, but another order would be another revision.
 fn keep_order(service: &mut DeployService, snapshot: &Snapshot) {
     let Some(known) = snapshot.service(&service.service) else {
         return;
@@ -197,7 +197,7 @@ fn keep_order(service: &mut DeployService, snapshot: &Snapshot) {
     }
 }
 
-/// The services of a project as a deploy names them.
+/// The project's services in the form of a deploy request.
 pub fn services_of(project: &Project) -> Vec<DeployService> {
     let services = project.services.iter().map(|service| {
         let mut spec = service.spec.clone();

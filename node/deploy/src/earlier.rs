@@ -1,8 +1,8 @@
-//! Services that an earlier release has made of the same file.
+//! Recognizes services that an earlier release deployed from the same file.
 //!
-//! Releases without projects passed over much of a file, such as options of containers and volumes without a name. What
-//! they have started runs on when the file is deployed again, and gets all of it when it is made anew. Where people have
-//! changed the file meanwhile, there are new replicas.
+//! Releases without projects ignored much of a file, such as container options and anonymous volumes. Their replicas
+//! keep running when the file is deployed again, and get the full specification when they are next recreated. If the
+//! user has changed the file in the meantime, the replicas are replaced.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,8 @@ use dunlin_state::model::{
 
 use crate::contents::{Contents, mounts as files};
 
-/// Marks the services of a file that an earlier release has deployed. Returns those that lack something until they are
-/// made anew.
+/// Marks the services of a file that an earlier release deployed. Returns those that lack some settings until they are
+/// recreated.
 pub(crate) fn recognize(
     services: &mut [DeployService],
     contents: &Contents,
@@ -41,16 +41,16 @@ pub(crate) fn recognize(
     waiting
 }
 
-/// Whether an earlier release has made one specification of the file of which this one makes the other.
+/// Whether an earlier release made `known` from the same file that this release turns into `ours`.
 fn is_same(service: &ServiceKey, known: &ServiceSpec, ours: &ServiceSpec) -> bool {
     program(service, known, ours) == program(service, ours, ours)
         && ports(known) == ports(ours)
         && has_same_mounts(known, ours)
 }
 
-/// What both releases read alike, as text. `${COMPOSE_PROJECT_NAME}` was empty in the earlier one.
+/// The fields that both releases interpret alike, as text. `${COMPOSE_PROJECT_NAME}` was empty in the earlier release.
 fn program(service: &ServiceKey, spec: &ServiceSpec, ours: &ServiceSpec) -> String {
-    // An image runs in a container, also where nothing is said of it.
+    // An image runs in a container even if no runtime is given.
     let runtime = match spec.runtime {
         RuntimeKind::Auto if !spec.image.is_empty() => RuntimeKind::Docker,
         runtime => runtime,
@@ -80,12 +80,12 @@ fn program(service: &ServiceKey, spec: &ServiceSpec, ours: &ServiceSpec) -> Stri
     }
 }
 
-/// Whether replicas of the earlier specification lack something.
+/// Whether replicas of the earlier specification lack some settings.
 fn is_incomplete(known: &ServiceSpec, ours: &ServiceSpec) -> bool {
     known.container != ours.container || known.volumes.len() < ours.volumes.len()
 }
 
-/// A port by its number in the container, and where it is published first: earlier releases know no other place.
+/// A port by its number in the container and its first publication; earlier releases support only one.
 type Port<'s> = (u16, Protocol, Option<(u16, Option<&'s str>, bool)>);
 
 fn ports(spec: &ServiceSpec) -> BTreeSet<Port<'_>> {
@@ -98,8 +98,8 @@ fn ports(spec: &ServiceSpec) -> BTreeSet<Port<'_>> {
     ports.collect()
 }
 
-/// Whether the same volumes, paths, secrets and configs are mounted. A small file of the host may be a config or secret
-/// by now, and volumes without a name were passed over.
+/// Whether the same volumes, paths, secrets and configs are mounted. A small host file may now be a config or secret,
+/// and earlier releases ignored anonymous volumes.
 fn has_same_mounts(known: &ServiceSpec, ours: &ServiceSpec) -> bool {
     let volumes = |spec: &ServiceSpec| -> BTreeSet<(String, String, bool)> {
         let named = spec.volumes.iter().filter(|mount| !mount.is_anonymous());

@@ -1,7 +1,7 @@
-//! What a file calls `external`, and volumes with a name of their own, may be there already.
+//! Finds existing objects that a file declares `external`, and volumes with an explicit name.
 //!
-//! They lie in the project's namespace, or else in `default`, where releases without projects had all of them and
-//! where `dunlin secret create NAME` still puts them. A specification then says `default/NAME`.
+//! They are in the project's namespace, or else in `default`, where releases without projects stored all of them and
+//! where `dunlin secret create NAME` still puts them. A specification then refers to `default/NAME`.
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +22,7 @@ fn has_own_name(project: &Project, mount: &VolumeMount) -> bool {
     !mount.is_bind() && !mount.is_anonymous() && !of_project
 }
 
-/// Has services use what is in `default` and not in their own namespace.
+/// Points services to objects that exist in `default` but not in their own namespace.
 pub(crate) fn find(project: &mut Project, snapshot: &Snapshot) {
     let default = ServiceKey::DEFAULT_NAMESPACE;
     if project.namespace == default {

@@ -1,4 +1,4 @@
-//! What a deploy needs to know and the cluster does not: the caller's files, and the answers to what was open.
+//! Inputs of a deploy that the cluster does not have: the caller's files, and the results of lookups and builds.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,24 +9,24 @@ use dunlin_state::model::{ContentId, ItemKey, NodeId, ServiceKey};
 
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// Whether the caller's machine is the node that is asked: then absolute paths of bind mounts are its own.
+    /// Whether the caller's machine is the connected node, so that absolute paths of bind mounts are local.
     pub is_node: bool,
-    /// Whether the files are those of an earlier deploy ([`Kept`](crate::Kept)): then all that are there are meant, and
-    /// images that were built for it are taken again.
+    /// Whether the files come from an earlier deploy ([`Kept`](crate::Kept)). All of them are then used, and the images
+    /// built for that deploy are reused.
     pub is_kept: bool,
-    /// The caller's home directory, whose content no other host has.
+    /// The caller's home directory, which no other host has.
     pub home: Option<PathBuf>,
-    /// What is at the sources of bind mounts. Those that are absent are unknown.
+    /// The state of each bind mount's source. Paths without an entry are unknown.
     pub paths: BTreeMap<String, OnDisk>,
     /// The images that were built for services.
     pub built: BTreeMap<ServiceKey, Built>,
-    /// What was asked of images, and the answers; none from a daemon that knows no such question.
+    /// Image lookups and their answers; `None` from a daemon that does not support the lookup.
     pub images: Vec<(ImageQuestion, Option<ImageContent>)>,
-    /// The contents that this deploy has given to secrets. Only a node can name them, once they are sealed.
+    /// The content ids of the secrets that this deploy has written. Only a node can compute them, after sealing.
     pub sealed: BTreeMap<ItemKey, ContentId>,
 }
 
-/// What is at a path.
+/// The kind of object at a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OnDisk {
     Missing,
@@ -37,19 +37,19 @@ pub enum OnDisk {
     Other,
 }
 
-/// An image that was to be built.
+/// The result of building an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Built {
-    /// The registry has it under the name that the file says.
+    /// The registry has the image under the name that the file gives.
     Fetched,
     Image {
-        /// Its reference, with a tag that identifies its content.
+        /// The image's reference, with a tag that identifies its content.
         image: String,
-        /// How nodes name the content, if they have it.
+        /// The digest by which nodes identify the image, if they have it.
         digest: Option<String>,
-        /// The only node that has it, where nodes do not give images to each other.
+        /// The only node that has the image, if nodes do not share images.
         node: Option<NodeId>,
-        /// The architecture that it is for.
+        /// The image's architecture.
         arch: Option<String>,
     },
 }
@@ -65,15 +65,15 @@ impl Facts {
         asked.map(|(_, answer)| answer)
     }
 
-    /// Whether something is there that could have been brought from another host.
+    /// Whether the path may have content, which could have been copied from another host.
     pub(crate) fn has_files(&self, path: &str) -> bool {
         !matches!(self.at(path), Some(OnDisk::Missing | OnDisk::EmptyFolder))
     }
 
-    /// The directories whose content belongs to the project or its user.
+    /// The directories that belong to the project or its user.
     pub(crate) fn own<'s>(&'s self, directory: Option<&'s Path>) -> Vec<&'s Path> {
         let own = directory.into_iter().chain(self.home.as_deref());
-        // Below the root is everything.
+        // Exclude the root directory, which contains every path.
         own.filter(|own| own.is_absolute() && own.parent().is_some())
             .collect()
     }

@@ -1,10 +1,10 @@
 //! Resolves the tags of images to digests once for each deploy, so that all nodes run the same image.
 //!
-//! A tag that the service already uses keeps its digest, so the same file deployed again changes nothing.
-//! `--pull always`, `pull_policy: always` and `dunlin restart` ask the registry again. A new tag gets the digest of the
-//! image that the asked node has, as with Docker Compose, else the registry's. A tag that the registry does not have, nor
-//! any node, is an error before anything is sent. If the registry does not answer, the tag is stored without a digest, and each node
-//! pulls it by itself.
+//! A tag that the service already uses keeps its digest, so deploying the same file again changes nothing. `--pull
+//! always`, `pull_policy: always` and `dunlin restart` ask the registry again. A new tag gets the digest of the
+//! connected node's image, as with Docker Compose, or else the registry's. A tag that neither the registry nor any node
+//! has is an error before anything is sent. If the registry does not answer, the tag is stored without a digest, and
+//! each node pulls it by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use dunlin_state::model::{ImageRef, PullPolicy, RuntimeKind, ServiceKey, Service
 use crate::binds::holds;
 use crate::{Facts, Pull, Refusal};
 
-/// What is to be found out about one image of the file.
+/// The lookup needed for one image of the file.
 #[derive(Debug, Default)]
 struct Wanted {
     /// Whether the registry's digest takes precedence over the known one.
@@ -25,7 +25,7 @@ struct Wanted {
     known: Option<String>,
 }
 
-/// Pins each image to a digest, beside its tag. Returns what has to be looked up first; then nothing is pinned.
+/// Pins each image to a digest, keeping its tag. If lookups are still needed, returns them and pins nothing.
 pub(crate) fn settle(
     project: &mut Project,
     (facts, when): (&Facts, Option<Pull>),
@@ -77,8 +77,8 @@ pub(crate) fn settle(
     Ok(open)
 }
 
-/// Takes over for which architectures an image is that a service has already. If no node is of any, nodes may still run
-/// it by emulation.
+/// Copies the architecture constraint of an image that the service already has. If no node has a matching architecture,
+/// nodes may still run the image by emulation.
 fn suit(service: &mut ProjectService, snapshot: &Snapshot, notes: &mut Vec<String>) {
     let known = snapshot.service(&service.key).map(|known| &known.spec);
     let known = known.filter(|known| known.image == service.spec.image);
@@ -97,7 +97,7 @@ fn suit(service: &mut ProjectService, snapshot: &Snapshot, notes: &mut Vec<Strin
     }
 }
 
-/// A service that follows a range of versions keeps the one that it has got since, unless the file names a newer one.
+/// A service that follows a range of versions keeps the version it has reached, unless the file names a newer one.
 fn keep_version(service: &mut ProjectService, snapshot: &Snapshot) {
     let range = service.spec.policy.follow_tag.as_deref();
     let range = range.and_then(|range| TagRange::new(range).ok());
@@ -126,7 +126,7 @@ fn question(image: &str, want: &Wanted, when: Option<Pull>) -> ImageQuestion {
     }
 }
 
-/// The tag of a service that was deployed without its content, and gets one now.
+/// The tag of a service that was deployed without a digest and gets one now.
 fn known_tag<'s>(
     service: &ProjectService,
     digest: Option<&str>,
@@ -137,7 +137,7 @@ fn known_tag<'s>(
     (is_open && ImageRef::is_same_tag(known, &service.spec.image)).then_some(known)
 }
 
-/// Asks what the node has for such tags.
+/// Lookups of the node's own image for each tag that was deployed without a digest.
 fn unpinned(
     project: &Project,
     contents: &BTreeMap<String, (String, &Vec<String>)>,
@@ -160,7 +160,7 @@ fn on_node(image: &str) -> ImageQuestion {
     }
 }
 
-/// Keeps a tag as it is that was deployed without its content, where the node has the same content for it.
+/// Leaves a tag that was deployed without a digest unpinned if the node has the same content for it.
 fn keep_tag(service: &mut ProjectService, facts: &Facts, snapshot: &Snapshot) {
     let digest = ImageRef::new(&service.spec.image).digest;
     let Some(known) = known_tag(service, digest, snapshot) else {
@@ -184,11 +184,11 @@ pub(crate) fn registries(project: &Project) -> BTreeSet<String> {
         .collect()
 }
 
-/// What there is to find out about the image of a service; nothing if its content is named, or stays open.
+/// The lookup needed for a service's image; `None` if the image has a digest or stays unpinned.
 fn want(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot) -> Option<Wanted> {
     let spec = &service.spec;
     let is_named = ImageRef::new(&spec.image).digest.is_some();
-    // What was built here is named where that is done.
+    // Built images are pinned by the build step.
     if spec.image.is_empty() || spec.runtime == RuntimeKind::Process || is_named {
         return None;
     }
@@ -199,7 +199,7 @@ fn want(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot) -> Op
     };
     let known = known(&service.key, &spec.image, snapshot);
     if known == Some(None) && !newest {
-        // An earlier release has deployed it, or no registry answered. Its replicas run on as they are.
+        // An earlier release deployed the image, or no registry answered. The replicas keep running unchanged.
         return None;
     }
     Some(Wanted {
@@ -208,8 +208,8 @@ fn want(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot) -> Op
     })
 }
 
-/// Whether the pull policy says `daily` and the like, and the service has changed within that time: the registry was
-/// asked then.
+/// Whether the pull policy is periodic, such as `daily`, and the service has changed within that period, so that the
+/// registry was asked then.
 fn is_recent(service: &ProjectService, snapshot: &Snapshot) -> bool {
     let period = service.written.pull.as_deref().and_then(period_ms);
     let Some((period, known)) = period.zip(snapshot.service(&service.key)) else {
@@ -218,7 +218,7 @@ fn is_recent(service: &ProjectService, snapshot: &Snapshot) -> bool {
     snapshot.at.saturating_sub(known.changed_at.unwrap_or(0)) < period
 }
 
-/// Milliseconds between two questions, by `daily`, `weekly` or `every_12h`.
+/// Milliseconds between registry lookups for `daily`, `weekly` or `every_12h`.
 fn period_ms(policy: &str) -> Option<u64> {
     const DAY: u64 = 86_400_000;
     match policy {
@@ -228,7 +228,7 @@ fn period_ms(policy: &str) -> Option<u64> {
     }
 }
 
-/// Whether a service has this tag already, and with which content.
+/// Whether a service already has this tag, and with which digest.
 fn known(service: &ServiceKey, image: &str, snapshot: &Snapshot) -> Option<Option<String>> {
     let known = &snapshot.service(service)?.spec.image;
     let digest = ImageRef::new(known).digest.map(str::to_owned);
@@ -246,7 +246,7 @@ fn choose(want: &Wanted, answer: &ImageContent) -> Option<String> {
     }
 }
 
-/// Adds the digest to the specification's image, after the tag, and says which architectures it is for.
+/// Adds the digest to the specification's image, after the tag, and records the image's architectures.
 pub fn pin(spec: &mut ServiceSpec, digest: &str, archs: &[String]) {
     spec.image = ImageRef::pinned(&spec.image, digest);
     spec.placement.for_image = ImageRef::runs_on(archs);
@@ -258,7 +258,7 @@ pub fn pin(spec: &mut ServiceSpec, digest: &str, archs: &[String]) {
     }
 }
 
-/// Says which tags nobody knows, or refuses them.
+/// Reports the tags that could not be resolved, or refuses the deploy.
 fn report(
     unknown: &[&ImageContent],
     when: Option<Pull>,

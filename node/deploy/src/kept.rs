@@ -1,4 +1,4 @@
-//! The files of a project as the cluster keeps them: people can open them on any node, change a line, and deploy them
+//! A project's files as stored in the cluster, so that users can open them on any node, edit them, and deploy them
 //! again with the same meaning.
 
 use std::collections::BTreeMap;
@@ -15,29 +15,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Facts, OnDisk, PROJECT_LABEL};
 
-/// Bytes of all files. What is kept has less than a tenth of it once it is packed.
+/// Limit in bytes for all files, uncompressed. The stored, compressed form has less than a tenth of this.
 const MAX_BYTES: u64 = 4 << 20;
 
-/// The file with variables of the environment from which the project was deployed. No host has one of this name.
+/// The pseudo-file with the environment variables that the project was deployed with. No host has a file of this name.
 const ENVIRONMENT: &str = "/<environment>";
 
-/// Permission bits of files of which they mean nothing.
+/// The mode for files with irrelevant permissions.
 const MODE: u32 = 0o644;
 
 /// The files of a project, and the options of its deploy. Without `Debug`, since they may hold passwords.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Kept {
-    /// The Compose files, of which later ones change what earlier ones say. None of a project whose files are too many
-    /// to keep.
+    /// The Compose files; later ones override earlier ones. Empty if the project's files are too large to keep.
     pub compose: Vec<PathBuf>,
     pub env_files: Vec<PathBuf>,
-    /// Where they were given beside the files.
+    /// Set if the caller gave it outside the files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// The home directory of who has deployed them.
+    /// The deploying user's home directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub home: Option<PathBuf>,
     files: BTreeMap<PathBuf, File>,
@@ -72,7 +71,7 @@ impl File {
 }
 
 impl Kept {
-    /// A Compose file that comes without others.
+    /// A project that consists of a single Compose file.
     pub fn of_text(path: &Path, text: &str) -> Self {
         let file = File::new(text.as_bytes().to_vec());
         Self {
@@ -82,7 +81,7 @@ impl Kept {
         }
     }
 
-    /// What `project` was read from, with the files of bind mounts that travel with `decided`.
+    /// Collects the source files of `project`, and the bind-mounted files that `decided` uploads.
     fn of(project: &Project, decided: &Project, facts: &Facts) -> Self {
         let sources = &project.sources;
         let read = sources.files.iter();
@@ -103,7 +102,7 @@ impl Kept {
             let text = dotenv(&sources.variables);
             let path = PathBuf::from(ENVIRONMENT);
             files.insert(path.clone(), File::new(text.into_bytes()));
-            // Files refer to what is before them, and the last one counts.
+            // Add the file first, because files refer to earlier variables, and last, because the last value wins.
             env_files.retain(|file| *file != path);
             env_files.insert(0, path.clone());
             env_files.push(path);
@@ -118,7 +117,7 @@ impl Kept {
         }
     }
 
-    /// Reads what [`item`] has packed.
+    /// Decodes the files that [`item`] has packed.
     pub fn unpack(bytes: &[u8]) -> Option<Self> {
         let mut text = Vec::new();
         let mut unpacked = ZlibDecoder::new(bytes).take(MAX_BYTES);
@@ -146,7 +145,7 @@ impl Kept {
         self.files.insert(path.to_path_buf(), file);
     }
 
-    /// What there is beside the Compose files, by its path from the first one.
+    /// The paths of the files other than Compose files, relative to the first Compose file's folder.
     pub fn others(&self) -> Vec<String> {
         let folder = self.compose.first().and_then(|path| path.parent());
         let others = self.files.keys();
@@ -159,7 +158,7 @@ impl Kept {
         others.map(|path| near(path)).collect()
     }
 
-    /// The files where they were.
+    /// The files at their original paths.
     pub fn files(&self) -> PackedFiles {
         let mut files = PackedFiles::new("/");
         for (path, File { content, access }) in &self.files {
@@ -180,7 +179,7 @@ impl Kept {
     }
 }
 
-/// The secret with the files of a project; nothing for one that was read from a text alone.
+/// The secret with the files of a project; `None` for a project that was parsed from a string.
 pub(crate) fn item(project: &Project, decided: &Project, facts: &Facts) -> Option<ProjectItem> {
     if project.sources.compose.is_empty() {
         return None;
@@ -203,7 +202,7 @@ fn mounts(project: &Project, path: &str) -> usize {
         .count()
 }
 
-/// Variables as a file has them, whatever is in them.
+/// Formats variables as a dotenv file, escaping their values.
 fn dotenv(variables: &BTreeMap<String, String>) -> String {
     let mut text = String::new();
     for (name, value) in variables {

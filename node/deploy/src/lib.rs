@@ -1,11 +1,12 @@
-//! What a deploy of a Compose file means: services, secrets and configs for the cluster, in which order they get there,
-//! and what has to stop before.
+//! Plans the deploy of a Compose file: the services, secrets and configs for the cluster, the order in which they are
+//! written, and the services that must stop first.
 //!
-//! [`decide`] is a pure function of the file, what the caller wants, what only the caller's machine knows, and one
-//! [`Snapshot`](dunlin_api::Snapshot) of the cluster. A deploy and a look at it run the same steps, so that they agree.
+//! [`decide`] is a pure function of the file, the caller's options, the facts that only the caller's machine knows, and
+//! one [`Snapshot`](dunlin_api::Snapshot) of the cluster. A deploy and a dry run go through the same steps, so they
+//! agree.
 //!
-//! What has to be found out elsewhere comes back as [`Undecided`]: a registry has to say what a tag means, or an image
-//! has to be built. The caller adds the answer to its [`Facts`] and asks again.
+//! When it needs outside information, it returns [`Undecided`]: a registry must resolve a tag, or an image must be
+//! built. The caller adds the result to its [`Facts`] and calls again.
 
 mod binds;
 pub mod builds;

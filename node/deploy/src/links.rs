@@ -1,4 +1,4 @@
-//! `external_links`: names for services of other projects, which a file knows by their containers.
+//! `external_links`: aliases for services of other projects, which a file refers to by container name.
 
 use std::collections::BTreeSet;
 
@@ -6,14 +6,14 @@ use dunlin_api::{KnownService, Snapshot};
 use dunlin_compose::Project;
 use dunlin_state::model::ServiceKey;
 
-/// A service, and what its containers are called.
+/// A service and the names of its containers.
 #[derive(Debug)]
 struct Named<'s> {
     key: &'s ServiceKey,
     names: BTreeSet<String>,
 }
 
-/// Leads the names of links to the services that they mean now.
+/// Resolves each link to the service that currently has that container name.
 pub(crate) fn find(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<String>) {
     let mut services = project.services.iter();
     if services.all(|service| service.written.external_links.is_empty()) {
@@ -42,7 +42,7 @@ pub(crate) fn find(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<S
     }
 }
 
-/// The names that Docker Compose gives containers, in its newer and its older form, and those that people give.
+/// The container names that Docker Compose would give, in its newer and older form, and the names that the user gave.
 fn names(known: &KnownService) -> BTreeSet<String> {
     let mut names = known.spec.traffic.names.clone();
     let project = known.project().filter(|project| !project.is_empty());

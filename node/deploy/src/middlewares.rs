@@ -6,7 +6,7 @@ use dunlin_state::model::{ServiceKey, ServiceSpec};
 
 use crate::decide::shown;
 
-/// Reads the labels with them, and reports whose they are.
+/// Reads the labels again with those middlewares, and reports which services define them.
 pub(crate) fn borrow(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<String>) {
     if !compose::lacks_middlewares(project) {
         return;

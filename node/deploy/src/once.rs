@@ -1,7 +1,7 @@
-//! A command that runs once in a new replica of a service of the file, beside those that are there.
+//! Runs a command once in a new replica of one of the file's services, alongside the existing replicas.
 //!
-//! It is a job of its own, with the service's image, variables, files and networks, and without all that is for its
-//! lasting replicas: ports, names, checks.
+//! The command is a separate job with the service's image, variables, files and networks, but without the settings for
+//! long-running replicas: ports, aliases, health checks.
 
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{
@@ -11,27 +11,27 @@ use dunlin_state::model::{
 
 use crate::Refusal;
 
-/// Milliseconds after the job has ended, at which the cluster deletes it with its log if this command did not.
+/// Milliseconds after the job's end at which the cluster deletes it and its log, unless this command already has.
 const KEPT_MS: u64 = 600_000;
 
-/// Room that a job's name needs for those of its runs.
+/// Maximum number of characters from the service's name, so that the job's name leaves room for its runs.
 const MAX_NAME: usize = 30;
 
 #[derive(Debug, Clone, Default)]
 pub struct Once {
-    /// In place of the service's own command, unless it is empty.
+    /// Replaces the service's own command, unless empty.
     pub command: Vec<String>,
     pub entrypoint: Option<Vec<String>>,
     pub environment: Vec<(String, String)>,
     pub user: Option<String>,
     pub working_dir: Option<String>,
-    /// Whether it publishes the service's ports too.
+    /// Whether the job also publishes the service's ports.
     pub with_ports: bool,
-    /// Keeps the names of jobs of one service apart.
+    /// Makes the names of one service's jobs unique.
     pub number: u64,
 }
 
-/// Turns the chosen service into the job. What comes before the start of a service does not run for a command.
+/// Turns the chosen service into the job. The service's pre-start steps do not run.
 pub(crate) fn prepare(project: &mut Project, once: &Once) -> Result<(), Refusal> {
     let services = &mut project.services;
     services.retain(|service| service.written.step_of.is_none());
@@ -53,7 +53,7 @@ fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
     let spec = &mut service.spec;
     if let Some(entrypoint) = &once.entrypoint {
         entrypoint.clone_into(&mut spec.entrypoint);
-        // As with Docker, the command was one for the other entry point.
+        // As in Docker, a new entry point discards the command meant for the old one.
         spec.command.clear();
     }
     if !once.command.is_empty() {

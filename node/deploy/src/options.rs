@@ -1,4 +1,4 @@
-//! What the caller of a deploy wants beside its file.
+//! The caller's options for a deploy.
 
 use dunlin_compose::Choice;
 
@@ -13,36 +13,36 @@ pub struct Options {
     pub is_moved: bool,
     /// Only these services; all when absent.
     pub choice: Option<Choice>,
-    /// Whether services that have left the file are removed.
+    /// Whether services that the file no longer contains are removed.
     pub remove_orphans: bool,
-    /// Only so many slots of each service get what is new.
+    /// Only this many slots of each service get the new revision.
     pub canary: Option<u32>,
-    /// Whether several replicas may write to data that one alone has had.
+    /// Whether several replicas may write to data that a single replica had to itself.
     pub share_data: bool,
     pub pull: Option<Pull>,
-    /// Whether the caller only wants to know: then no image is built, and services keep those that they have.
+    /// Whether this is a dry run: no image is built, and services keep their current images.
     pub is_look: bool,
 }
 
-/// What is deployed.
+/// The kind of deploy.
 #[derive(Debug, Clone, Default)]
 pub enum Kind {
     /// The services of a project.
     #[default]
     Project,
-    /// A command that runs once beside the replicas of a service.
+    /// A command that runs once alongside the replicas of a service.
     Once(Once),
     /// One service that belongs to no project.
     Single,
 }
 
-/// When registries are asked what tags mean.
+/// When registries are asked to resolve tags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pull {
-    /// Also for tags that are deployed already.
+    /// Even for tags that are already deployed.
     Always,
-    /// For tags that are new, and that the node asked does not have.
+    /// Only for new tags that the connected node does not have.
     Missing,
-    /// Never: what the node does not have is refused.
+    /// Never: an image that the node does not have is refused.
     Never,
 }

@@ -1,8 +1,8 @@
-//! Services that have left their project's file.
+//! Orphans: services that their project's file no longer contains.
 //!
-//! A deploy names them, and removes them when it is asked to. A service that was renamed is one that left
-//! and one that is new: what the new one needs for itself, its published port and its data, the old one
-//! gives up first. So two databases never run on one volume.
+//! A deploy reports orphans, and removes them on request. A renamed service is one orphan and one new service. The
+//! orphan first gives up the published ports and data that the new service needs, so two databases never run on one
+//! volume.
 
 mod inherit;
 #[cfg(test)]
@@ -23,7 +23,7 @@ pub(crate) struct Orphans {
     leaving: Vec<Leaving>,
 }
 
-/// An orphan whose ports or data a new service takes over.
+/// An orphan that hands its ports or data over to a new service.
 #[derive(Debug, Clone, PartialEq)]
 struct Leaving {
     key: ServiceKey,
@@ -33,11 +33,11 @@ struct Leaving {
     why: String,
     /// Whether it must stop before the new service starts.
     has_data: bool,
-    /// Mounts whose data each replica has for itself, and the new services that go on with it.
+    /// Per-replica mounts, and the new services that take over their data.
     handed_on: Vec<(VolumeMount, ServiceKey)>,
 }
 
-/// Finds the services that this project has made and its file does not name.
+/// Finds the services that this project created and its file no longer names.
 pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
     let named = project.services.iter().map(|service| &service.key);
     let named: BTreeSet<&ServiceKey> = named.chain(&project.origin.left_out).collect();
@@ -58,7 +58,7 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
     orphans
 }
 
-/// What a service that has left the file gives up for those in the file, of which some are new.
+/// Determines the ports and data that an orphan gives up to the file's services. The flag marks new services.
 fn leave<'s>(
     key: &ServiceKey,
     mut spec: ServiceSpec,
@@ -121,8 +121,8 @@ fn clash(one: &PortSpec, other: &PortSpec) -> bool {
     one.protocol == other.protocol && !ports(one).is_disjoint(&ports(other))
 }
 
-/// Whether two services would write to one place as if each had it for itself. Sockets of the host and the
-/// like are for many.
+/// Whether two services would write to one place while each expects exclusive access. Host sockets and the like are
+/// meant to be shared.
 fn both_write(one: &VolumeMount, other: &VolumeMount) -> bool {
     let is_shared = |mount: &VolumeMount| {
         mount.read_only || mount.scope == VolumeScope::Replica || mount.source.ends_with(".sock")
@@ -132,7 +132,7 @@ fn both_write(one: &VolumeMount, other: &VolumeMount) -> bool {
 }
 
 impl Orphans {
-    /// Says what has left the file and what becomes of it.
+    /// Adds notes that list the orphans and say what happens to them.
     pub(crate) fn report(&self, removes: bool, notes: &mut Vec<String>) {
         for leaving in &self.leaving {
             let name = leaving.key.name();
@@ -152,7 +152,8 @@ impl Orphans {
         }
     }
 
-    /// What leaves, stopped: in one change, the cluster takes the ports from it and gives them to others.
+    /// The leaving orphans as stopped services, so that one change releases their ports and assigns them to the new
+    /// services.
     pub(crate) fn stopped(&self) -> impl Iterator<Item = DeployService> {
         self.leaving.iter().map(|leaving| DeployService {
             service: leaving.key.clone(),
@@ -164,13 +165,13 @@ impl Orphans {
         })
     }
 
-    /// Those whose data new services go on with.
+    /// The orphans with data that new services take over.
     pub(crate) fn with_data(&self) -> Vec<ServiceKey> {
         let with_data = self.leaving.iter().filter(|leaving| leaving.has_data);
         with_data.map(|leaving| leaving.key.clone()).collect()
     }
 
-    /// What new services go on with, of data that each replica has for itself.
+    /// The per-replica volumes to copy for new services.
     pub(crate) fn copies(&self, snapshot: &Snapshot) -> Vec<VolumeCopy> {
         let mounts = self.leaving.iter();
         let mounts = mounts.flat_map(|l| l.handed_on.iter().map(|(m, to)| (&l.key, m, to)));

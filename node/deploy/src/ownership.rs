@@ -1,8 +1,9 @@
-//! Which namespace a file's services go to, and whether what is there under their names is theirs.
+//! Decides which namespace a file's services go to, and whether existing services with their names belong to the
+//! project.
 //!
-//! A project has a namespace of its own, so that two projects may call a service `web`. Releases without
-//! projects put everything into `default`; what they made is updated there. Whatever leaves it open whose a
-//! service or a volume is, is refused before anything changes, with the words that settle it.
+//! A project has its own namespace, so that two projects may each have a service `web`. Releases without projects put
+//! everything into `default`; those services are updated in place. If the owner of a service or volume is ambiguous,
+//! the deploy is refused before anything changes, and the refusal names the options that resolve it.
 
 mod judge;
 #[cfg(test)]
@@ -26,7 +27,7 @@ pub(crate) fn settle(
 ) -> Result<Option<String>, Refusal> {
     let default = ServiceKey::DEFAULT_NAMESPACE;
     if options.is_moved {
-        // It was judged when it was read for the first time.
+        // Ownership was checked when the file was first read.
         project.origin.has_namespace = false;
         if !has_made(&project.name, default, snapshot) {
             notes.push(format!(
@@ -54,7 +55,7 @@ fn has_made(project: &str, namespace: &str, snapshot: &Snapshot) -> bool {
     services.any(|s| s.project() == Some(project) && s.service.namespace() == namespace)
 }
 
-/// Services that have the name of one of the file's and may be those, although this project has not made them.
+/// Services that this project did not create, but that share a name with one of the file's and may be the same.
 fn known<'s>(project: &Project, snapshot: &'s Snapshot) -> Vec<&'s KnownService> {
     let names: BTreeSet<&str> = project.services.iter().map(|s| s.key.name()).collect();
     let is_settled = project.origin.has_namespace
@@ -82,14 +83,14 @@ fn place(known: &KnownService) -> (&str, &str) {
     (known.service.namespace(), project)
 }
 
-/// Whether a service has the name of one of the file's and runs the same.
+/// Whether a service has the name of one of the file's and runs the same program.
 fn is_same(project: &Project, known: &KnownService) -> bool {
     let mut services = project.services.iter();
     let ours = services.find(|s| s.key.name() == known.service.name());
     ours.is_some_and(|ours| judge::runs_same(ours, &known.spec))
 }
 
-/// Projects that may be this one under another name: most of their services run the same.
+/// Projects that may be this one under another name: most of their services run the same programs.
 fn alike<'s>(project: &Project, snapshot: &'s Snapshot) -> BTreeSet<(&'s str, &'s str)> {
     let mut counts: BTreeMap<(&str, &str), (usize, usize)> = BTreeMap::new();
     for known in &snapshot.services {

@@ -1,4 +1,4 @@
-//! Why a deploy does not come about, and what the caller can choose.
+//! The reason why a deploy is refused, and the caller's options.
 
 use std::fmt;
 
@@ -11,31 +11,31 @@ pub struct Refusal {
     /// [`ErrorCode::BadRequest`] for a faulty file or request, else [`ErrorCode::Refused`].
     pub code: ErrorCode,
     pub message: String,
-    /// What else can be done.
+    /// Further advice.
     pub hint: Option<String>,
-    /// Settings with each of which the same deploy goes on.
+    /// Settings that would each let the same deploy proceed.
     pub choices: Vec<Choice>,
 }
 
-/// One answer to the question of a [`Refusal`].
+/// One way to resolve a [`Refusal`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Choice {
     pub setting: Setting,
-    /// What it does, after its subject: "updates it with its data".
+    /// The setting's effect, phrased to follow the setting: "updates it with its data".
     pub meaning: String,
 }
 
-/// What the caller has to say of the project.
+/// A setting that the caller must give for the project.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Setting {
-    /// Its name.
+    /// The project's name.
     Project(String),
-    /// Its namespace.
+    /// The project's namespace.
     Namespace(String),
 }
 
 impl fmt::Display for Setting {
-    /// As the command line takes it.
+    /// Formats the setting as a command-line option.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Project(name) => write!(f, "-p {name}"),
@@ -92,7 +92,7 @@ impl Refusal {
         (!advice.is_empty()).then(|| advice.join("; "))
     }
 
-    /// The refusal as the API answers it.
+    /// The refusal as an API error body.
     pub fn body(&self) -> ErrorBody {
         let body = ErrorBody::new(self.code, self.message.clone());
         match self.advice() {

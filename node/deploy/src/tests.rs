@@ -9,7 +9,7 @@ use dunlin_state::model::{Facts, NodeId, Resources, ServiceSpec};
 
 mod whole;
 
-/// A file in a folder, with the name and namespace that the caller says.
+/// Parses a Compose file in `folder`, with the given project name and namespace.
 pub(crate) fn read(
     text: &str,
     folder: &str,

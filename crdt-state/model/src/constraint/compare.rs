@@ -1,10 +1,9 @@
-//! Whether a constraint holds for a value.
+//! Evaluates a constraint against a value.
 //!
-//! Words compare without regard to case, as in Docker; architectures also by their other common
-//! names. What is ordered is a version when the key is one that names versions, or when either side
-//! says so (a leading `v`, or two dots and more); else it is a number, which may have a unit (`16g`,
-//! powers of 1024 as in Compose). Of a version only the dotted numbers at its beginning count:
-//! distributions append words of their own to that of a kernel.
+//! Strings compare case-insensitively, as in Docker; architectures also match their common aliases. Ordering operators
+//! compare versions if the key names a version or either side looks like one (a leading `v`, or two or more dots).
+//! Otherwise they compare numbers, which may have a unit (`16g`, powers of 1024 as in Compose). Only the leading dotted
+//! numbers of a version count, because distributions append their own suffixes to kernel versions.
 
 use std::cmp::Ordering;
 
@@ -14,7 +13,7 @@ use super::{Constraint, ConstraintOp};
 const VERSION_KEYS: [&str; 2] = ["node.kernel", "node.engine"];
 
 impl Constraint {
-    /// Whether it holds on a node where its key has this value.
+    /// Whether the constraint holds on a node where its key has the value `actual`.
     pub fn holds(&self, actual: Option<&str>) -> bool {
         let equals_any = || actual.is_some_and(|a| self.values().any(|v| self.same(a, v)));
         let found = || {
@@ -26,7 +25,7 @@ impl Constraint {
             ConstraintOp::Equal | ConstraintOp::In => equals_any(),
             ConstraintOp::NotEqual | ConstraintOp::NotIn => !equals_any(),
             ConstraintOp::Matches => found() == Some(true),
-            // What cannot be compiled is refused on the way in; should it get here, it holds nowhere.
+            // Validation rejects invalid patterns. If one gets here anyway, it matches no node.
             ConstraintOp::MatchesNot => self.pattern().is_some() && found() != Some(true),
             ConstraintOp::Less => order().is_some_and(Ordering::is_lt),
             ConstraintOp::AtMost => order().is_some_and(Ordering::is_le),
@@ -38,7 +37,7 @@ impl Constraint {
     /// Ignores case; compares amounts by value and architectures by alias.
     fn same(&self, actual: &str, value: &str) -> bool {
         let arch = self.key.eq_ignore_ascii_case("node.platform.arch");
-        // `node.memory == 16g` means the amount.
+        // `node.memory == 16g` compares amounts, not strings.
         let amount = self.is_amount() && self.order(actual, value) == Some(Ordering::Equal);
         amount
             || actual.eq_ignore_ascii_case(value)
@@ -51,7 +50,7 @@ impl Constraint {
             || key.starts_with(Self::DEVICE_PREFIX)
     }
 
-    /// How two values of this key are ordered, when they are.
+    /// Orders two values of this key; `None` if they are not comparable.
     pub(super) fn order(&self, a: &str, b: &str) -> Option<Ordering> {
         let key = self.key.to_ascii_lowercase();
         let versions = VERSION_KEYS.contains(&key.as_str());

@@ -1,15 +1,15 @@
-//! Constraints that no node can meet together.
+//! Finds constraints that no node can meet together.
 //!
-//! Only constraints on one key can exclude each other. Where one of them names the values that it
-//! accepts, each of these is tried with all the others. Where none does, an upper bound may lie
-//! below a lower one. Two patterns may exclude each other as well; that is not looked for.
+//! Only constraints on the same key can contradict each other. If one of them lists the values it accepts, each value
+//! is tested against all the others. Otherwise the check looks for an upper bound below a lower bound. Two patterns can
+//! also contradict each other, but that is not detected.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::{Constraint, ConstraintOp};
 
-/// The first constraints that exclude each other whatever a node is like, as few as show it.
+/// The first set of constraints that no node can meet together, reduced to as few as show the contradiction.
 pub fn contradiction(constraints: &[Constraint]) -> Option<Vec<&Constraint>> {
     let mut by_key: BTreeMap<&str, Vec<&Constraint>> = BTreeMap::new();
     for constraint in constraints {
@@ -26,7 +26,7 @@ pub fn contradiction(constraints: &[Constraint]) -> Option<Vec<&Constraint>> {
     })
 }
 
-/// Whether no value meets all of these, which are about one key.
+/// Whether no value meets all constraints of `group`, which share one key.
 fn excludes(group: &[&Constraint]) -> bool {
     let all = |value: &str| group.iter().all(|c| c.holds(Some(value)));
     let naming = group.iter().find(|c| match c.op {
@@ -56,7 +56,7 @@ fn excludes(group: &[&Constraint]) -> bool {
     })
 }
 
-/// A lower or upper bound, and whether it is itself excluded.
+/// The constraint as a lower or upper bound, and whether the bound is exclusive.
 fn bound<'a>(constraint: &&'a Constraint, lower: bool) -> Option<(&'a Constraint, bool)> {
     match (constraint.op, lower) {
         (ConstraintOp::Greater, true) | (ConstraintOp::Less, false) => Some((constraint, true)),

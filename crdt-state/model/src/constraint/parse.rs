@@ -1,4 +1,4 @@
-//! Constraints as people write them.
+//! Parses constraints from text.
 
 use std::str::FromStr;
 
@@ -6,10 +6,10 @@ use thiserror::Error;
 
 use super::{Constraint, ConstraintOp, compile};
 
-/// Values in the list of `in`: each is compared on every node for every bid.
+/// Maximum number of values in an `in` list: each is compared on every node for every bid.
 const MAX_VALUES: usize = 64;
 
-/// Operators of signs, the longer ones before those that they begin with.
+/// Symbolic operators, each listed before any operator that is a prefix of it.
 const SIGNS: [(&str, ConstraintOp); 9] = [
     ("==", ConstraintOp::Equal),
     ("=~", ConstraintOp::Matches),
@@ -81,8 +81,8 @@ impl BadConstraint {
 }
 
 impl Constraint {
-    /// What is wrong with its value, and what to write: it may have come from another member, and
-    /// not from a text. The key is not looked at.
+    /// The error in the constraint's value and a hint for fixing it. A constraint from another member has not been
+    /// through the parser, so it needs this check. The key is not checked.
     pub fn fault(&self) -> Option<(String, String)> {
         let (op, shown) = (self.op, short(&self.value));
         if self.values().any(|value| value.is_empty()) {
@@ -125,7 +125,7 @@ impl Constraint {
     }
 }
 
-/// The operator that a text begins with, and what follows it.
+/// Splits a text into its leading operator and the rest.
 fn operator(rest: &str) -> Option<(ConstraintOp, &str)> {
     let sign = SIGNS
         .iter()

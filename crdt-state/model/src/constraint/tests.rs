@@ -178,7 +178,7 @@ fn contradictions_are_named() {
 }
 
 proptest! {
-    /// Whatever is read is written so that it reads the same, and nothing panics on the way.
+    /// A parsed constraint prints to text that parses to the same constraint, and no input panics.
     #[test]
     fn any_text_is_read_or_refused(text in "[ -~]{0,40}", actual in "[ -~]{0,20}") {
         if let Ok(constraint) = text.parse::<Constraint>() {

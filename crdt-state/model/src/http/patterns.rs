@@ -1,10 +1,10 @@
-//! Regular expressions of a route's conditions, ready for use.
+//! Compiled regular expressions of a route's conditions.
 
 use regex::Regex;
 
 use super::{HttpCondition, http_regex};
 
-/// What the name and the path of a request must match, and what not.
+/// Patterns that a request's host name and path must match, or must not match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HttpPatterns {
     host: Vec<Pattern>,
@@ -18,7 +18,7 @@ struct Pattern {
 }
 
 impl HttpPatterns {
-    /// `None` if an expression cannot be used: a later release may know more of them.
+    /// `None` if an expression does not compile, for example one that only a later release supports.
     pub fn of(when: &[HttpCondition]) -> Option<Self> {
         let mut patterns = Self::default();
         for condition in when {

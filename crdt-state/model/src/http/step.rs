@@ -1,4 +1,4 @@
-//! What happens to a request on its way to the service, and to the answer.
+//! Steps that the HTTP proxy applies to a request and its response.
 
 use std::collections::BTreeMap;
 
@@ -7,140 +7,140 @@ use serde::{Deserialize, Serialize};
 use super::{BadHttpRoute, check_header, check_length, check_path, http_regex};
 use crate::Cidr;
 
-/// Something that happens to a request before it reaches the service, or to its answer.
+/// A step applied to a request before it reaches the service, or to its response.
 ///
-/// What keeps people out, or what a service cannot do without, must be a step and no field of a route: a door of an
-/// older release passes over a field that it does not know, but serves no route with an unknown step.
+/// Access control, and anything else that a service depends on, must be a step rather than a field of a route: the
+/// proxy of an older release ignores an unknown field, but does not serve a route with an unknown step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum HttpStep {
-    /// Sends clients elsewhere whose whole URL fits a regular expression.
+    /// Redirects requests if their full URL matches a regular expression.
     Redirect {
         /// The expression.
         regex: String,
-        /// Where to, with `${1}` for what the first group has found.
+        /// The new URL, with `${1}` for the first capture group.
         replacement: String,
-        /// Whether clients may remember it.
+        /// Whether the redirect is permanent, so that clients may cache it.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         permanent: bool,
     },
-    /// Changes a path that fits a regular expression.
+    /// Rewrites a path that matches a regular expression.
     ReplacePath {
         /// The expression.
         regex: String,
-        /// The new path, with `${1}` for what the first group has found.
+        /// The new path, with `${1}` for the first capture group.
         replacement: String,
     },
-    /// Takes the first of these that the path begins with off it.
+    /// Removes the first matching prefix from the path.
     StripPrefix {
-        /// Beginnings of paths.
+        /// The path prefixes.
         prefixes: Vec<String>,
     },
-    /// Puts something before the path.
+    /// Adds a prefix to the path.
     AddPrefix {
-        /// What.
+        /// The prefix.
         prefix: String,
     },
     /// Sets headers; those with an empty value are removed.
     Headers {
-        /// Of the request.
+        /// Request headers.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         request: BTreeMap<String, String>,
-        /// Of the answer.
+        /// Response headers.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         response: BTreeMap<String, String>,
     },
-    /// Asks for a name and a password.
+    /// Requires a user name and a password.
     BasicAuth {
         /// Lines of `htpasswd`, with bcrypt or APR1.
         users: Vec<String>,
-        /// What browsers show.
+        /// The realm that browsers show.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         realm: Option<String>,
-        /// Whether the service does not get the header.
+        /// Whether the `Authorization` header is removed before the request reaches the service.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         remove_header: bool,
     },
-    /// Lets in requests from these networks alone.
+    /// Allows only requests from these networks.
     AllowClients {
         /// The networks.
         #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
         networks: Vec<Cidr>,
     },
-    /// Asks another service whether a request may pass. It may if the answer has a status from 200 to 299; any other
-    /// answer is the client's.
+    /// Asks another service to authorize each request. A status from 200 to 299 lets the request pass; any other
+    /// response is returned to the client.
     ForwardAuth {
         /// `http://SERVICE:PORT/PATH`, or the URL of a host that the HTTP proxy serves.
         address: String,
-        /// Headers of the request that the other service gets; all when empty.
+        /// Request headers sent to the authorizing service; all when empty.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         request_headers: Vec<String>,
-        /// Headers of its answer that this service gets, and from nobody else.
+        /// Headers copied from the authorizing service's response to the request. Clients cannot set them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         response_headers: Vec<String>,
-        /// The same for headers whose names fit a regular expression.
+        /// A regular expression for the names of further headers that are copied in the same way.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         response_headers_regex: Option<String>,
     },
-    /// Refuses clients that ask more often than this on average.
+    /// Rejects clients that exceed an average request rate.
     RateLimit {
         /// Requests in each period.
         average: u32,
-        /// Milliseconds.
+        /// The period, in milliseconds.
         period_ms: u64,
-        /// Requests at once after a pause.
+        /// Requests allowed in one burst.
         burst: u32,
     },
-    /// Refuses requests while as many are being answered.
+    /// Limits the number of concurrent requests and rejects the rest.
     InFlight {
-        /// How many.
+        /// Maximum number of concurrent requests.
         amount: u32,
-        /// Whether each client's count by themselves.
+        /// Whether the limit applies to each client separately.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         by_client: bool,
     },
-    /// Refuses longer requests.
+    /// Rejects requests with a larger body.
     MaxBody {
-        /// Bytes of the body.
+        /// Maximum size of the body, in bytes.
         bytes: u64,
     },
-    /// Lets browsers of other sites ask (CORS).
+    /// Allows cross-origin requests from browsers (CORS).
     Cors {
-        /// Sites, such as `https://app.example.org`; `*` for all.
+        /// Allowed origins, such as `https://app.example.org`; `*` for all.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         origins: Vec<String>,
-        /// Regular expressions for sites.
+        /// Regular expressions for allowed origins.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         origins_regex: Vec<String>,
-        /// Headers of the answer to a browser that asks before it asks, such as `access-control-allow-methods`.
+        /// Headers of the response to a preflight request, such as `access-control-allow-methods`.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         preflight: BTreeMap<String, String>,
-        /// Headers of each answer to another site.
+        /// Headers of each response to a cross-origin request.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         response: BTreeMap<String, String>,
     },
-    /// Answers with a page of another service in the place of errors.
+    /// Replaces error responses with a page from another service.
     ErrorPage {
-        /// `404`, `500-599`.
+        /// Statuses or ranges, such as `404` or `500-599`.
         statuses: Vec<String>,
-        /// As of `forward_auth`, with `{status}` in the path.
+        /// The page's address, as for `forward_auth`, with `{status}` in the path.
         address: String,
     },
-    /// Asks the service by HTTPS, whatever its certificate says.
+    /// Connects to the service by HTTPS without verifying its certificate.
     Secure,
-    /// One of a later release.
+    /// A step from a later release.
     #[serde(other)]
     Unknown,
 }
 
-/// Where another service of the cluster is asked.
+/// The URL of another service in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HttpAddress<'a> {
     pub secure: bool,
     pub host: &'a str,
     pub port: u16,
-    /// With its query.
+    /// Includes the query.
     pub path: &'a str,
 }
 
@@ -170,17 +170,17 @@ impl<'a> HttpAddress<'a> {
     }
 }
 
-/// The lowest and the highest of some statuses: `404`, `500-599`.
+/// Parses an error status or range, such as `404` or `500-599`, into its lowest and highest status.
 pub fn http_statuses(text: &str) -> Option<(u16, u16)> {
     let (low, high) = text.split_once('-').unwrap_or((text, text));
     let number = |text: &str| text.trim().parse().ok().filter(|n| (400..600).contains(n));
     Some((number(low)?, number(high)?)).filter(|(low, high)| low <= high)
 }
 
-/// The highest cost of bcrypt that is checked: about a second of a processor. Each step more doubles it.
+/// The highest accepted bcrypt cost: about one second of processor time. Each increment doubles the time.
 const MAX_COST: u32 = 14;
 
-/// Whether it would take too long to check passwords against this hash, for all who want to log in on a node.
+/// Whether checking passwords against this hash would take so long that it delays all logins on a node.
 pub fn is_costly_password(hash: &str) -> bool {
     let rest = hash
         .strip_prefix("$2")
@@ -190,7 +190,7 @@ pub fn is_costly_password(hash: &str) -> bool {
 }
 
 impl HttpStep {
-    /// Whether it lets some clients in and others not.
+    /// Whether the step restricts which clients have access.
     pub fn keeps_out(&self) -> bool {
         match self {
             Self::BasicAuth { .. }
@@ -282,7 +282,7 @@ impl HttpStep {
     }
 }
 
-/// Milliseconds of a day: rates over longer times are no protection.
+/// One day in milliseconds: a rate limit over a longer period gives no protection.
 const MAX_PERIOD: u64 = 86_400_000;
 
 fn check_count(what: &'static str, count: usize) -> Result<(), BadHttpRoute> {
@@ -319,7 +319,7 @@ fn check_realm(realm: &str) -> Result<(), BadHttpRoute> {
     }
 }
 
-/// Whether a line of `htpasswd` has a password that can be checked.
+/// Checks that an `htpasswd` line has a user name and a supported hash.
 fn check_user(line: &str) -> Result<(), BadHttpRoute> {
     check_length("characters of a user", line)?;
     let (name, hash) = line.split_once(':').unwrap_or((line, ""));

@@ -1,7 +1,7 @@
-//! What an image holds, by which all engines know it.
+//! A hash of an image's content that is the same on all engines.
 //!
-//! An engine's own id does not do: some hash an image's configuration, others its manifest, so an image that travels
-//! from one to the other has two ids. Its layers and what containers get from its configuration are the same in both.
+//! An engine's own id is not enough: some engines hash an image's configuration, others its manifest, so an image
+//! copied between them has two ids. Its layers and its container configuration are the same in both.
 
 use serde_json::{Map, Value};
 
@@ -26,10 +26,10 @@ const CONFIG: [&str; 11] = [
 const NEWER: &str = "StartInterval";
 
 impl ImageRef<'_> {
-    /// What stands before the hash of an image's content, where the engine's id would be.
+    /// Prefix of a content hash, which is used in place of the engine's id.
     pub const CONTENT: &'static str = "content:";
 
-    /// Names what an image holds, from what an engine shows of it (`docker image inspect`).
+    /// Computes the content hash from the output of `docker image inspect`.
     pub fn content(inspected: &Value) -> Option<String> {
         let layers = inspected.pointer("/RootFS/Layers")?;
         let config = inspected.get("Config")?;
@@ -42,7 +42,7 @@ impl ImageRef<'_> {
     }
 }
 
-/// The same from all engines: they sort differently, and some leave out what is empty.
+/// Normalizes a value across engines: they order fields differently, and some omit empty ones.
 fn plain(value: &Value) -> Value {
     match value {
         Value::Object(fields) if !fields.is_empty() => {

@@ -1,12 +1,12 @@
-//! Tags that are versions, and the newest one that a range allows.
+//! Parses tags as versions and finds the newest one that a range allows.
 //!
-//! What follows the version in a tag names a variant of the image, such as `1.4.2-alpine`: a service stays with its own.
+//! A suffix after the version, as in `1.4.2-alpine`, names a variant of the image. A service keeps its variant.
 
 use semver::{Version, VersionReq};
 
 use super::ImageRef;
 
-/// Characters of a range, and of a tag in registries.
+/// Longest range, and longest tag in a registry, in characters.
 const MAX: usize = 128;
 
 /// A range of versions, such as `~1.4`, `^2`, `1.x` or `>=1.2, <3`.
@@ -17,7 +17,7 @@ pub struct TagRange(VersionReq);
 #[derive(Debug, PartialEq)]
 struct Tagged<'a> {
     version: Version,
-    /// How many numbers it has: `1.4.0` is more exact than `1.4`, which may mean another image tomorrow.
+    /// Number of components: `1.4.0` is more exact than `1.4`, which may later point to another image.
     numbers: usize,
     variant: &'a str,
 }
@@ -48,7 +48,7 @@ impl<'a> Tagged<'a> {
 
 impl TagRange {
     /// # Errors
-    /// Says what a range looks like, if this is none.
+    /// If `text` is not a range; the message gives examples.
     pub fn new(text: &str) -> Result<Self, String> {
         let range = match text.len() <= MAX && !text.trim().is_empty() {
             true => text
@@ -61,13 +61,13 @@ impl TagRange {
         })
     }
 
-    /// Whether a service with this image can follow a range: its tag is a version, or does not say which one.
+    /// Whether a service with this image can follow a range: the tag must be a version, `latest` or absent.
     pub fn fits(image: &str) -> bool {
         let tag = ImageRef::new(image).tag;
         tag.is_none_or(|tag| tag == "latest" || Tagged::read(tag).is_some())
     }
 
-    /// The newest of these tags that the range allows, for a service with the tag `current`. It is never older.
+    /// The newest of `tags` that the range allows for a service with the tag `current`. Never older than `current`.
     pub fn newest<'t>(
         &self,
         current: Option<&str>,

@@ -1,10 +1,9 @@
-//! Ports that no specification names: a program listens on them, and its node has said so.
+//! Learned ports: ports that are not in the specification, but that a node reports a replica to listen on.
 
 use super::ServiceRoute;
 use crate::{Endpoint, PortSpec, Protocol};
 
-/// Most ports that a service has besides those of its specification. The smallest numbers stay, so
-/// that all nodes choose the same.
+/// Maximum number of learned ports per service. The smallest port numbers are kept, so that all nodes choose the same.
 pub const MAX_LEARNED_PORTS: usize = 128;
 
 impl ServiceRoute {
@@ -13,7 +12,7 @@ impl ServiceRoute {
         self.split().0
     }
 
-    /// Those that replicas listen on besides, ordered by protocol and number.
+    /// The learned ports, ordered by protocol and number.
     pub fn learned(&self) -> &[PortSpec] {
         self.split().1
     }
@@ -27,7 +26,7 @@ impl ServiceRoute {
     pub fn learn(&mut self, endpoints: &[Endpoint]) {
         for end in endpoints {
             let is_it = |port: &PortSpec| key(port) == (end.protocol, end.target);
-            // Nobody listens on port 0: it asks the system for any.
+            // Port 0 is never a listening port: it asks the system to pick one.
             if end.target == 0 || self.declared().iter().any(is_it) {
                 continue;
             }

@@ -1,18 +1,17 @@
-//! Files of one host that a service has by bind mounts.
+//! Host-specific files that a service uses through bind mounts.
 //!
-//! Nodes report them as they report volumes. So the cluster knows where they are while the host is away,
-//! and whatever it is called.
+//! Nodes report them like volumes, so the cluster knows their location even while the host is down or after it is
+//! renamed.
 
 use std::path::Path;
 
 use super::{VolumeId, VolumeMount, name_of_place};
 use crate::{RunId, Slot, SlotId};
 
-/// How the names of such reports begin. No volume of a Compose file is called so.
+/// Name prefix of such reports. No volume of a Compose file has this prefix.
 const FILES: &str = "bind-mount.";
 
-/// Paths that every host has, and that are about the host itself: a replica wants those of the node
-/// that it runs on.
+/// Paths that exist on every host and describe the host itself: a replica needs those of the node that it runs on.
 const OF_EVERY_HOST: [&str; 16] = [
     "/dev",
     "/proc",
@@ -33,14 +32,14 @@ const OF_EVERY_HOST: [&str; 16] = [
 ];
 
 impl VolumeMount {
-    /// Whether this is a path of the host that each host has for itself.
+    /// Whether the source is a path of which every host has its own version.
     pub fn is_of_every_host(&self) -> bool {
         let path = Path::new(&self.source);
         OF_EVERY_HOST.iter().any(|known| path.starts_with(known))
     }
 
-    /// The name under which a node reports the files that a slot writes to by a bind mount; `None` where
-    /// there are none that only one host has.
+    /// The name under which a node reports the files that a slot writes through a bind mount; `None` if the mount has
+    /// no host-specific data.
     pub fn files(&self, slot: &SlotId) -> Option<VolumeId> {
         let Slot::Replica(index) = slot.slot else {
             return None;

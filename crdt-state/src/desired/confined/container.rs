@@ -1,11 +1,11 @@
-//! Which options of a container lead out of it.
+//! Detects container options that give access beyond the container.
 
 use std::net::IpAddr;
 
 use super::Escape;
 use crate::model::{Cidr, ContainerOptions, Logging, NetworkMode};
 
-/// Rights of root that every container has unless they are dropped.
+/// Capabilities that every container has unless they are dropped.
 const USUAL_RIGHTS: &[&str] = &[
     "AUDIT_WRITE",
     "CHOWN",
@@ -23,7 +23,7 @@ const USUAL_RIGHTS: &[&str] = &[
     "SYS_CHROOT",
 ];
 
-/// Settings of the kernel that each container has for itself.
+/// Kernel parameters that are private to each container.
 const OWN_SYSCTLS: &[&str] = &[
     "net.",
     "kernel.msg",
@@ -32,7 +32,7 @@ const OWN_SYSCTLS: &[&str] = &[
     "fs.mqueue.",
 ];
 
-/// Drivers of logs that keep them on the node, and their options.
+/// Log drivers that keep logs on the node, and their options.
 const LOCAL_LOGS: &[&str] = &["", "json-file", "local", "none"];
 const LOG_OPTIONS: &[&str] = &[
     "compress", "env", "labels", "max-file", "max-size", "mode", "tag",
@@ -40,7 +40,7 @@ const LOG_OPTIONS: &[&str] = &[
 
 /// Rejects the first option that gives access beyond the container.
 pub(super) fn check_options(options: &ContainerOptions) -> Result<(), Escape> {
-    // All fields are named, so that one that is added has to be thought about.
+    // List every field, so that adding one forces a decision here.
     let ContainerOptions {
         // See `opens` and `weakens`.
         annotations: _,
@@ -70,7 +70,7 @@ pub(super) fn check_options(options: &ContainerOptions) -> Result<(), Escape> {
         userns_mode: _,
         uts: _,
         volume_drivers: _,
-        // What it is and sees. It has no bind mounts.
+        // The container's own environment. It has no bind mounts.
         mounts: _,
         cap_drop: _,
         dns: _,
@@ -90,7 +90,7 @@ pub(super) fn check_options(options: &ContainerOptions) -> Result<(), Escape> {
         tmpfs: _,
         tmpfs_volumes: _,
         tty: _,
-        // Its share of what all containers have.
+        // The container's share of common resources.
         blkio_config: _,
         cpu_period: _,
         cpu_quota: _,
@@ -136,15 +136,15 @@ fn opens(options: &ContainerOptions) -> [(&'static str, bool); 15] {
         ("cgroup", of_host(&options.cgroup)),
         ("cgroup_parent", options.cgroup_parent.is_some()),
         ("storage_opt", !options.storage_opt.is_empty()),
-        // With the rights of the host it mounts what its options say.
+        // A volume driver mounts whatever its options say, with the host's privileges.
         ("driver_opts", !options.volume_drivers.is_empty()),
         ("privileged", hooks.any(|hook| hook.privileged)),
-        // The host would not reach others who have these addresses any more.
+        // The host could no longer reach the real owners of public addresses.
         ("ipam", subnets.any(|subnet| !is_private(subnet))),
     ]
 }
 
-/// What takes away from the walls around it, or from others on the host.
+/// Options that weaken the container's isolation or harm others on the host, and whether each is set.
 fn weakens(options: &ContainerOptions) -> [(&'static str, bool); 10] {
     let usual = options.cap_add.iter().all(|right| is_usual(right));
     let tight = options.security_opt.iter().all(|option| tightens(option));
@@ -166,8 +166,8 @@ fn weakens(options: &ContainerOptions) -> [(&'static str, bool); 10] {
     ]
 }
 
-/// Whether a container's processes or memory are its own, or those of a service of its namespace. Engines know
-/// more words, such as `container:NAME` for any container of the host.
+/// Whether a PID or IPC mode is private or names a service of the same namespace. Engines accept more modes, such as
+/// `container:NAME` for any container of the host.
 fn is_own_or_named(mode: &str) -> bool {
     matches!(mode, "" | "none" | "private" | "shareable")
         || mode.starts_with(ContainerOptions::OF_SERVICE)
@@ -202,7 +202,7 @@ fn tightens(option: &str) -> bool {
 }
 
 fn is_own(sysctl: &str) -> bool {
-    // Both spellings are known to the kernel's tools.
+    // The kernel's tools accept both `/` and `.` as separators.
     let key = sysctl.replace('/', ".");
     OWN_SYSCTLS.iter().any(|own| key.starts_with(own))
 }

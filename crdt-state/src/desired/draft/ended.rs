@@ -1,4 +1,4 @@
-//! What is written of programs that run once.
+//! Records the completion of programs that run once.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl Draft {
         Ok(())
     }
 
-    /// What runs from this slot on is to do its work again.
+    /// Clears the completion records of slot `first` and above, so that those slots run again.
     pub(super) fn forget_ends(&mut self, key: &ServiceKey, first: u32) {
         let Some(service) = self.desired.services.get(key) else {
             return;

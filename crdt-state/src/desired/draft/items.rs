@@ -32,7 +32,7 @@ impl Draft {
             }
             (Some(_) | None, _) => {}
         }
-        // What seals a secret adds a little, of which people need not know.
+        // The user-visible size excludes the overhead of sealing a secret.
         let bytes = new.stored.len().saturating_sub(seal_bytes(kind));
         let max = MAX_ITEM_BYTES;
         if bytes > max {
@@ -105,7 +105,7 @@ impl Draft {
     }
 }
 
-/// Bytes that the stored form of a value is longer than the value.
+/// The overhead of a value's stored form, in bytes.
 fn seal_bytes(kind: ItemKind) -> usize {
     match kind {
         ItemKind::Secret => dunlin_trust::SECRET_OVERHEAD,

@@ -1,4 +1,4 @@
-//! What is written of the runs of jobs.
+//! Commands about the runs of jobs.
 
 use std::sync::Arc;
 
@@ -89,7 +89,7 @@ impl Draft {
     }
 }
 
-/// Names with the mark of runs belong to these, and those of jobs leave room for it.
+/// Names that contain the run separator are reserved for runs, and a job's name must leave room for a run's suffix.
 pub(super) fn check_name(key: &ServiceKey, spec: &ServiceSpec) -> Result<(), Rejection> {
     let bad = |why: String| Rejection::BadJobName {
         service: key.clone(),

@@ -1,4 +1,4 @@
-//! What is said of a rollout: held, let go, tried on some, gone back on.
+//! Commands about rollouts: pause, resume, canary, rollback.
 
 use std::sync::Arc;
 
@@ -11,18 +11,18 @@ use crate::desired::validate::MAX_REGISTER_BYTES;
 use crate::desired::value::StoredRollout;
 use crate::model::{Mode, RestartCondition, ServiceKey, ServiceSpec};
 
-/// Bytes of a specification that is kept beside its successor: the rest of a register is for what
-/// else is said of the rollout.
+/// Limit in bytes for the previous specification that a rollout keeps. The rest of the register is for the rollout's
+/// other fields.
 const MAX_PREVIOUS_BYTES: usize = MAX_REGISTER_BYTES - 4 * 1024;
 
 impl Draft {
-    /// Another specification of the same revision, or the same one again: hooks and bounds are no part of
-    /// the revision, so its rollout goes on as it is. A hook that has failed is tried again.
+    /// Handles a deploy that keeps the revision. Hooks and scaling bounds are not part of the revision, so the rollout
+    /// continues unchanged. A failed hook is retried.
     pub(super) fn respecify(&mut self, key: &ServiceKey, spec: &ServiceSpec) {
         let known = self.desired.services.get(key);
         let has_changed = known.is_some_and(|service| service.spec.restart != spec.restart);
         if has_changed && spec.restart.condition == RestartCondition::Any {
-            // What has done its work is to run for ever now.
+            // Replicas that have completed must now run permanently.
             self.forget_ends(key, 0);
         }
         let proven = self.proven.contains(key);
@@ -31,12 +31,13 @@ impl Draft {
         };
         let mut rollout = Rollout::clone(&service.rollout);
         rollout.hooks = service.next_tries(spec);
-        // What is out already is not kept down by a hook that came later.
+        // A hook that is added later must not block a revision that is already rolled out.
         rollout.done |= proven && rollout.hooks != service.rollout.hooks;
-        // A service gets its project when a later release deploys the same file, which changes nothing.
+        // A service gets its project when a later release deploys the same file. That does not count as a change.
         let is_adopted = service.spec.policy.project.is_none() && spec.policy.project.is_some();
         if rollout.is_rollback && *service.spec != *spec && !is_adopted {
-            // A person wants it for its own sake now. What it has undone is no way back.
+            // The user now deploys this revision deliberately. The revision that the rollback undid is no longer a
+            // rollback target.
             rollout = Rollout {
                 hooks: rollout.hooks,
                 round: rollout.round.saturating_add(1),
@@ -57,15 +58,15 @@ impl Draft {
         let Some(service) = self.desired.services.get_mut(key) else {
             return;
         };
-        // A job has no replicas itself that could prove anything.
+        // A job has no replicas of its own that could prove a revision.
         let proven = proven || service.rollout.done || service.is_job();
         let had_runs = service.has_runs();
         let old = Previous {
             spec: Arc::clone(&service.spec),
             revision: std::mem::replace(&mut service.revision, revision),
         };
-        // What an unfinished rollout was about to replace has proven itself; what it brings has
-        // not. With one that undoes another it is the other way round.
+        // In an unfinished rollout the previous revision is proven and the new one is not. In a rollback it is the
+        // other way round.
         let unproven = !proven && !service.rollout.is_rollback;
         let earlier = service.rollout.previous.clone();
         let earlier = earlier.filter(|e| unproven && e.revision != service.revision);
@@ -75,12 +76,12 @@ impl Draft {
             ..Rollout::default()
         });
         if !had_runs && service.has_runs() {
-            // What is left of a time before counts for nothing: its hooks run again.
+            // Discard leftover run records from an earlier period, so that the hooks run again.
             service.jobs = Arc::default();
             let jobs = Key::Service(key.clone(), Aspect::Jobs);
             self.writes.insert(jobs, serde_json::Value::Null);
         } else if had_runs && !service.has_runs() {
-            // Nor would it be known later which of the runs that were asked for have ended.
+            // Drop the run requests too: it could not be determined later which of them have ended.
             let asks = service.jobs.asks.keys().cloned();
             let asks = asks.map(|run| (Key::Ask(key.clone(), run), serde_json::Value::Null));
             self.writes.extend(asks);
@@ -108,7 +109,7 @@ impl Draft {
             rollout.round = rollout.round.saturating_add(1);
         };
         match change {
-            // A person has to know; a node has only been late.
+            // A user gets an error; a node's request is merely late and is ignored.
             RolloutChange::Pause { .. } if rollout.done && revision.is_none() => {
                 return Err(Rejection::RolloutIsOver(key.clone()));
             }
@@ -118,8 +119,8 @@ impl Draft {
                 rollout.reason.clone_from(reason);
             }
             RolloutChange::Resume => unheld(&mut rollout),
-            // A file names services that it does not change: there is nothing to try on a few slots, and
-            // the others must not get back what was before.
+            // A file also lists services that it does not change. They have nothing to try as a canary, and their other
+            // slots must not revert to the previous revision.
             RolloutChange::Canary(_) if !is_new && rollout.canary.is_none() => {}
             RolloutChange::Canary(_) if service.spec.mode == Mode::Global => {
                 return Err(Rejection::GlobalHasNoScale(key.clone()));
@@ -156,10 +157,10 @@ impl Draft {
             return Err(Rejection::NothingBefore(key.clone()));
         };
         let undone = service.revision.clone();
-        // Who undoes what undid something wants that after all, as if it were deployed again.
+        // Rolling back a rollback counts as deploying the undone revision again.
         let is_rollback = !service.rollout.is_rollback;
         let mut spec = voters::keep(ServiceSpec::clone(&previous.spec), service);
-        // Whose service it is, is no matter of its revisions.
+        // A service's project does not depend on its revision.
         spec.policy.project.clone_from(&service.spec.policy.project);
         self.specify(key, &spec, None)?;
         let service = self.existing(key)?;
@@ -174,8 +175,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Writes what the working copy says of a rollout. A specification that leaves no room beside
-    /// it is not kept: then there is nothing to go back to but the history.
+    /// Writes the rollout state from the working copy. A previous specification that is too large is not kept; it is
+    /// then available only from the history.
     pub(super) fn write_rollout(&mut self, key: &ServiceKey) {
         let Some(service) = self.desired.services.get(key) else {
             return;
@@ -196,7 +197,7 @@ impl Draft {
         let done = rollout.done.then(|| json(&service.revision));
         let aspect = |aspect| Key::Service(key.clone(), aspect);
         self.writes.insert(aspect(Aspect::Rollout), json(&stored));
-        // It counts only if it is as new as what is said of the rollout.
+        // The `Done` register counts only if it is at least as new as the rollout register.
         self.writes
             .extend(done.map(|revision| (aspect(Aspect::Done), revision)));
     }

@@ -1,4 +1,4 @@
-//! Commands about who belongs.
+//! Commands about cluster membership: keys, tickets and roles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,13 +46,13 @@ impl Draft {
                     return Ok(());
                 }
                 let reason = cut(reason, MAX_REASON_BYTES);
-                // The counter is filled in where it is known.
+                // The counter is filled in later, once it is known.
                 let value = serde_json::json!({"counter": 0, "reason": reason, "root": root});
                 (TrustKey::Revoked(key), value)
             }
             TrustCommand::Lower { key, until } => {
                 let key = TrustKey::Lowered(parse_key(key)?, Stamp::default());
-                // The rest is filled in where it is known.
+                // The remaining fields are filled in later, once they are known.
                 (key, serde_json::json!({"counter": 0, "until": until}))
             }
             TrustCommand::Role {

@@ -1,5 +1,5 @@
-//! Who votes about a strict singleton is not changed while it runs: a majority of those before and one
-//! of those after need not share a node, so each could let a replica run.
+//! The voters of a strict singleton cannot change while it runs: a majority of the old voters and a majority of the new
+//! ones need not overlap, so each could let a replica run.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ fn voters(spec: &ServiceSpec) -> BTreeSet<NodeId> {
     spec.policy.voters.iter().copied().collect()
 }
 
-/// Refuses other voters for what runs. Giving up, or beginning, to be a singleton is no change of
-/// voters: nothing is promised for that moment.
+/// Refuses a change of voters for a running service. Becoming or ceasing to be a singleton is not such a change: no
+/// guarantee applies during that transition.
 pub(super) fn check(key: &ServiceKey, now: &Service, then: &ServiceSpec) -> Result<(), Rejection> {
     let both = now.spec.policy.is_strict() && then.policy.is_strict();
     match now.running && both && voters(&now.spec) != voters(then) {
@@ -21,7 +21,7 @@ pub(super) fn check(key: &ServiceKey, now: &Service, then: &ServiceSpec) -> Resu
     }
 }
 
-/// A specification that is gone back to keeps the voters of the present one.
+/// A rollback keeps the voters of the current specification.
 pub(super) fn keep(mut spec: ServiceSpec, now: &Service) -> ServiceSpec {
     if now.running && now.spec.policy.is_strict() && spec.policy.is_strict() {
         spec.policy.voters.clone_from(&now.spec.policy.voters);

@@ -1,4 +1,4 @@
-//! When nodes are to be worked on.
+//! Commands about maintenance windows.
 
 use super::{Draft, json};
 use crate::desired::keys::{Key, NodeAspect};

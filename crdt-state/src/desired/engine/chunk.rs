@@ -1,11 +1,10 @@
-//! How much work some bytes ask for, before automerge does it.
+//! Bounds the work of decoding some bytes before automerge decodes them.
 //!
-//! Automerge's columns are run-length encoded and, in whole documents, deflated: a few bytes can
-//! announce 2^60 operations or inflate to gigabytes. Catching panics does not help there, since a
-//! failed allocation ends the process and a long loop ends nothing. So the outline of each chunk
-//! is read first, by the layout that the format's specification gives
-//! (<https://automerge.org/automerge-binary-format-spec/>), and rows and inflated bytes are
-//! counted. Whether the content makes sense is left to automerge.
+//! Automerge's columns are run-length encoded and, in whole documents, deflated: a few bytes can announce 2^60
+//! operations or inflate to gigabytes. Catching panics does not help, because a failed allocation aborts the process
+//! and a long loop never panics. So this module first reads the outline of each chunk, following the format's
+//! specification (<https://automerge.org/automerge-binary-format-spec/>), and counts rows and inflated bytes. Automerge
+//! validates the content.
 
 use std::io::Read;
 
@@ -13,24 +12,23 @@ use flate2::bufread::DeflateDecoder;
 
 use super::EngineFault;
 
-/// Rows of each column of a whole document: twenty times what a document has that is due for
-/// compaction.
+/// Maximum rows per column of a whole document: twenty times those of a document that is due for compaction.
 const MAX_DOCUMENT_ROWS: u64 = 4 << 20;
 
-/// Inflated bytes of a whole document. At 50,000 changes of 400-byte registers it has 43 MB.
+/// Maximum inflated size of a whole document. With 50,000 changes of 400-byte registers it is 43 MB.
 const MAX_INFLATED_BYTES: usize = 128 * 1024 * 1024;
 
-/// Rows that a peer's document may have however small it is: reading them takes milliseconds.
+/// Rows allowed in a peer's document regardless of its size: reading them takes milliseconds.
 const FREE_ROWS: u64 = 4_096;
 
-/// Bytes that a peer's document has to have for each further row. Honest ones have 70, since
-/// signatures do not compress.
+/// Bytes that a peer's document must have for each further row. Honest documents have 70, because signatures do not
+/// compress.
 const BYTES_A_ROW: u64 = 16;
 
-/// Inflated bytes that a peer's document may have however small it is.
+/// Inflated bytes allowed in a peer's document regardless of its size.
 const FREE_BYTES: usize = 1024 * 1024;
 
-/// How many times larger it may become beyond that when it is inflated. Honest ones: eight times.
+/// Maximum inflation ratio beyond that allowance. Honest documents inflate eight times.
 const MAX_INFLATION: usize = 32;
 
 const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
@@ -41,7 +39,7 @@ const TYPE_BITS: u64 = 0b0111;
 /// The bit that marks a deflated column.
 const DEFLATE_BIT: u64 = 0b1000;
 
-/// Checks that `bytes` are exactly one change and ask for a bounded amount of work.
+/// Checks that `bytes` are exactly one change and take a bounded amount of work to decode.
 pub(super) fn check_change(bytes: &[u8]) -> Result<(), EngineFault> {
     let mut reader = Reader(bytes);
     match reader.chunk()? {
@@ -66,8 +64,8 @@ impl Limits {
         inflated: MAX_INFLATED_BYTES,
     };
 
-    /// For so many bytes from a peer: they are loaded before any signature in them can be checked,
-    /// and a few hundred could otherwise cost seconds and gigabytes.
+    /// Limits for a peer's document of `bytes` bytes. It is loaded before any of its signatures can be checked, and a
+    /// few hundred bytes could otherwise cost seconds and gigabytes.
     pub(in super::super) fn of_peer(bytes: usize) -> Self {
         let rows = FREE_ROWS + bytes as u64 / BYTES_A_ROW;
         let inflated = bytes.saturating_mul(MAX_INFLATION) + FREE_BYTES;
@@ -78,8 +76,7 @@ impl Limits {
     }
 }
 
-/// Checks that `bytes` are a document, with any number of changes after it, and ask for a bounded
-/// amount of work.
+/// Checks that `bytes` are a document followed by any number of changes, and take a bounded amount of work to decode.
 pub(super) fn check_document(bytes: &[u8], limits: Limits) -> Result<(), EngineFault> {
     let mut reader = Reader(bytes);
     let mut budget = limits.inflated;
@@ -99,8 +96,8 @@ pub(super) fn check_document(bytes: &[u8], limits: Limits) -> Result<(), EngineF
     Ok(())
 }
 
-/// A change may have as many rows as bytes: each of its operations takes dozens, and each of the
-/// concurrent values that one replaces takes one, since they are of different writers.
+/// A change may have at most as many rows as bytes: each operation takes dozens of bytes, and each concurrent value
+/// that it replaces takes one, because those values have different writers.
 fn check_change_body(body: &[u8]) -> Result<(), EngineFault> {
     let most = body.len() as u64;
     let mut reader = Reader(body);
@@ -162,7 +159,7 @@ fn check_rows(spec: u64, data: &[u8], max: u64) -> Result<(), EngineFault> {
         let more = match spec & TYPE_BITS {
             // Lengths of alternating runs of false and true.
             4 => reader.number()?,
-            // Raw bytes; how they are cut stands in another column.
+            // Raw bytes; another column holds their lengths.
             7 => return Ok(()),
             5 => reader.run(|r| r.prefixed().map(drop))?,
             _ => reader.run(Reader::skip_leb)?,

@@ -1,11 +1,12 @@
-//! Single changes, at the cost of what they write and not of all that there is.
+//! Builds and applies single changes at a cost that depends on their size, not on the document's.
 //!
-//! A change of this node counts only once it is on disk, and a transaction of automerge applies it first. What it would
-//! write can as well be derived from what the document holds: the operations that stand at its keys, and where the history
-//! ends. So one change among thousands of services costs no copy of them all.
+//! A local change takes effect only once it is on disk, but an automerge transaction applies it immediately. So this
+//! module derives the same change from the document without applying it, using the current operations at its keys and
+//! the heads of the history. One change among thousands of services thus needs no copy of the document.
 //!
-//! Automerge applies a change of others by a walk over the whole document, but a transaction without one. A change that
-//! follows all others, as most do, is what its author's transaction would write here: so it is written by one.
+//! Automerge walks the whole document to apply a remote change, but not for a transaction. A change that follows all
+//! others, as most do, equals the change that its author's transaction would write here, so it is applied as a
+//! transaction.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -49,7 +50,7 @@ impl Engine {
         let operations = operations.collect::<Result<Vec<Op>, EngineFault>>()?;
         let start_op = NonZeroU64::MIN.saturating_add(self.max_op());
         let mut deps: Vec<ChangeHash> = self.am.get_heads();
-        // Automerge names an actor's own last change also where others have followed it.
+        // Automerge lists an actor's own last change as a dependency even if other changes have followed it.
         let last = self.last_of(actor_bytes(actor)).map(ChangeHash);
         deps.extend(last.filter(|last| !deps.contains(last)));
         deps.sort_unstable();
@@ -68,12 +69,12 @@ impl Engine {
         contained(move || Ok(Change::from(change)))
     }
 
-    /// Whether a change is, byte for byte, what a transaction of its author would write here.
+    /// Whether a change is byte for byte the one that a transaction of its author would write here.
     pub(in super::super) fn is_next(&self, change: &Incoming) -> bool {
         let follows = change.start_op == self.max_op().saturating_add(1)
             && change.keys.len() <= MANY_OPERATIONS
             && change.keys.is_sorted_by(|a, b| a < b);
-        // Automerge leaves out what stands there already.
+        // A transaction skips a put of a value that is already there.
         let is_new = |(key, value): (&str, &Bytes)| !self.values(key).contains(value);
         if !follows || !change.writes().all(is_new) {
             return false;
@@ -83,7 +84,7 @@ impl Engine {
         same.is_ok_and(|same| same.hash().0 == change.hash)
     }
 
-    /// Writes such a change in the name of its author.
+    /// Applies a change that [`Self::is_next`] accepts, as a transaction of its author.
     pub(super) fn write_next(&mut self, change: &Incoming) -> Result<(), EngineFault> {
         let am = &mut self.am;
         contained(|| {
@@ -103,7 +104,7 @@ impl Engine {
         })
     }
 
-    /// The operations whose values stand at a key: what a new one replaces.
+    /// The operations that hold a key's current values, which a new operation replaces.
     fn visible(&self, key: &str) -> Result<Vec<OpId>, EngineFault> {
         let values = self.am.get_all(ROOT, key).map_err(refused)?;
         let ids = values.into_iter().filter_map(|(_, id)| match id {

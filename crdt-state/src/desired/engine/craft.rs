@@ -66,7 +66,7 @@ pub(in crate::desired) fn foreign_documents() -> Vec<Vec<u8>> {
     vec![am.save(), Automerge::new().save()]
 }
 
-/// A document of some hundred bytes from which automerge reads this many operations.
+/// A document of a few hundred bytes that decodes to this many operations.
 pub(in crate::desired) fn bomb(operations: usize) -> Vec<u8> {
     let mut am = Automerge::new().with_actor(ActorId::from([7; 16]));
     let mut tx = am.transaction();
@@ -77,8 +77,7 @@ pub(in crate::desired) fn bomb(operations: usize) -> Vec<u8> {
     am.save()
 }
 
-/// How much of the work that a peer's document of this size may ask for this one does ask for, in
-/// parts of a hundred: of rows, and of inflated bytes.
+/// The percentage of the limits for a peer's document of this size that `saved` uses: for rows, and for inflated bytes.
 pub(in crate::desired) fn weight(saved: &[u8]) -> [u64; 2] {
     let Limits { rows, inflated } = Limits::of_peer(saved.len());
     let least = |fits: &dyn Fn(u64) -> bool| (0..=400).find(|part| fits(*part)).unwrap_or(u64::MAX);
@@ -90,8 +89,8 @@ pub(in crate::desired) fn weight(saved: &[u8]) -> [u64; 2] {
     ]
 }
 
-/// Makes the checksums of all chunks in `bytes` right again, so that what has been damaged on
-/// purpose gets past the first check, as an attacker's bytes would.
+/// Recomputes the checksums of all chunks in `bytes`, so that deliberately damaged input passes the first check, as an
+/// attacker's would.
 pub(in crate::desired) fn repair(bytes: &mut [u8]) {
     let mut at = 0;
     while at + 10 < bytes.len() {

@@ -22,7 +22,7 @@ pub(in super::super) enum InspectError {
     Shape(&'static str),
 }
 
-/// A change of the right shape that has not been applied yet.
+/// A well-formed change that has not been applied yet.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Incoming {
     pub(super) change: Change,
@@ -60,7 +60,7 @@ impl Incoming {
         self.keys.iter().map(String::as_str).zip(&self.values)
     }
 
-    /// The same for a change that our own document has just made.
+    /// Like [`Self::inspect`], for a change that the local document has just made.
     pub(super) fn of_change(change: Change) -> Result<Self, InspectError> {
         let bytes = Bytes::copy_from_slice(change.raw_bytes());
         Self::read(change, bytes)
@@ -100,7 +100,7 @@ impl Incoming {
                 OpType::Put(ScalarValue::Bytes(_)) => {
                     return Err(InspectError::Shape("it writes a value that is too large"));
                 }
-                // Whoever could delete without a signature could undo what others signed.
+                // A deletion carries no signature, so any peer could use it to undo signed writes.
                 OpType::Delete => return Err(InspectError::Shape("it deletes a key")),
                 OpType::Put(_)
                 | OpType::Make(_)

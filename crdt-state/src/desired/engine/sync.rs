@@ -1,9 +1,9 @@
-//! Automerge's sync protocol, reduced to what is safe and bounded.
+//! A safe and bounded subset of automerge's sync protocol.
 //!
-//! Only its first version is spoken: changes travel one by one, so that each is inspected before
-//! it is applied. (The second version may send a whole saved document instead.) The document keeps
-//! changes that wait for others outside automerge, so what they wait for is added to our requests:
-//! otherwise a false positive of the Bloom filter could hide a change until the next write.
+//! Only version 1 is used: it sends changes one by one, so that each is inspected before it is applied. (Version 2 may
+//! send a whole saved document instead.) The document buffers changes with missing dependencies outside automerge, so
+//! this module adds those dependencies to its requests. Otherwise a false positive of the Bloom filter could hide a
+//! change until the next write.
 
 use automerge::sync::{ChunkList, Message, State, SyncDoc};
 use automerge::{Change, ChangeHash};
@@ -12,15 +12,14 @@ use bytes::Bytes;
 use super::chunk::read_uleb;
 use super::{Engine, EngineFault, Hash, contained, refused};
 
-/// Hashes in each list of a message. A cluster with more concurrent heads than this has never
-/// exchanged anything.
+/// Maximum number of hashes in each list of a message. Only a cluster that has never synced has more concurrent heads.
 const MAX_HASHES: usize = 10_000;
 
-/// Bloom filters in a message; automerge sends at most one.
+/// Maximum number of Bloom filters in a message; automerge sends at most one.
 const MAX_FILTERS: usize = 4;
 
-/// Probes and bits per entry of a peer's Bloom filter; automerge uses 7 and 10. Each probe costs
-/// time for each of our changes.
+/// Limit for the probes and the bits per entry of a peer's Bloom filter; automerge uses 7 and 10. Each probe costs time
+/// for each local change.
 const MAX_FILTER_PARAMETER: u64 = 32;
 
 #[derive(Debug, Clone, Default)]
@@ -46,7 +45,7 @@ impl Step {
             for have in &message.have {
                 check_filter(&have.bloom.to_bytes())?;
             }
-            // Without flags, our state never learns that the peer takes whole documents.
+            // Without flags, the local sync state never learns that the peer accepts whole documents.
             message.flags = None;
             let chunks = std::mem::replace(&mut message.changes, ChunkList::empty());
             let changes = chunks.iter().map(Bytes::copy_from_slice).collect();
@@ -55,7 +54,7 @@ impl Step {
     }
 }
 
-/// Refuses filters whose evaluation would take long or divide by zero.
+/// Refuses filters that would be slow to evaluate or cause a division by zero.
 fn check_filter(bytes: &[u8]) -> Result<(), EngineFault> {
     if bytes.is_empty() {
         return Ok(());
@@ -74,8 +73,8 @@ fn check_filter(bytes: &[u8]) -> Result<(), EngineFault> {
 }
 
 impl Engine {
-    /// The next step to send, if there is anything to say. `wanted` are changes that others wait
-    /// for. Changes beyond `max_bytes` are left for a later step.
+    /// The next step to send, if any. `wanted` are the missing dependencies of pending changes. Changes beyond
+    /// `max_bytes` are left for a later step.
     pub(in super::super) fn sync_generate(
         &self,
         state: &mut SyncState,
@@ -102,7 +101,7 @@ impl Engine {
         generated
     }
 
-    /// Records what a step says about the peer, after its changes have been dealt with.
+    /// Updates the peer's sync state from a step, after the step's changes have been handled.
     pub(in super::super) fn sync_note(
         &mut self,
         state: &mut SyncState,
@@ -112,9 +111,8 @@ impl Engine {
             mut message,
             changes,
         } = step;
-        // Automerge answers a step with changes even when there is nothing left to say, so that
-        // the peer learns that they arrived. One change that is already here, and is therefore
-        // skipped, keeps that behaviour without applying anything twice.
+        // Automerge always answers a step that contained changes, so that the peer learns that they arrived. Passing it
+        // one known change, which it skips, keeps that behaviour without applying anything twice.
         let known = changes.into_iter().find(|bytes| {
             matches!(contained(|| Change::try_from(&bytes[..]).map_err(refused)),
                 Ok(change) if self.has(&change.hash().0))

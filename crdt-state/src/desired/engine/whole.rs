@@ -1,7 +1,7 @@
-//! All registers at once.
+//! Reads all registers in one pass.
 //!
-//! Automerge looks for each key by itself, which takes some 10 µs. To go through a document of thousands of services is
-//! much faster in order.
+//! An automerge lookup takes about 10 µs per key. For a document with thousands of services, iterating in order is much
+//! faster.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::Engine;
 
-/// Where registers are read from.
+/// A source of registers.
 pub(in super::super) trait Registers {
     /// All keys, in order.
     fn keys(&self) -> Vec<String>;

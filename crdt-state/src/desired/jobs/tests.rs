@@ -1,4 +1,4 @@
-//! What adds up in the records of runs.
+//! Tests for merging the records of runs.
 
 use super::*;
 
@@ -165,7 +165,7 @@ fn a_run_that_gives_way_takes_its_request_along_and_that_of_the_revision_stays()
         jobs.clone()
     };
     add(&own, Some(1));
-    // It takes longer than all that begin after it.
+    // This run outlasts all runs that start after it.
     add(&RunId::Asked(1), None);
     for number in 2..100 {
         add(&RunId::Asked(number), Some(number));

@@ -1,4 +1,4 @@
-//! The registers of one service, and of one node, with what they say together.
+//! The registers of one service or node, and the state that they describe together.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(in crate::desired) struct ServiceCells {
 }
 
 impl ServiceCells {
-    /// What people have said of a service.
+    /// Builds the cells from the four aspects that users edit.
     pub(in crate::desired) fn of(
         spec: Option<Cell<SpecValue>>,
         image: Option<Cell<ImageValue>>,
@@ -60,19 +60,19 @@ impl ServiceCells {
         self.asks.is_empty() && Aspect::ALL.iter().all(|a| self.stamp(*a).is_none())
     }
 
-    /// The service that these registers describe, if it exists. Missing aspects take the values of
-    /// a service that nobody scaled or stopped, and the image that came with the specification.
+    /// The service that these registers describe, if it exists. Missing aspects default to one replica, running, and
+    /// the specification's own image.
     pub(in crate::desired) fn service(&self) -> Option<Service> {
         let spec = self.spec.as_ref()?.value.as_ref()?;
         let image = self.image.as_ref().and_then(|c| c.value.as_ref());
-        // Who may not have this specification has no say either in what runs by it.
+        // A confined operator who may not deploy this specification may not set its image either.
         let image = image.filter(|i| !i.confined || check_confined(&spec.spec).is_ok());
         let mut service = spec.service(
             image.map(|i| i.image.as_str()),
             self.scale.as_ref().and_then(|c| c.value).map_or(1, |s| s.0),
             self.run.as_ref().and_then(|c| c.value).unwrap_or(true),
         );
-        // One about another revision is of a rollout that a concurrent deploy has overtaken.
+        // A register for another revision belongs to a rollout that a concurrent deploy has superseded.
         let rollout = self.rollout.as_ref().and_then(|c| c.value.as_ref());
         if let Some(rollout) = rollout.filter(|r| r.revision == service.revision) {
             service.rollout = Arc::clone(&rollout.rollout);
@@ -89,7 +89,7 @@ impl ServiceCells {
         Some(service)
     }
 
-    /// Whether the present rollout is over, and not an earlier one to the same revision.
+    /// Whether the current rollout is complete. An earlier rollout to the same revision does not count.
     fn is_done(&self, revision: &str) -> bool {
         let done = self.done.as_ref();
         let done = done.filter(|cell| Some(cell.stamp) >= self.stamp(Aspect::Rollout));
@@ -97,8 +97,8 @@ impl ServiceCells {
         value.is_some_and(|value| value.0 == revision)
     }
 
-    /// What has done its work since the service was started last: an earlier release that starts it does not
-    /// clear this away.
+    /// The completions recorded since the service was last started. The stamp is checked because an earlier release
+    /// does not clear them on a start.
     fn ended(&self) -> Option<&Ended> {
         let ended = self.ended.as_ref();
         let ended = ended.filter(|cell| Some(cell.stamp) >= self.stamp(Aspect::Run));

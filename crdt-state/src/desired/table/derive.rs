@@ -1,4 +1,4 @@
-//! From changed registers to desired state, and to what has changed in it for readers.
+//! Derives desired state and its change events from changed registers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ impl Table {
         };
     }
 
-    /// Gives services their virtual addresses that came, went, or were given another number. Others
-    /// are concerned only where two have the same.
+    /// Updates the virtual addresses of services that were added, removed or renumbered. Other services are affected
+    /// only by collisions.
     pub(super) fn derive_vips(
         &mut self,
         services: &BTreeSet<ServiceKey>,

@@ -121,7 +121,7 @@ fn a_published_port_belongs_to_one_service() {
         rejection.to_string().contains("'default/web' already does"),
         "{rejection}"
     );
-    // Its holder may be deployed again, and the port is free once it is gone.
+    // The port's owner may be deployed again, and the port is free once the owner is removed.
     write(&mut document, deploy("web", publishing("nginx:2", 8080)), 2);
     let swap = [remove("web"), deploy("shop", publishing("nginx", 8080))];
     assert!(document.propose(&swap, "ada", at(3)).unwrap().is_some());
@@ -176,7 +176,7 @@ fn a_port_that_is_published_beside_another_belongs_to_one_service_too() {
     write(&mut document, deploy("a", both), 1);
     let rejection = rejected(&mut document, &[deploy("b", publishing("y", 9001))]);
     assert!(matches!(rejection, Rejection::PortTaken { port: 9001, .. }));
-    // A command before it may have freed the port, or taken another.
+    // An earlier command may have freed the port, or taken another.
     let moved = [
         deploy("a", publishing("x", 9002)),
         deploy("b", publishing("y", 9001)),
@@ -338,7 +338,7 @@ fn faults_of_placement_and_lifecycle_are_named() {
 
 #[test]
 fn the_largest_proposals_make_changes_that_peers_take() {
-    // Many small registers, and few large ones, each as many as are accepted.
+    // Many small registers, then few large ones, each up to the limit.
     for (size, step) in [(0, 80), (50_000, 1)] {
         let mut document = Document::new(actor(1));
         let mut peer = Document::new(actor(2));
@@ -410,7 +410,7 @@ fn labels_and_availability_of_nodes() {
     assert!(matches!(rejection, Rejection::InvalidLabels { .. }));
 }
 
-/// Two majorities of different voters need not share one, so voters change only while nothing runs.
+/// Majorities of two different sets of voters need not overlap, so voters change only while the service is stopped.
 #[test]
 fn the_voters_of_what_runs_cannot_be_changed() {
     let mut document = Document::new(actor(1));
@@ -420,7 +420,7 @@ fn the_voters_of_what_runs_cannot_be_changed() {
         deploy("web", spec)
     };
     write(&mut document, strict("a", [1, 2, 3]), 1);
-    // The same ones in another order are no change.
+    // The same voters in another order are no change.
     write(&mut document, strict("b", [3, 2, 1]), 2);
     let refused = rejected(&mut document, &[strict("b", [1, 2, 4])]).to_string();
     assert!(refused.contains("dunlin stop"), "{refused}");
@@ -431,7 +431,7 @@ fn the_voters_of_what_runs_cannot_be_changed() {
         running: true,
     };
     write(&mut document, start, 5);
-    // Going back does not bring back the voters.
+    // A rollback does not restore the old voters.
     let back = Command::Rollout {
         service: key("web"),
         revision: None,
@@ -443,8 +443,8 @@ fn the_voters_of_what_runs_cannot_be_changed() {
     assert!(web.spec.policy.voters.contains(&node(4)));
 }
 
-/// Slots that were filled while a rollback was paused got what it undid, and so did all when the next
-/// deploy failed.
+/// Regression: slots filled during a paused rollback got the undone revision, and so did all slots when the next deploy
+/// failed.
 #[test]
 fn what_was_undone_does_not_come_back() {
     let mut document = Document::new(actor(1));
@@ -487,8 +487,8 @@ fn what_was_undone_and_is_wanted_after_all_has_proven_nothing_by_that() {
     assert_eq!(previous.spec.image, "good");
 }
 
-/// A file also names services that it does not change. They lost their newest specification on all
-/// slots but the lowest.
+/// Regression: services that a file listed but did not change lost their newest specification on all slots but the
+/// lowest.
 #[test]
 fn a_canary_is_for_what_the_file_changes() {
     let mut document = Document::new(actor(1));
@@ -515,8 +515,8 @@ fn a_canary_is_for_what_the_file_changes() {
     assert_eq!(image(&document, 1), "3");
 }
 
-/// A node says by itself that a rollout is over, perhaps in the moment in which a person begins the next
-/// one. Then whichever is newer, the canary stands.
+/// A node marks a rollout complete automatically, possibly just as a user starts the next one. The canary must survive,
+/// regardless of which write is newer.
 #[test]
 fn the_end_of_a_rollout_takes_nothing_from_the_next_one() {
     for later in [1, 9] {
@@ -538,7 +538,7 @@ fn the_end_of_a_rollout_takes_nothing_from_the_next_one() {
         let rollout = service(&a, "web").unwrap().rollout;
         assert_eq!((rollout.canary, rollout.done), (Some(1), false));
         assert!(rollout.previous.is_some());
-        // Back at a revision that was rolled out for good before, there is another rollout.
+        // Returning to a revision that was fully rolled out before starts a new rollout.
         write(&mut a, deploy("web", spec("2")), 4);
         assert!(!service(&a, "web").unwrap().rollout.done);
     }
@@ -561,14 +561,14 @@ fn a_rollout_that_is_over_cannot_be_held() {
     let revision = service(&document, "web").unwrap().revision;
     let late = [steer(pause(), Some(revision))];
     assert_eq!(document.propose(&late, "n1", at(4)).unwrap(), None);
-    // What the next one replaces has proven itself, whoever accepts the deploy.
+    // The next deploy replaces a proven revision, on whichever node it is accepted.
     write(&mut document, deploy("web", spec("3")), 5);
     let web = service(&document, "web").unwrap();
     assert_eq!(web.rollout.previous.as_ref().unwrap().spec.image, "2");
     assert_reads_the_same_from_disk(&document);
 }
 
-/// Whether replicas are moved is said once for the whole cluster, and saying it again writes nothing.
+/// Rebalancing is one cluster-wide setting, and repeating it writes nothing.
 #[test]
 fn rebalancing_is_wanted_or_not() {
     let mut document = Document::new(actor(1));

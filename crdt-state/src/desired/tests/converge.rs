@@ -1,5 +1,5 @@
-//! Whatever happens in between, documents that have exchanged everything are one, and every
-//! aspect holds the value with the greatest stamp that anybody ever wrote.
+//! Convergence: after any sequence of events, documents that have exchanged all changes are equal, and every aspect
+//! holds the value with the greatest stamp ever written.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,7 @@ const NODES: usize = 4;
 #[derive(Debug, Clone)]
 enum Step {
     Write(usize, u8, u8),
-    /// Two nodes push what they have written so far, in an order that the seed shuffles, some of
-    /// it twice and some of it not at all.
+    /// One node pushes its writes so far to another, shuffled by the seed, with some duplicated and some dropped.
     Push(usize, usize, u64),
     Sync(usize, usize),
     Compact(usize),
@@ -253,7 +252,7 @@ fn sync_peers(a: &mut Peer, b: &mut Peer) {
     panic!("anti-entropy does not come to an end");
 }
 
-/// Two nodes wait for changes of a third, and asked each other for ever for one that both had.
+/// Regression: two nodes that waited for a third node's changes endlessly asked each other for a change that both had.
 #[test]
 fn what_is_here_is_not_asked_for() {
     let mut world = TestCluster::new();
@@ -287,7 +286,7 @@ proptest! {
         world.check();
     }
 
-    /// A snapshot kept up to date key by key is the snapshot of the document.
+    /// A snapshot that is updated key by key equals one that is read from the whole document.
     #[test]
     fn the_incremental_snapshot_is_the_whole_one(steps in prop::collection::vec(step(), 1..40)) {
         let mut world = TestCluster::new();

@@ -102,7 +102,7 @@ fn a_prefix_is_completed_by_peers() {
 #[test]
 fn a_foreign_automerge_document_is_no_state() {
     let (_, changes, _) = written();
-    // A change alone is valid automerge, but no document that starts as ours do.
+    // A single change is valid automerge, but not a Dunlin document.
     let error = Document::load(&changes[0], &[], actor(2)).unwrap_err();
     assert!(matches!(error, LoadError::SavedCorrupt { .. }), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Programs that run once: what is recorded of their ends, and until when it holds.
+//! Programs that run once: how their completion is recorded, and when the record is cleared.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ fn closed(document: &Document) -> BTreeSet<u32> {
     service(document, "seed").unwrap().closed_slots()
 }
 
-/// A service of three replicas of which two have done their work.
+/// A service with three replicas, two of which have completed.
 fn seeded() -> Document {
     let mut document = Document::new(actor(1));
     write(&mut document, deploy("seed", spec("a:1")), 1);
@@ -63,7 +63,7 @@ fn what_is_started_scaled_or_deployed_anew_does_it_again() {
     write(&mut document, scale("seed", 3), 5);
     assert_eq!(closed(&document), [0].into());
 
-    // Also when what was there before comes back.
+    // This also holds when the previous revision returns.
     let mut document = seeded();
     let late = ended("seed", &document, &[1]);
     write(&mut document, deploy("seed", spec("a:2")), 4);

@@ -1,4 +1,4 @@
-//! Hooks and jobs as people command them.
+//! User commands for hooks and jobs.
 
 use super::*;
 use crate::model::{Hook, Hooks, Job, RunId};
@@ -62,7 +62,7 @@ fn a_hook_that_failed_is_tried_again_with_the_next_word_and_one_that_succeeded_i
     let mut document = Document::new(actor(1));
     write(&mut document, deploy("web", hooked("a", "b")), 1);
     assert_eq!(tries(&document), (0, 0));
-    // Somebody lets go on what is under way.
+    // A user resumes the rollout while its hooks are still running.
     write(&mut document, steer(RolloutChange::Resume), 2);
     assert_eq!(tries(&document), (0, 0));
     end(&mut document, (Outcome::Succeeded, Outcome::Cancelled));
@@ -86,7 +86,7 @@ fn a_hook_that_was_corrected_is_tried_though_the_revision_is_the_same() {
     write(&mut document, deploy("web", hooked("a", "c")), 7);
     assert_eq!(tries(&document), (1, 1));
     assert_eq!(service(&document, "web").unwrap().revision, before);
-    // Another revision begins from the beginning.
+    // A new revision resets the retry numbers.
     let mut next = hooked("a", "c");
     next.image = "web:2".to_owned();
     write(&mut document, deploy("web", next), 8);
@@ -124,7 +124,7 @@ fn a_job_that_is_stopped_is_not_asked_to_run() {
     assert!(text.contains("'dunlin start default/batch'"), "{text}");
 }
 
-/// The same file once more is a person's word as well: what failed may have been the database.
+/// Deploying the same file again also retries a failed hook: the cause may have been the database.
 #[test]
 fn the_same_deploy_tries_a_hook_again_that_has_failed_and_so_does_a_start() {
     let mut document = Document::new(actor(1));
@@ -144,8 +144,8 @@ fn the_same_deploy_tries_a_hook_again_that_has_failed_and_so_does_a_start() {
     assert_eq!(tries(&document), (2, 0));
 }
 
-/// What a revision had done before one without hooks took its place is long ago: a migration that was
-/// undone with it would have been left out.
+/// Hook results are discarded once a revision without hooks has replaced their revision. Otherwise a migration that was
+/// undone in between would be skipped.
 #[test]
 fn a_revision_that_comes_back_has_its_hooks_again() {
     let mut document = Document::new(actor(1));
@@ -157,7 +157,7 @@ fn a_revision_that_comes_back_has_its_hooks_again() {
     assert!(web.jobs.runs.is_empty(), "{:?}", web.jobs.runs);
 }
 
-/// The way back from a revision must never lead to itself: its failure would have been acted on for ever.
+/// A revision must never be its own rollback target: its failure would trigger rollbacks forever.
 #[test]
 fn a_deploy_of_what_a_rollback_brought_back_cannot_be_rolled_back() {
     let mut document = Document::new(actor(1));

@@ -38,7 +38,7 @@ fn damage(bytes: &[u8], rng: &mut ChaCha8Rng) -> Vec<u8> {
     bytes
 }
 
-/// Whatever was taken, the document must be whole: readable from disk, and able to write.
+/// Asserts that the document can still be loaded from disk and written to, regardless of the input it accepted.
 fn assert_whole(document: &mut Document) {
     assert_reads_the_same_from_disk(document);
     write(document, deploy("after", spec("x")), 99);
@@ -296,7 +296,7 @@ fn a_register_that_cannot_be_used_is_put_aside_and_its_last_valid_version_stands
     assert_eq!(invalid, ["svc/default/web/scale", "svc/default/web/spec"]);
     assert!(document.invalid()[1].reason.contains("from-the-future"));
     assert_reads_the_same_from_disk(&document);
-    // It is carried through a compaction, and a later valid write replaces it.
+    // The invalid register survives a compaction, and a later valid write replaces it.
     document.compact().unwrap();
     assert_eq!(service(&document, "web"), Some(before));
     assert_eq!(document.invalid().len(), 2);

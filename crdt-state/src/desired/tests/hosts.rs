@@ -34,7 +34,7 @@ fn a_host_name_belongs_to_the_namespace_that_had_it_first() {
         deploy("shop/web", at_host("a.org", false)),
         1,
     );
-    // Its own services may share it, each with its paths.
+    // Services of the owning namespace may share the name, each with its own paths.
     write(
         &mut document,
         deploy("shop/api", at_host("a.org", false)),
@@ -66,7 +66,7 @@ fn a_host_name_belongs_to_the_namespace_that_had_it_first() {
     assert_eq!(hosts(&document, "evil/web"), ["a.org"]);
 }
 
-/// Files that many people copy name the same example host for a proxy that they no longer have.
+/// Widely copied files name the same example host, in labels for a proxy that is no longer used.
 #[test]
 fn a_name_from_words_for_another_proxy_gives_way_and_the_deploy_goes_on() {
     let mut document = Document::new(actor(1));
@@ -82,7 +82,7 @@ fn a_name_from_words_for_another_proxy_gives_way_and_the_deploy_goes_on() {
     );
     assert_eq!(hosts(&document, "one/web"), ["example.com"]);
     assert!(hosts(&document, "two/web").is_empty());
-    // Nothing is left to change when it is deployed again.
+    // Deploying the service again changes nothing.
     let again = [deploy("two/web", at_host("example.com", true))];
     assert_eq!(document.propose(&again, "ada", at(3)).unwrap(), None);
     write(&mut document, remove("one/web"), 4);
@@ -104,7 +104,7 @@ fn another_host_replaces_no_replica() {
     assert_eq!(service(&document, "web").unwrap().revision, before);
 }
 
-/// What was stored before there was a limit has to stay readable.
+/// A route stored before the limit existed must stay readable.
 #[test]
 fn only_a_deploy_is_refused_for_a_costly_password() {
     let mut spec = at_host("a.org", false);

@@ -7,7 +7,7 @@ fn revision(document: &Document) -> String {
     service(document, "web").unwrap().revision
 }
 
-/// The specification as releases understand it that know nothing of changes in place.
+/// The specification as read by releases that do not support in-place changes.
 fn as_earlier(document: &Document) -> ServiceSpec {
     let entries = document.history(&key("web"));
     let mut specs = entries.into_iter().filter(|e| e.aspect == Aspect::Spec);
@@ -70,7 +70,7 @@ fn settings_of_the_daemon_replace_no_replicas() {
         assert_eq!(known.restart, changed.restart);
         assert_eq!(known.placement, changed.placement);
         assert_eq!(known.policy, changed.policy);
-        // Earlier releases hash the same text, which says the same to them as before.
+        // Earlier releases hash the same text, and read the same values from it as before.
         let earlier = as_earlier(&a);
         assert_eq!(earlier.restart, with_data().restart);
         assert_eq!(revision_of(&earlier), made);
@@ -92,7 +92,7 @@ fn everything_else_replaces_them_and_is_known_to_earlier_releases() {
     write(&mut document, deploy("web", changed.clone()), 3);
     assert_ne!(revision(&document), made);
     assert_eq!(as_earlier(&document), changed);
-    // What it replaces has kept its revision, settings and all.
+    // The replaced specification has kept its revision and its settings.
     let previous = service(&document, "web").unwrap().rollout.previous.clone();
     let previous = previous.unwrap();
     assert_eq!(previous.revision, made);
@@ -130,7 +130,7 @@ fn a_restart_makes_the_same_again() {
     };
     write(&mut document, deploy("web", restarted), 3);
     assert_ne!(revision(&document), made);
-    // So a container made before it is known to fit.
+    // So a container created before the restart is recognized as still matching.
     let known = ServiceSpec::clone(&service(&document, "web").unwrap().spec);
     let before = ServiceSpec {
         restarts: 0,
@@ -154,7 +154,7 @@ fn replicas_run_on_where_a_file_means_something_else_by_now() {
     assert_eq!(revision(&document), made);
     let known = service(&document, "web").unwrap().spec;
     assert_eq!(known.environment, other.environment);
-    // The same file again changes nothing, and a restart takes it up.
+    // Deploying the same file again changes nothing, and a restart applies the pending change.
     let again = document.propose(&[deploy("web", other.clone())], "ada", at(3));
     assert_eq!(again.unwrap(), None);
     let restarted = ServiceSpec {

@@ -106,7 +106,7 @@ fn what_makes_no_sense_is_refused_with_the_reason() {
         let refused = document.propose(&[command], "ada", at(9)).unwrap_err();
         assert!(refused.to_string().contains(expected), "{refused}");
     }
-    // The largest one, with all its boxes and a long chain's room, fits into a register.
+    // The largest secret fits into a register, with all its boxes and room for a long chain.
     let full = &large[1..];
     let boxes = (0..64_u8).map(|n| (node(n), Bytes::from(vec![n; 112])));
     let Command::PutItem { kind, item, new } = put(ItemKind::Secret, "pw", full) else {

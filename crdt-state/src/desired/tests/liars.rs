@@ -1,4 +1,4 @@
-//! What a member that lies can make others load, keep or believe.
+//! Limits on the data that a malicious member can make other nodes load, store or accept.
 
 use dunlin_trust::sign;
 
@@ -23,7 +23,7 @@ fn a_small_document_that_asks_for_much_work_is_refused_before_automerge_reads_it
     assert!(refused.contains("too many operations"), "{refused}");
 }
 
-/// A document with so many services, each changed so often, and compacted if asked.
+/// A document with `services` services and `scales` scale changes, optionally compacted.
 fn large(mut document: Document, services: usize, scales: u32, compact: bool) -> Document {
     let names: Vec<String> = (0..services).map(|n| format!("shop-{n}")).collect();
     for names in names.chunks(100) {
@@ -180,7 +180,7 @@ fn tickets_that_ended_go_a_week_later_by_the_time_of_people_and_not_of_nodes() {
     assert_eq!(count(&operator), (3, 2));
     write(&mut operator, deploy("web", spec("y")), NOW + 9 * DAY);
     operator.compact().unwrap();
-    // Who belongs stays on record.
+    // Membership records are kept.
     assert_eq!(count(&operator), (1, 1));
     assert_eq!(operator.snapshot().trust.hosts.len(), 1);
 }
@@ -200,8 +200,8 @@ fn what_a_removed_operator_signs_under_an_old_number_counts_for_nothing() {
     let last = honest.table.max_counter();
     write(&mut honest, revoke(4), NOW + 3);
     let before = honest.snapshot();
-    // An accomplice brings in what the removed one signs now: under the number of its own last
-    // writing, which is greater than that of "db", and under that of somebody else's.
+    // An accomplice relays new writes of the removed key: one with the counter of that key's last write, which is
+    // greater than that of "db", and one with the counter of another member's write.
     for (n, name, counter) in [(7, "db", 2), (8, "web", last)] {
         let backdated = Register {
             stamp: Stamp {
@@ -220,7 +220,7 @@ fn what_a_removed_operator_signs_under_an_old_number_counts_for_nothing() {
         feed(&mut honest, &[change]);
         assert_eq!(honest.snapshot(), before, "{name}");
     }
-    // What it wrote before its removal stays.
+    // The key's writes from before its removal stay.
     honest.compact().unwrap();
     assert_eq!(honest.snapshot(), before);
     assert_eq!(service(&honest, "db").unwrap().spec.image, "x:1");

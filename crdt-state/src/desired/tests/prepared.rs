@@ -1,4 +1,4 @@
-//! Changes that are made without being written, and documents that grow after they were loaded.
+//! Changes that are prepared without being applied, and documents that grow after they were loaded.
 
 use std::fs;
 use std::process;
@@ -24,7 +24,7 @@ fn a_prepared_change_counts_once_it_is_applied() {
             .prepare(std::slice::from_ref(&command), "ada", at(wall))
             .unwrap();
         assert_eq!(document.fingerprint(), before);
-        // What a copy writes is the very same.
+        // A clone writes exactly the same change.
         let written = document.clone().propose(&[command], "ada", at(wall));
         assert_eq!(prepared, written.unwrap());
         let change = [prepared.unwrap()];
@@ -64,7 +64,7 @@ fn a_change_replaces_all_that_concurrent_ones_have_left() {
     assert_same(&a, &b);
 }
 
-/// Otherwise automerge walks over the whole document for each of them.
+/// Otherwise automerge walks the whole document for each change.
 #[test]
 fn changes_that_follow_each_other_are_written_as_their_authors_did() {
     let mut documents = [1, 2, 3].map(|n| Document::new(actor(n)));
@@ -94,7 +94,7 @@ fn scale_or_deploy(round: usize) -> Command {
     }
 }
 
-/// A transaction would leave it out.
+/// A transaction would skip a put of an unchanged value.
 #[test]
 fn a_change_may_write_what_stands_there() {
     let (mut a, mut b) = (Document::new(actor(1)), Document::new(actor(2)));
@@ -110,7 +110,7 @@ fn a_change_may_write_what_stands_there() {
     assert_same(&a, &b);
 }
 
-/// Each of them once kept as much memory as the whole document had from there on.
+/// Regression: each change retained as much memory as the rest of the document after its key.
 #[test]
 fn changes_after_a_load_take_no_more_memory_than_before_it() {
     alone(
@@ -130,7 +130,7 @@ fn changes_after_many_at_once_take_no_more_memory_than_before_it() {
         || {
             let (_written, changes) = hundred_large_services();
             let mut replayed = Document::new(actor(2));
-            // Each half is as much as a batch may have.
+            // Each half is about the size limit of a batch.
             for half in changes.chunks(changes.len() / 2) {
                 feed(&mut replayed, half);
             }
@@ -163,7 +163,7 @@ fn stops_take_little_memory(document: &mut Document) {
     assert_reads_the_same_from_disk(document);
 }
 
-/// Runs a test in a process of its own: other tests of this one would be counted too.
+/// Runs a test in its own process, so that the memory of other tests is not counted.
 fn alone(name: &str, test: impl FnOnce()) {
     const ALONE: &str = "DUNLIN_TEST_ALONE";
     if std::env::var_os(ALONE).is_some() {
@@ -176,7 +176,7 @@ fn alone(name: &str, test: impl FnOnce()) {
     assert!(ended.status.success(), "{ended:?}");
 }
 
-/// Bytes of this process in memory.
+/// The resident memory of this process, in bytes.
 fn resident() -> usize {
     let pages = fs::read_to_string("/proc/self/statm").unwrap();
     let resident = pages.split(' ').nth(1).unwrap();

@@ -77,14 +77,14 @@ fn more_than_the_quota_is_refused_with_numbers_and_less_is_not() {
     assert_eq!(error, expected);
     let error = refused(&mut document, &[deploy("shop/web", reserving(501))]);
     assert!(error.contains("1.002 of 1.000 cores"), "{error}");
-    // Of one request only the end counts, and other namespaces do not.
+    // Only the final state of a request counts, and other namespaces do not.
     let swap = [
         deploy("shop/new", reserving(400)),
         scale("shop/web", 1),
         deploy("elsewhere/web", reserving(9_000)),
     ];
     document.propose(&swap, "ada", at(4)).unwrap().unwrap();
-    // Stopped services want nothing, until they are started.
+    // Stopped services use no quota until they are started.
     write(&mut document, stop("shop/new"), 5);
     write(&mut document, scale("shop/web", 2), 6);
     let start = Command::SetRunning {
@@ -110,7 +110,7 @@ fn a_quota_below_use_stops_nothing_and_lets_nothing_in() {
     assert_eq!(excess.to_string(), "4 of 2 replicas");
     assert!(refused(&mut document, &[scale("web", 5)]).contains("5 of 2 replicas"));
     assert!(refused(&mut document, &[deploy("b", reserving(1))]).contains("5 of 2 replicas"));
-    // Less is fine although it is still too much, and so is another specification.
+    // Scaling down is allowed even while over quota, and so is another specification.
     write(&mut document, scale("web", 3), 4);
     write(&mut document, deploy("web", reserving(2)), 5);
     let back = Command::Rollout {
@@ -206,7 +206,7 @@ fn a_job_counts_with_what_can_run_at_a_time_until_it_is_over() {
     let run = RunId::Revision(service(&document, "work").unwrap().revision);
     write(&mut document, end("work", run), 3);
     assert_eq!(used(&document), (0, 0));
-    // A run that somebody asks for counts like one that comes by itself.
+    // A requested run counts like an automatic one.
     write(&mut document, ask("work", 7), 4);
     assert_eq!(used(&document), (2, 200));
     assert!(refused(&mut document, &[ask("work", 8)]).contains("4 of 2 replicas"));
@@ -231,7 +231,7 @@ fn a_schedule_counts_with_the_runs_that_may_overlap() {
         write(&mut document, deploy("work", spec), 1);
         let usage = |desired: &Desired| desired.usage("default").replicas;
         assert_eq!(usage(&snapshot_of(&document)), 3 * runs, "{overlap:?}");
-        // Nodes add the runs to what is written, and count the same.
+        // Nodes expand the document with a service for each run, which must not change the usage.
         let mut expanded = Desired::clone(&snapshot_of(&document));
         let mut run = service(&document, "work").unwrap();
         Arc::make_mut(&mut run.jobs).run = Some(Run {

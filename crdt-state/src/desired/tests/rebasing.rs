@@ -4,7 +4,7 @@ use super::*;
 
 const DAY: u64 = 24 * 3_600_000;
 
-/// Documents of two sides of a partition: `n` services, then `a` and `b` write apart.
+/// The documents of two sides of a partition, which share `n` services and then write independently.
 fn parted(n: usize) -> (Document, Document) {
     let mut a = Document::new(actor(1));
     let commands: Vec<_> = (0..n)
@@ -16,8 +16,7 @@ fn parted(n: usize) -> (Document, Document) {
     (a, b)
 }
 
-/// What every node does when it meets another document: the smaller one takes the greater one's
-/// place, and its carried changes travel.
+/// Merges two documents as nodes do: the smaller adopts the greater and sends its carried changes.
 fn meet(a: &mut Document, b: &mut Document) {
     let (smaller, greater) = if a.id() < b.id() { (a, b) } else { (b, a) };
     if smaller.id() != greater.id() {
@@ -40,7 +39,7 @@ fn nodes_with_the_same_registers_compact_to_the_same_document() {
     assert_same(&a, &b);
     assert_eq!((a.id().epoch, a.change_count()), (1, 1));
     assert_eq!(a.snapshot(), before);
-    // And they go on exchanging changes.
+    // They can still exchange changes.
     let change = write(&mut a, scale("s2", 9), 3);
     feed(&mut b, &[change]);
     assert_same(&a, &b);
@@ -188,7 +187,7 @@ fn keys_of_newer_versions_are_carried_along() {
             .all(|(key, value)| document.engine.values(key).first() == Some(value))
     };
     assert!(holds(&a));
-    // And to a document that has never heard of them.
+    // They are also carried over to a document that has never had them.
     let mut c = Document::new(actor(3));
     c.compact().unwrap();
     c.compact().unwrap();

@@ -1,5 +1,4 @@
-//! What a specification may not say of scaling, jobs and health: it is refused when it is written, and
-//! when it comes from a peer.
+//! Invalid scaling, job and health settings are refused, both in a local write and from a peer.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +70,7 @@ fn scaling_by_load_needs_bounds_and_a_target_that_can_be_met() {
     }
 }
 
-/// Its parts are written into a request as they are: what breaks a line would be a request of its own.
+/// A health check's fields are written into the request verbatim, so a line break could inject a second request.
 #[test]
 fn a_health_check_is_one_request() {
     let check = |test| {

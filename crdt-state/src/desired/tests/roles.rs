@@ -1,11 +1,11 @@
-//! Roles that are given, and that end, while their holders write.
+//! Roles that are granted and ended while their holders write.
 
 use dunlin_trust::{Credential, Role, issue_role};
 
 use super::signed::{NOW, admin, cluster, revoke, root, secret, signed, with_role};
 use super::*;
 
-/// A member that an admin has admitted as daemons did before roles were on record.
+/// A member that an admin admitted as older daemons did, without a role record.
 fn let_in_by(admin: &Credential, n: u8, role: &str) -> Credential {
     let (key, role) = (secret(n).public(), role.parse().unwrap());
     let chain = issue_role(cluster(), admin, key, role, NOW / 1_000);
@@ -32,7 +32,7 @@ fn a_role_goes_on_without_the_admin_who_gave_it_if_it_is_on_record() {
     let mut changes = vec![write(&mut operator, deploy("web", spec("x:1")), NOW)];
     let mut remover = signed(2, admin());
     feed(&mut remover, &changes);
-    // One has written something, of the other there is a record.
+    // One member has written something; the other has only a role record.
     changes.push(write(&mut remover, record(&silent), NOW));
     changes.push(write(&mut remover, revoke(4), NOW + 1));
     feed(&mut operator, &changes);
@@ -93,7 +93,7 @@ fn a_role_that_has_ended_writes_nothing_until_it_is_given_again() {
         until: NOW / 1_000,
     });
     let order = write(&mut remover, end, NOW + 1);
-    // It was away, and goes on meanwhile.
+    // The member was disconnected and keeps writing.
     changes.push(write(&mut lowered, scale("web", 9), NOW + 2));
     feed(&mut remover, &changes[1..]);
     feed(&mut lowered, &[order]);
@@ -118,7 +118,7 @@ fn a_role_that_has_ended_writes_nothing_until_it_is_given_again() {
             .roles
             .contains_key(&secret(4).public())
     );
-    // Another certificate, which begins later.
+    // A new certificate with a later start.
     let (key, role) = (secret(4).public(), Role::Admin);
     let chain = issue_role(cluster(), &admin(), key, role, NOW / 1_000 + 1);
     let again = Credential::new(secret(4), chain, &root()).unwrap();

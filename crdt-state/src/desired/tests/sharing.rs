@@ -1,4 +1,4 @@
-//! Several replicas on the data of one.
+//! Several replicas on data meant for one.
 
 use super::*;
 use crate::model::{Autoscale, VolumeMount};
@@ -69,7 +69,7 @@ fn what_has_had_several_is_not_asked_about_again() {
     write(&mut document, scale("db", 1), 3);
     assert!(!asks(&document, &scale("db", 2)));
 
-    // Without such data it was another matter.
+    // Earlier scaling without such data does not count.
     let mut document = Document::new(actor(1));
     write(&mut document, deploy("db", spec("postgres")), 1);
     write(&mut document, scale("db", 2), 2);

@@ -1,4 +1,4 @@
-//! Documents that believe only what is signed by somebody who may.
+//! Documents that accept only changes with an authorized signature.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ fn what_an_operator_writes_is_taken_by_all_and_survives_compaction_without_him()
     assert_same(&loaded.document, &third);
 }
 
-/// Its clock may be behind, or the clock of whoever gave it the right was ahead.
+/// The author's clock may be behind, or the issuer's clock may have been ahead.
 #[test]
 fn a_change_is_dated_after_the_right_to_write_it() {
     let early = NOW - 94_607_996_000;
@@ -147,7 +147,7 @@ fn forged_changes_are_refused_whole() {
         .unwrap()
         .unwrap();
     assert_refused(&mut honest, unsigned, "not signed");
-    // Signed by a node, which may not.
+    // Signed by a node, which lacks the right.
     let text = register(&honest, 9.into());
     let key = "svc/default/web/scale";
     let node = sign(&with_role(5, "node"), cluster(), key, &text);
@@ -265,7 +265,7 @@ fn what_a_removed_author_wrote_before_stays_and_what_it_writes_later_counts_for_
     let mut remover = signed(2, admin());
     feed(&mut remover, &[before]);
     let order = write(&mut remover, revoke(4), NOW + 1);
-    // Meanwhile, in another part of the cluster, the removed one goes on.
+    // Meanwhile, across a partition, the removed operator keeps writing.
     let after = [
         write(&mut operator, scale("web", 9), NOW + 2),
         write(&mut operator, deploy("evil", spec("y")), NOW + 3),
@@ -283,7 +283,7 @@ fn what_a_removed_author_wrote_before_stays_and_what_it_writes_later_counts_for_
     assert_eq!(service(&remover, "web").unwrap().replicas, 1);
     assert_eq!(service(&remover, "evil"), None);
     assert_reads_the_same_from_disk(&remover);
-    // The order proves itself to the removed one.
+    // The removed member can verify the order by itself.
     let context = rights::revocation_key(&removed);
     let order = &trust.revoked[&removed].order;
     let signed = dunlin_trust::Signed::decode(order).unwrap();
@@ -297,7 +297,7 @@ fn admins_who_remove_each_other_in_two_parts_are_both_removed() {
     let mut two = signed(2, with_role(4, "admin"));
     let common = [write(&mut one, deploy("web", spec("x:1")), NOW)];
     feed(&mut two, &common);
-    // The parts are cut off from each other, and each admin goes on after its order.
+    // The cluster is partitioned, and each admin keeps writing after issuing its order.
     let first = [
         write(&mut one, revoke(4), NOW + 1),
         write(&mut one, scale("web", 5), NOW + 2),
@@ -306,7 +306,7 @@ fn admins_who_remove_each_other_in_two_parts_are_both_removed() {
         write(&mut two, revoke(7), NOW + 1),
         write(&mut two, scale("web", 7), NOW + 3),
     ];
-    // Others hear of it in either order.
+    // Other nodes receive the two orders in either sequence.
     let mut bystanders = [5, 6].map(|n| signed(n, with_role(n, "node")));
     for (bystander, orders) in bystanders
         .iter_mut()
@@ -326,8 +326,7 @@ fn admins_who_remove_each_other_in_two_parts_are_both_removed() {
     for removed in [7, 4] {
         assert!(trust.revoked.contains_key(&secret(removed).public()));
     }
-    // What was there before stays, what each wrote after its own removal by the other counts for
-    // nothing, and neither can write again.
+    // Earlier writes stay, each admin's writes after its removal are void, and neither can write again.
     assert_eq!(service(&one, "web").unwrap().replicas, 1);
     for (document, again) in [(&mut one, 2), (&mut two, 3)] {
         let refused = document.propose(&[scale("web", again)], "", at(NOW + 9));
@@ -506,7 +505,7 @@ fn operators_of_single_namespaces_join_only_containers_that_they_could_deploy() 
         assert!(matches!(refused, Err(Rejection::Escapes { .. })), "{kind}");
         let fine = shop.prepare(&[deploy("shop/web", with("usual"))], "eve", at(NOW));
         assert!(fine.is_ok(), "{kind}: {fine:?}");
-        // Its replacement, which comes with it, has no more than others.
+        // The replacement in the same request has no extra privileges.
         let both = [
             deploy("shop/strong", spec("x")),
             deploy("shop/web", with("strong")),
@@ -530,7 +529,7 @@ fn operators_of_single_namespaces_do_not_go_back_to_what_they_may_not_have() {
     };
     let refused = shop.propose(&[back], "eve", at(NOW)).unwrap_err();
     assert!(matches!(refused, Rejection::Escapes { .. }), "{refused}");
-    // Another one goes in its place, and what it was is not kept in their name.
+    // The operator may replace the specification, but the old one is not stored under that operator's signature.
     let change = write(&mut shop, deploy("shop/web", spec("x:3")), NOW);
     feed(&mut all, &[change]);
     assert_same(&all, &shop);

@@ -1,4 +1,4 @@
-//! What was removed comes back as it was.
+//! Removed objects can be restored unchanged.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ fn removed_services_and_secrets_are_known_as_they_were() {
         item: item.clone(),
     };
     write(&mut document, gone, 9);
-    // Also when the history was cut off meanwhile.
+    // This also holds after a compaction.
     document.compact().unwrap();
     let removed = document.removed();
     let [web] = &removed.services[..] else {
@@ -56,7 +56,7 @@ fn removed_services_and_secrets_are_known_as_they_were() {
     };
     assert_eq!((&secret.item, &secret.new.stored[..]), (&item, &b"new"[..]));
 
-    // It is one like others again, and its earlier content is forgotten.
+    // The restored secret is an ordinary one again, and its earlier content is forgotten.
     let back = Command::PutItem {
         kind: secret.kind,
         item: item.clone(),

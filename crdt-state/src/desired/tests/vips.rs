@@ -40,7 +40,7 @@ fn services_created_on_two_sides_of_a_partition_end_with_different_addresses() {
     assert_eq!(vip(&a, &first), contested);
     let moved = vip(&a, &second);
     assert!(moved.is_some() && moved != contested);
-    // The next change of anything writes it down; then it stays, even when the other one goes.
+    // The next change records the new address, which then stays even if the other service is removed.
     write(&mut a, scale("earlier", 2), 2);
     write(&mut a, remove(&first.to_string()), 3);
     assert_eq!(vip(&a, &second), moved);

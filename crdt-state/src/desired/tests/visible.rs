@@ -1,6 +1,6 @@
 use super::*;
 
-/// Two documents that have seen the same and now write apart.
+/// Two documents with the same history that now write independently.
 fn pair(setup: &[Command]) -> (Document, Document) {
     let mut a = Document::new(actor(1));
     let mut b = Document::new(actor(2));
@@ -63,7 +63,7 @@ fn the_loser_of_two_concurrent_edits_stays_visible_until_it_is_settled() {
             .collect::<Vec<_>>(),
         [(true, false), (false, true), (false, false)]
     );
-    // A later edit settles it; the history still has it.
+    // A later edit settles the conflict; the history still shows it.
     write(&mut a, scale("web", 5), 30);
     assert!(a.conflicts().is_empty());
     assert_eq!(a.history(&key("web")).iter().filter(|e| e.lost).count(), 1);
@@ -137,7 +137,7 @@ fn a_concurrent_scale_does_not_bring_a_removed_service_back() {
     feed(&mut b, &[removed]);
     assert_same(&a, &b);
     assert_eq!(service(&a, "web"), None);
-    // The leftover does not shine through either.
+    // A new deploy does not inherit the leftover register either.
     write(&mut a, deploy("web", spec("nginx:2")), 3);
     assert_eq!(service(&a, "web").unwrap().replicas, 1);
 }

@@ -1,4 +1,4 @@
-//! What may be said of scaling by load.
+//! Validates autoscaling settings.
 
 use super::{MAX_REPLICAS, SpecFault};
 use crate::model::{Aim, Autoscale, Mode, PublishMode, ServiceSpec};

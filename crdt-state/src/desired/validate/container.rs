@@ -1,4 +1,4 @@
-//! Options of a container engine.
+//! Validates container engine options.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -8,8 +8,7 @@ use serde_json::Value;
 use super::{MAX_LIST, SpecFault, check_list};
 use crate::model::{Cidr, NetworkOptions, RuntimeKind, ServiceSpec, check_label};
 
-/// Characters of one text among them. Only a profile of system calls is long: the list that Docker
-/// uses itself has 13,000.
+/// Length limit for one text option. Only a seccomp profile is long: Docker's default one has 13,000 characters.
 const MAX_OPTION: usize = 32 * 1024;
 
 /// Allowed prefix lengths of a subnet.
@@ -17,8 +16,8 @@ const SUBNET_BITS: RangeInclusive<u8> = 8..=30;
 
 const SUBNET_BITS_V6: RangeInclusive<u8> = 8..=126;
 
-/// Checks their size and that nothing runs without them. What they mean is the engine's to know: it
-/// refuses a replica with options that make no sense.
+/// Checks the size of the options, and that no replica can run without them. The engine validates their meaning and
+/// refuses a replica with invalid options.
 pub(super) fn check_container(spec: &ServiceSpec) -> Result<(), SpecFault> {
     let Some(options) = &spec.container else {
         return Ok(());
@@ -68,7 +67,7 @@ fn check_network(name: &str, options: &NetworkOptions) -> Result<(), SpecFault> 
     checked.map_err(|what| SpecFault::BadNetworkAddress(format!("network '{name}': {what}")))
 }
 
-/// What is said of the addresses of one family in a network.
+/// A network's address settings for one IP family.
 struct Addresses {
     subnet: Option<Cidr>,
     range: Option<Cidr>,

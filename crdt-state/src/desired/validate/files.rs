@@ -26,7 +26,7 @@ pub(super) fn check_files(spec: &ServiceSpec) -> Result<(), SpecFault> {
                 && is_file_name(mount.file_name())
                 && (is_file_name(target) || absolute())
                 && mount.mode.is_none_or(|mode| mode <= 0o777)
-                // A process gets all of them in one directory.
+                // A process gets all files in one directory.
                 && names.insert(mount.file_name());
             if !fine {
                 return Err(SpecFault::BadFile {

@@ -1,13 +1,13 @@
-//! What a job may say.
+//! Validates job settings.
 
 use super::{MAX_COMPLETIONS, SpecFault};
 use crate::model::{Failover, Mode, ServiceSpec};
 use crate::timetable::Timetable;
 
-/// Retries of a replica: with growing delays they take more than a day.
+/// Maximum number of retries of a replica: with backoff they take more than a day.
 const MAX_RETRIES: u32 = 1_000;
 
-/// Parts of a run of which none may be begun twice: their voters remember each.
+/// Maximum number of slots in an at-most-once run: the voters remember each slot.
 const MAX_ONCE: u32 = 64;
 
 /// Longest time allowed in a job: one year.

@@ -1,4 +1,4 @@
-//! Where a service may and would better run.
+//! Validates placement constraints and preferences.
 
 use std::collections::{BTreeMap, BTreeSet};
 

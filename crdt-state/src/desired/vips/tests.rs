@@ -50,8 +50,8 @@ fn all_services_that_may_be_find_a_number() {
 }
 
 proptest! {
-    /// Whatever was written, no two services share a number, the order in which services are
-    /// named does not matter, and writing down what came out changes nothing any more.
+    /// For any recorded numbers: no two services share a number, the order of the services does not matter, and
+    /// recording the result changes nothing.
     #[test]
     fn numbers_are_unique_and_last(
         written in prop::collection::btree_map(

@@ -1,4 +1,4 @@
-//! What a peer may say of itself.
+//! Limits on a peer's register.
 
 use super::*;
 

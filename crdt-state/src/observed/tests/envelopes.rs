@@ -1,4 +1,4 @@
-//! Envelopes: whole ones, changes, and what liars send.
+//! Envelopes: whole registers, deltas, and forgeries.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -57,7 +57,7 @@ fn changes_are_small_and_lead_to_the_same_register() {
     let came = open(&changes, Some(&first)).unwrap();
     assert_eq!(came, second);
     assert_eq!(came.view(), second.view());
-    // Whoever received changes can pass on changes.
+    // A node that received a delta can forward it as a delta.
     assert_eq!(came.encode(base), changes);
 }
 
@@ -129,7 +129,7 @@ fn parts_of_unknown_kinds_are_carried_along() {
     assert_eq!(came.encode(None), envelope.encode());
 }
 
-/// Finds out what has to be signed by asking for a verification.
+/// Captures the digest to sign by intercepting a verification.
 struct Signing(SharedSecret);
 
 #[derive(Debug, Default)]
@@ -275,7 +275,7 @@ proptest! {
         prop_assert!(open(&bytes, None).is_err());
     }
 
-    /// Any history of claims arrives by changes from any base that is served.
+    /// For any history of claims, a delta from any supported base reproduces the register.
     #[test]
     fn changes_and_whole_registers_agree(
         history in proptest::collection::vec(

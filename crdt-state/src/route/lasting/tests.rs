@@ -21,7 +21,7 @@ fn desired(change: impl FnOnce(&mut Service)) -> Desired {
     desired
 }
 
-/// The table while replicas with these epochs are ready, of which each listens on these ports.
+/// A table with one ready replica for each pair of epoch and listening ports.
 fn table(replicas: &[(u64, &[u16])]) -> RouteTable {
     let mut route = ServiceRoute::default();
     for (epoch, ports) in replicas {
@@ -63,14 +63,14 @@ fn callers_wait_at_the_port_of_a_replica_that_is_being_replaced() {
         |replicas: &[(u64, &[u16])], now| offered(&mut ports, &wanted, table(replicas), now);
     assert_eq!(see(&[], 0), [0_u16; 0]);
     assert_eq!(see(&[(1, &[5432])], 10), [5432]);
-    // However long that takes.
+    // The port is kept however long the replacement takes.
     assert_eq!(see(&[], 20), [5432]);
     assert_eq!(see(&[], 900_000), [5432]);
-    // Its successor runs, and has not opened it yet.
+    // The successor runs, but has not opened the port yet.
     assert_eq!(see(&[(2, &[])], 900_100), [5432]);
     assert_eq!(see(&[(2, &[8000])], 901_000), [5432, 8000]);
     assert_eq!(see(&[(2, &[5432, 8000])], 902_000), [5432, 8000]);
-    // A program that goes on without it has closed it.
+    // A running program that no longer reports a port has closed it.
     assert_eq!(see(&[(2, &[5432])], 950_000), [5432]);
 }
 
@@ -110,7 +110,7 @@ fn nothing_waits_for_a_slot_that_should_not_run() {
         (&stopped, vec![]),
         (&scaled_down, vec![]),
         (&Desired::default(), vec![]),
-        // Who connects brings it back.
+        // A connection wakes the service.
         (&wakes, vec![5432]),
     ] {
         let mut ports = LastingPorts::default();
@@ -145,6 +145,6 @@ fn a_service_that_sleeps_is_woken_at_its_port_after_a_restart_too() {
     );
     let mut next = LastingPorts::recovered(saved);
     assert_eq!(offered(&mut next, &wakes, sleeping(), 0), [5432]);
-    // Others are seen again when their replicas are.
+    // The ports of other services are learned again from their replicas.
     assert_eq!(saved_ports(&table(&[(1, &[5432])])), SavedPorts::new());
 }

@@ -1,4 +1,4 @@
-//! Why somebody is not let in, and why a connection is not used.
+//! Reasons for refusing a node, a user or a connection.
 
 use thiserror::Error;
 
@@ -38,7 +38,7 @@ pub enum Refusal {
     Chain(#[from] ChainError),
     #[error("the certificate is not that of a node with this key")]
     NotItsOwn,
-    /// It was admitted with a key that is no longer trusted.
+    /// The node was admitted with a key that is no longer trusted.
     #[error(
         "the certificate was made with a key that was replaced when a member was removed, and this node is not on record: join again with a new ticket"
     )]

@@ -260,7 +260,7 @@ fn a_removed_node_learns_it_from_the_order_and_from_nothing_else() {
     let lie = Answer::refused(&Refusal::Removed.to_string(), b"no order");
     let answered = member(9).judge(&lie, &key(4).public(), NOW);
     assert!(matches!(answered, Err(GateError::RefusedUs(_))));
-    // An order of a mere node is none.
+    // An order signed by a plain node is invalid.
     let node = Credential::new(
         key(4),
         issue_node(cluster(), &founding().keyring, key(4).public(), NOW),
@@ -290,9 +290,9 @@ fn after_a_removal_only_members_on_record_come_back_with_old_certificates() {
         panic!("{answered:?}");
     };
     assert_eq!(keyring.epoch, 2);
-    // Made by the removed one, with the key that it still has.
+    // The removed member issued this certificate with the key that it still has.
     assert_eq!(refused(&member(10), &mut listener, NOW), Refusal::Outdated);
-    // Who knows more than the listener is no stranger.
+    // A dialer with a newer keyring than the listener's is accepted.
     assert!(meet(&listener, &mut member(5), NOW).0.is_ok());
 }
 
@@ -304,7 +304,7 @@ fn an_order_of_a_removed_admin_needs_a_member_who_stands_by_it() {
     let mut node = member(9);
     let judged = |node: &Gatekeeper, by: u8| node.judge(&refusal, &key(by).public(), NOW);
     assert!(matches!(judged(&node, 8), Err(GateError::WasRemoved)));
-    // The admin who has signed it, key 3, was removed meanwhile.
+    // The admin who signed the order, key 3, has since been removed.
     let mut known = removed(3);
     known.members.insert(key(4).public());
     node.set_knowledge(known);
@@ -318,7 +318,7 @@ fn an_order_of_a_removed_admin_needs_a_member_who_stands_by_it() {
 fn with_a_lost_root_key_no_host_gets_in() {
     let thief = key(9);
     let root_key = founding().root;
-    // An admin of its own making, and a keyring that is newer than all others.
+    // The thief issues its own admin certificate and a keyring newer than all others.
     let chain = issue_admin(&root_key, thief.public(), NOW);
     let own = Credential::new(thief, chain, &root()).unwrap();
     let keyring = issue_admission(cluster(), &own, KeyringSecret([6; 32]), 9, NOW);
@@ -355,7 +355,7 @@ fn of_two_keyrings_of_one_epoch_the_lesser_is_the_older() {
         });
         node
     });
-    // Who was removed in the other part may have the older one, and have made others with it.
+    // A member removed on the other side may have the older keyring, and may have issued certificates with it.
     assert_eq!(refused(&older, &mut newer, NOW), Refusal::Outdated);
     for (node, other) in [(&mut newer, 5), (&mut older, 4)] {
         let members = BTreeSet::from([key(other).public()]);

@@ -1,4 +1,4 @@
-//! The three messages of the gate as bytes.
+//! The wire format of the admission handshake's messages.
 
 use crate::chain::{Chain, MAX_CHAIN};
 use crate::encode::{Malformed, Reader};
@@ -8,13 +8,13 @@ use crate::statement::MAX_ORDER;
 
 use super::Welcome;
 
-/// Bytes of the longest message of the gate: a refusal with an order, or a welcome with the
-/// longest chains. Who announces more is cut off before anything is allocated.
+/// Size in bytes of the longest handshake message: a refusal with an order, or a welcome with the longest chains. A
+/// peer that announces more is disconnected before anything is allocated.
 pub const MAX_GATE_MESSAGE: usize = 32 * 1024;
 
 const _: () = assert!(4 * MAX_CHAIN + 256 <= MAX_GATE_MESSAGE);
 
-/// Characters of a refusal that are believed to be worth reading.
+/// Length limit for a refusal's reason, in characters.
 const MAX_REASON: usize = 500;
 
 const MAGIC: [u8; 7] = *b"dunlin2";

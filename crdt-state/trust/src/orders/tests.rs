@@ -1,4 +1,4 @@
-//! What is left of chains after removals and lowered roles, in every order of events.
+//! Tests which chains stay valid after removals and lowered roles, in every order of events.
 
 use super::*;
 use crate::credential::Credential;
@@ -30,7 +30,7 @@ fn made_by(admin: &Credential, n: u8) -> Credential {
     Credential::new(key(n), chain, &root()).unwrap()
 }
 
-/// An order that knows these chains.
+/// An order that lists the certificates of these chains as still valid.
 fn order(ends: Ends, of: u8, root: Option<u64>, known: &[&Credential]) -> Order {
     let key = key(of).public();
     let granted = known.iter().flat_map(|credential| {
@@ -67,7 +67,7 @@ fn who_was_let_in_by_removed_admins_goes_on_whatever_the_sequence() {
         }
         assert!(!is_good(&orders, one.chain()) && !is_good(&orders, two.chain()));
         assert!(is_good(&orders, three.chain()), "{sequence:?}");
-        // It admits others, and makes keyrings.
+        // The remaining admin can appoint others and make keyrings.
         let four = made_by(&three, 4);
         assert!(is_good(&orders, four.chain()));
         let cluster = ClusterId::of(&root());
@@ -91,7 +91,7 @@ fn what_a_thief_makes_after_the_removal_is_worth_nothing() {
     assert!(!is_good(&orders, made_by(&late, 9).chain()));
     let by_root = issue_admin(&founding().root, key(8).public(), NOW - 9);
     assert!(!is_good(&orders, &by_root));
-    // Members who have been away come with what the founder's keyring gave them.
+    // Members that were offline return with certificates from the founder's keyring.
     let keyring = founding().keyring;
     let member = issue_node(ClusterId::of(&root()), &keyring, key(4).public(), NOW);
     assert!(is_good(&orders, &member));

@@ -1,9 +1,9 @@
-//! Files that replicas only read travel with the deploy, as configs and secrets of the cluster.
+//! Uploads read-only bind-mounted files with the deploy, as configs and secrets of the cluster.
 //!
-//! A config's name ends with a hash of its content: a changed file is a new revision of its service,
-//! which replaces replicas one after another and can be rolled back. A file that others on this host
-//! may not read, that holds a private key or that is called like a password, becomes a secret. Its name
-//! shows nothing of its content; running replicas are given what is new.
+//! A config's name ends with a hash of its content, so a changed file makes a new revision of its service, which
+//! replaces replicas one after another and can be rolled back. A file becomes a secret if it is not world-readable,
+//! holds a private key, or is named like a password file. A secret's name reveals nothing about its content; running
+//! replicas receive the new content.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use dunlin_state::model::{
 
 use crate::{Facts, OnDisk, Refusal};
 
-/// The label of what was a file of a service; its value is the service's name.
+/// The label of a config or secret that was made from a bind-mounted file; its value is the service's name.
 const LABEL: &str = "dunlin.file-of";
 
-/// Characters of the file's own name in that of its config.
+/// Maximum number of characters from the file's name in its config's name.
 const MAX_STEM: usize = 32;
 
-/// The file of a mount, if it is one that can travel.
+/// The mount's file, if it can be uploaded as a config or secret.
 pub(super) fn file<'f>(
     spec: &ServiceSpec,
     mount: &VolumeMount,
@@ -35,7 +35,7 @@ pub(super) fn file<'f>(
     (container && mount.read_only && has_room(spec, &mount.target)).then_some(file)
 }
 
-/// Whether the target can be that of a config beside those that the service has.
+/// Whether `target` is valid for a config and does not collide with the service's other configs and secrets.
 fn has_room(spec: &ServiceSpec, target: &str) -> bool {
     let name = file_name(target);
     let mut parts = target.split('/').skip(1);
@@ -77,7 +77,7 @@ pub(super) fn replace(
     let stem: String = file_name(&mount.target).chars().take(MAX_STEM).collect();
     let ending: String = match kind {
         ItemKind::Config => {
-            // Each service has its own, so that no other one's revisions need it.
+            // Each service gets its own config, so that no other service's revisions depend on it.
             let whole = [service.name().as_bytes(), b"\0", bytes].concat();
             ContentId::of(&whole).to_string().chars().take(12).collect()
         }
@@ -107,7 +107,8 @@ pub(super) fn replace(
     })
 }
 
-/// Nothing is ever mounted below a file, and the engine refuses to look for it in memory.
+/// Clears the mount's propagation mode: nothing is ever mounted below a file, and the engine refuses propagation for a
+/// file in memory.
 fn forget_propagation(spec: &mut ServiceSpec, target: &str) {
     let Some(container) = &mut spec.container else {
         return;
@@ -183,7 +184,7 @@ mod tests {
                 panic!("{name} is refused");
             };
             assert_eq!(item.kind, expected, "{name}");
-            // Whoever could read it in the container still can.
+            // Every user that could read the file in the container still can.
             let mut mounts = spec.secrets.iter().chain(&spec.configs);
             let mounted = mounts.next().unwrap();
             assert!(mounted.mode.is_none_or(|mode| mode & 0o444 == 0o444));

@@ -1,12 +1,12 @@
-//! The node that has the files of a service.
+//! Finds the node that has the files of a service.
 //!
-//! A deploy never moves a service away from its files: what the file says goes first, then what an
-//! earlier deploy has said, then where its replicas are. A new service gets the node that is asked,
-//! which is where its Compose file usually is.
+//! A deploy never moves a service away from its files. The Compose file's constraint takes precedence, then the
+//! constraint of an earlier deploy, then the location of the replicas. A new service gets the node that the caller is
+//! connected to, which usually has the Compose file.
 //!
-//! The node is named by its id, also where the file names it by its name: that may change, and another
-//! host may get it. Only what an earlier release has stored stays as it is, since a changed specification
-//! would restart its replicas.
+//! The node is pinned by its id, even if the file gives its name, because a name can change and another host can take
+//! it. Only a constraint that an earlier release stored stays as it is, because a changed specification would restart
+//! the replicas.
 
 use dunlin_api::{KnownService, Node, Snapshot};
 use dunlin_state::model::{
@@ -19,13 +19,13 @@ use crate::Refusal;
 /// The node that has a service's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Home {
-    /// What keeps it there, if the specification does not say it already.
+    /// The constraint that pins the service, unless the specification already has it.
     pub(super) constraint: Option<Constraint>,
-    /// What the file says in place of that.
+    /// The file's constraint, which `constraint` replaces.
     pub(super) written: Option<Constraint>,
-    /// Whether no node has the name that the file says.
+    /// Whether no node has the name that the file gives.
     pub(super) renamed: bool,
-    /// Names of its nodes.
+    /// The names of the matching nodes.
     pub(super) names: String,
     /// The node that has the files, if the file names another one now.
     pub(super) moved_from: Option<String>,
@@ -36,7 +36,7 @@ pub(super) struct Home {
 }
 
 impl Home {
-    /// Adds what keeps the service there.
+    /// Adds the constraint that pins the service to this node.
     pub(super) fn keep(&self, spec: &mut ServiceSpec) {
         let constraints = &mut spec.placement.constraints;
         constraints.retain(|constraint| Some(constraint) != self.written.as_ref());
@@ -86,7 +86,7 @@ impl Cluster<'_> {
         Ok(Some(self.at(constraint, false)))
     }
 
-    /// The home that the file names. `known` is what an earlier deploy has said, or where replicas are.
+    /// The home that the file names. `known` is the constraint from an earlier deploy or from the replicas' location.
     fn named(&self, said: &Constraint, known: Option<&Constraint>) -> Result<Home, Refusal> {
         let meant = self.meeting(said);
         let before = known.map(|known| self.meeting(known)).unwrap_or_default();
@@ -97,9 +97,9 @@ impl Cluster<'_> {
             .collect();
         let is_unchanged = known == Some(said) || said.key().eq_ignore_ascii_case(ID);
         let chosen = match (&stays[..], &meant[..]) {
-            // What was stored stays, and so does a name that no node has yet.
+            // Keep a stored constraint, and a name that no node has yet.
             _ if is_unchanged => return Ok(self.as_written(said, &meant, &before)),
-            // The host was renamed since.
+            // The host has since been renamed.
             (_, []) if !before.is_empty() => before.clone(),
             (_, []) => return Ok(self.as_written(said, &meant, &before)),
             ([_, ..], _) => stays.clone(),
@@ -150,8 +150,8 @@ impl Cluster<'_> {
         Err(Refusal::new(text).hint(format!("name it by its id: {}", ids.join(" or "))))
     }
 
-    /// A home for a service that has none: the node with the data of its named volumes; else the node
-    /// that is asked if it can run it, else the first that can. `None` when none can.
+    /// Chooses a home for a service that has none: the node with the data of its named volumes; else the connected node
+    /// if it can run the service; else the first node that can. `None` if no node can.
     pub(super) fn choose(&self, service: &ServiceKey, spec: &ServiceSpec) -> Option<Home> {
         if let Some(node) = self.with_data(service, spec) {
             return Some(self.at(naming_by_id(&[node]), true));
@@ -194,7 +194,7 @@ impl Cluster<'_> {
         self.0.nodes.iter().find(|node| node.this)
     }
 
-    /// The nodes that replicas are on: of a service that was deployed before there were homes.
+    /// A constraint for the nodes that have replicas, for a service that was deployed before homes existed.
     fn of_replicas(&self, on: &[NodeId]) -> Option<Constraint> {
         let nodes = self.0.nodes.iter();
         let nodes: Vec<&Node> = nodes.filter(|node| on.contains(&node.id)).collect();
@@ -202,7 +202,7 @@ impl Cluster<'_> {
     }
 }
 
-/// The condition that only these nodes meet, whatever they are called.
+/// A constraint that matches exactly these nodes, by id.
 fn naming_by_id(nodes: &[&Node]) -> Constraint {
     let mut ids: Vec<String> = nodes.iter().map(|node| node.id.to_string()).collect();
     ids.sort();
@@ -213,7 +213,7 @@ fn naming_by_id(nodes: &[&Node]) -> Constraint {
     Constraint::new(ID, op, ids.join(", "))
 }
 
-/// Where the files were, if none of the nodes that are named now has them.
+/// The names of the nodes that had the files, if none of them is among the nodes named now.
 fn moved(meant: &[&Node], before: &[&Node]) -> Option<String> {
     let stays = before.iter().any(|node| meant.contains(node));
     (!before.is_empty() && !meant.is_empty() && !stays).then(|| names(before.iter().copied()))
@@ -227,7 +227,7 @@ fn names<'n>(nodes: impl Iterator<Item = &'n Node>) -> String {
 const HOSTNAME: &str = "node.hostname";
 const ID: &str = "node.id";
 
-/// The condition of a specification that names nodes, if it has one.
+/// The specification's constraint that selects specific nodes, if any.
 pub(super) fn naming(spec: &ServiceSpec) -> Option<&Constraint> {
     let mut constraints = spec.placement.constraints.iter();
     constraints.find(|constraint| constraint.names_nodes())
@@ -238,7 +238,7 @@ fn meets(spec: &ServiceSpec, node: &Node) -> bool {
     needs.all(|constraint| holds(constraint, node))
 }
 
-/// Whether the node has a runtime for it.
+/// Whether the node has a runtime for the service.
 fn runs(spec: &ServiceSpec, node: &Node) -> bool {
     let has = |name: &str| node.runtimes.iter().any(|runtime| runtime == name);
     match spec.runtime {
@@ -252,7 +252,7 @@ pub(crate) fn holds(constraint: &Constraint, node: &Node) -> bool {
     constraint.holds(fact(constraint.key(), node).as_deref())
 }
 
-/// What a constraint's key is on a node, as `node/core/src/placement/facts.rs` has it.
+/// The value of a constraint's key on a node. Mirrors `node/core/src/placement/facts.rs`.
 fn fact(key: &str, node: &Node) -> Option<String> {
     let lower = key.to_ascii_lowercase();
     if lower.starts_with(Constraint::LABEL_PREFIX) {

@@ -1,4 +1,4 @@
-//! What a path of the host means for where a service may run.
+//! Classifies host paths by how they restrict a service's placement.
 
 use std::path::Path;
 
@@ -19,8 +19,8 @@ pub(super) enum Tie {
     Host,
 }
 
-/// The tie of a bind mount. `own` are the directories whose content belongs to one host or one
-/// person: that of the project, and the home directory.
+/// The tie of a bind mount. `own` are the directories specific to one host or user: the project's directory and the
+/// home directory.
 pub(super) fn tie(mount: &VolumeMount, own: &[&Path]) -> Tie {
     let path = Path::new(&mount.source);
     if mount.allow_empty || is_of_every_host(mount) {
@@ -35,20 +35,19 @@ pub(super) fn tie(mount: &VolumeMount, own: &[&Path]) -> Tie {
 fn is_of_every_host(mount: &VolumeMount) -> bool {
     let path = Path::new(&mount.source);
     let below = |known: &&str| path.starts_with(known);
-    // The root is mounted by programs that watch their host.
+    // Monitoring programs mount the root directory.
     mount.is_of_every_host()
         || mount.read_only && (path == Path::new("/") || CERTIFICATES.iter().any(below))
 }
 
-/// Whether a path that does not exist was to be a file. Docker makes a directory of it, with which no
-/// program can do anything.
+/// Whether a missing path was meant to be a file. Docker would create a directory there, which the program cannot use.
 pub(super) fn is_meant_as_file(source: &str, target: &str) -> bool {
     let name = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
     looks_like_file(&name(source)) && looks_like_file(&name(target))
 }
 
 fn looks_like_file(name: &str) -> bool {
-    /// Files without an extension that people mount.
+    /// Commonly mounted files without an extension.
     const KNOWN: [&str; 8] = [
         ".env",
         ".htpasswd",
@@ -63,7 +62,7 @@ fn looks_like_file(name: &str) -> bool {
         .rsplit_once('.')
         .filter(|(stem, _)| !stem.is_empty())
         .map(|(_, extension)| extension);
-    // `conf.d` is a directory, and `Caddyfile` none.
+    // `conf.d` is a directory; `Caddyfile` is a file.
     let extended = extension.is_some_and(|e| {
         (1..=10).contains(&e.len()) && e != "d" && e.chars().all(|c| c.is_ascii_alphanumeric())
     });

@@ -15,7 +15,7 @@ services:
 configs: {site: {content: a}, post: {content: b}}
 ";
 
-/// What is left of a file when services of it are chosen.
+/// The project that remains when the named services of a file are selected.
 fn chosen(text: &str, names: &str, with_needed: bool) -> Result<Project, String> {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("compose.yaml");
@@ -70,7 +70,7 @@ fn a_service_that_is_not_there_is_refused() {
 #[test]
 fn faults_of_others_do_not_matter() {
     let mut text = FILE.replace("configs: {", "configs: {lost: {file: ./lost}, ");
-    // A port and a name that are taken, a file that is not there, a dependency in a circle, no image.
+    // A port and a name that are taken, a missing file, a dependency cycle, and no image.
     text = text.replace(
         "\n  mail:",
         "

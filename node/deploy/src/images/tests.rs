@@ -25,7 +25,7 @@ fn a_tag_keeps_its_content_until_the_newest_is_requested() {
             Some("old"),
         ),
         (want(false, Some("old")), answer(None, false), Some("old")),
-        // Built anew on the node.
+        // Rebuilt on the node.
         (
             want(false, Some("old")),
             answer(Some("id+new"), true),

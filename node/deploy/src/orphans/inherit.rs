@@ -1,17 +1,17 @@
-//! Data that each replica of a service has for itself, for the service that takes its place.
+//! Copies per-replica data from a service to the service that replaces it.
 //!
-//! Its volumes are named after the service, so the new one gets copies under its own name, on the same nodes. The
-//! old ones stay until somebody removes them.
+//! Per-replica volumes are named after their service, so the new service gets copies under its own name, on the same
+//! nodes. The old volumes stay until a user removes them.
 
 use dunlin_api::Volume;
 use dunlin_state::model::{ServiceKey, Slot, SlotId, VolumeId, VolumeMount, VolumeScope};
 
-/// Whether each replica has its own data there, under a name that people have given.
+/// Whether the mount is a named per-replica volume.
 pub(super) fn is_own(mount: &VolumeMount) -> bool {
     mount.scope == VolumeScope::Replica && !mount.is_bind() && !mount.is_anonymous()
 }
 
-/// Data of a volume that is to be copied into a new one on the same node, once its replica has ended.
+/// A volume to copy into a new one on the same node, once its replica has stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeCopy {
     pub from: VolumeId,
@@ -20,7 +20,7 @@ pub struct VolumeCopy {
     pub node: String,
 }
 
-/// What is to be copied of one mount: the data of each slot, unless the new one has some.
+/// The copies for one mount: each slot's data, unless the new service already has a volume for that slot.
 pub(super) fn copies(
     old: &ServiceKey,
     mount: &VolumeMount,

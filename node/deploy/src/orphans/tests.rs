@@ -40,10 +40,10 @@ fn a_renamed_service_gives_its_port_and_its_data() {
     assert!(leaving.has_data);
     assert_eq!(leaving.spec.ports[0].published, None);
     assert_eq!(leaving.spec.ports[0].target, 80);
-    // One that is stopped already still holds its port, and no data.
+    // An orphan that is already stopped still holds its port, but uses no data.
     let leaving = gives(old.clone(), false, &old, true).unwrap();
     assert!(!leaving.has_data);
-    // Two services that had shared the volume went on like that.
+    // Two services that already shared the volume keep sharing it.
     let leaving = gives(spec(&[], &["shop_data:/data"]), true, &old, false);
     assert_eq!(leaving, None);
 }

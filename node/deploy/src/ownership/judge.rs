@@ -1,4 +1,4 @@
-//! The decision, from what the cluster has.
+//! Decides a project's namespace from the cluster's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,33 +9,33 @@ use dunlin_state::model::{ServiceKey, ServiceSpec, VolumeMount};
 use super::has_made;
 use crate::Refusal;
 
-/// What helps where a service belongs to another project.
+/// Advice for a service that belongs to another project.
 const BESIDE: &str = "another namespace (`-n`) gets a service of its own";
 
 /// The Compose project and the cluster state that decide its namespace.
 pub(super) struct DeployContext<'a> {
-    /// The file, for the namespace of its project unless one was given.
+    /// The project, in its own namespace unless the caller gave one.
     pub(super) project: &'a Project,
     /// Whether the command line names the project.
     pub(super) is_named: bool,
     pub(super) snapshot: &'a Snapshot,
-    /// Services with names of the file that this project has not made.
+    /// Services that this project did not create but that share a name with one of the file's.
     pub(super) known: &'a [&'a KnownService],
 }
 
 /// The namespace that a project's services are deployed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    /// To the namespace that was given, or that of their project.
+    /// The namespace that the caller gave, or the project's own.
     Own,
     /// The namespace `default`, where an earlier release put the services.
     Default,
 }
 
-/// Finds where the services go.
+/// Finds the namespace for the services.
 ///
 /// # Errors
-/// When they would replace what may be somebody else's, or begin anew beside their own data.
+/// When the services might replace another project's, or start empty although their data exists.
 pub(super) fn place(deploy: &DeployContext<'_>) -> Result<Place, Refusal> {
     let Project {
         name,
@@ -97,8 +97,8 @@ impl DeployContext<'_> {
         rest.strip_prefix('_').filter(|_| !mount.is_bind())
     }
 
-    /// The project whose volumes a service has where that of the file has its own: the same keys, after
-    /// another name.
+    /// The other project that owns a deployed service's volumes: they have the same keys as the file's volumes, with
+    /// another project's prefix.
     fn owner(&self, known: &ServiceSpec, ours: &ProjectService) -> Option<String> {
         ours.spec.volumes.iter().find_map(|mount| {
             let key = self.own_key(mount)?;
@@ -112,7 +112,7 @@ impl DeployContext<'_> {
         })
     }
 
-    /// Whether what an earlier release has put into `default` is this project's.
+    /// Whether the services or data that an earlier release put into `default` belong to this project.
     fn is_of_earlier_release(&self) -> Result<bool, Refusal> {
         let default = ServiceKey::DEFAULT_NAMESPACE;
         let pairs = self
@@ -133,7 +133,7 @@ impl DeployContext<'_> {
         if is_certain && pairs.iter().all(|(known, ours)| is_same(&known.spec, ours)) {
             return Ok(true);
         }
-        // Whoever names the project means one of its own, unless these have its data.
+        // A caller that names the project means a separate one, unless these services have its data.
         if self.is_named && !pairs.iter().any(|(known, _)| has_own(&known.spec)) {
             return Ok(false);
         }
@@ -163,7 +163,7 @@ impl DeployContext<'_> {
         })
     }
 
-    /// Checks that the services replace nothing of others in the namespace that they go to.
+    /// Checks that the services replace no other project's services in their namespace.
     fn check_replaced(&self, namespace: &str) -> Result<(), Refusal> {
         let given = self.project.origin.has_namespace;
         for (known, ours) in self.pairs(namespace) {
@@ -175,8 +175,8 @@ impl DeployContext<'_> {
             let is_free = is_nobodys || self.project.origin.is_of_folder;
             match (known.project(), owner) {
                 (_, _) if is_same && is_free => {}
-                // Whoever says the namespace means what is there; but another name of the project must not cost
-                // the data.
+                // A caller that gives the namespace means the services in it. But a different project name must not
+                // lose the data.
                 (None, None) if given => {}
                 (None, Some(_)) if given && self.is_named => {}
                 (_, Some(owner)) => {
@@ -215,9 +215,9 @@ impl DeployContext<'_> {
         Ok(())
     }
 
-    /// Checks that a project which only its folder names is not another one from another folder: it would
-    /// begin with empty volumes. Many projects have a web program and a database; this is the same one if its folder
-    /// is named alike, or if its services are configured alike.
+    /// Checks that a project named only by its folder is not an existing project deployed from another folder, because
+    /// it would start with empty volumes. Many projects have a web application and a database, so two count as the same
+    /// only if their folders have similar names or their services are configured alike.
     fn check_copies(&self) -> Result<(), Refusal> {
         if !self.project.origin.is_of_folder || self.is_named {
             return Ok(());
@@ -280,10 +280,10 @@ fn keys<'s>(spec: &'s ServiceSpec, project: &str) -> BTreeSet<&'s str> {
         .collect()
 }
 
-/// Whether two specifications run the same on the same data.
+/// Whether two specifications run the same program on the same data.
 fn is_same(known: &ServiceSpec, ours: &ProjectService) -> bool {
     let data = |spec: &ServiceSpec| -> BTreeSet<String> {
-        // Earlier releases passed over volumes without a name.
+        // Earlier releases ignored anonymous volumes.
         let named = spec.volumes.iter().filter(|mount| !mount.is_anonymous());
         named.map(|mount| mount.source.clone()).collect()
     };
@@ -293,7 +293,7 @@ fn is_same(known: &ServiceSpec, ours: &ProjectService) -> bool {
 /// Whether a service runs the same program: the same repository of images, or the same command of a process.
 pub(super) fn runs_same(ours: &ProjectService, known: &ServiceSpec) -> bool {
     if ours.build.is_some() && !ours.written.has_image {
-        // What was built for another project is named after that.
+        // An image built for another project is named after that project.
         return known.image.contains(":dunlin-");
     }
     match (ours.spec.image.as_str(), known.image.as_str()) {
@@ -306,7 +306,7 @@ pub(super) fn runs_same(ours: &ProjectService, known: &ServiceSpec) -> bool {
 fn repository(image: &str) -> &str {
     let name = image.split('@').next().unwrap_or_default();
     let name = match name.rsplit_once(':') {
-        // What follows the colon of a port has a slash.
+        // If a slash follows the colon, the colon starts a port, not a tag.
         Some((name, tag)) if !tag.contains('/') => name,
         Some(_) | None => name,
     };
@@ -314,7 +314,7 @@ fn repository(image: &str) -> &str {
     name.strip_prefix("library/").unwrap_or(name)
 }
 
-/// The configuration of a service, whichever version of its image runs.
+/// The configuration of a service, ignoring its image.
 fn configuration(spec: &ServiceSpec) -> impl PartialEq + use<> {
     let ports: BTreeSet<u16> = spec.ports.iter().map(|port| port.target).collect();
     let mounts = spec.volumes.iter().map(|mount| mount.target.clone());
@@ -323,14 +323,15 @@ fn configuration(spec: &ServiceSpec) -> impl PartialEq + use<> {
     (program, spec.environment.clone(), ports, mounts)
 }
 
-/// Words that folders of one project get beside its name. With others, such as `staging`, it is another project.
+/// Words that the folders of one project commonly add to its name. Other words, such as `staging`, indicate another
+/// project.
 const STATES: &[&str] = &[
     "backup", "copy", "current", "latest", "live", "main", "master", "new", "next", "old",
     "release", "v",
 ];
 
-/// Whether folders have such names as one project gets with its releases: they differ in numbers, in hashes or by
-/// the word for a state.
+/// Whether two folder names look like releases of one project: they differ only in numbers, hashes or words from
+/// [`STATES`].
 fn are_akin(one: &str, other: &str) -> bool {
     let is_hash = |word: &str| word.len() >= 7 && word.bytes().all(|b| b.is_ascii_hexdigit());
     let words = |name: &'_ str| -> BTreeSet<String> {

@@ -17,7 +17,7 @@ volumes: {data: {}}
 struct Cluster(Snapshot);
 
 impl Cluster {
-    /// With the services of this project, which say that `made_by` has made them.
+    /// Adds the project's services, marked as created by `made_by`.
     fn with(mut self, project: &Project, made_by: Option<&str>) -> Self {
         for service in &project.services {
             let mut known = known_service(&service.key.to_string(), service.spec.clone());
@@ -34,7 +34,7 @@ impl Cluster {
         })
     }
 
-    /// Where a project would go, or the refusal with its advice.
+    /// The namespace that a project would get, or the refusal with its advice.
     fn place(&self, project: &Project, is_named: bool) -> Result<Place, String> {
         let deploy = DeployContext {
             project,
@@ -76,7 +76,7 @@ fn a_project_in_another_folder_does_not_begin_with_empty_volumes() {
     let more = format!("{more}volumes: {{data: {{}}}}\n");
     let more = read(&more, "/srv/release-2", None, None);
     assert!(cluster.place(&more, false).is_err());
-    // A database alone makes no project the same.
+    // A matching database alone does not make two projects the same.
     let db = "services: {db: {image: postgres, volumes: ['data:/var/lib/postgresql/data']}}\n";
     let blog = read(
         &format!("{db}volumes: {{data: {{}}}}\n"),
@@ -85,7 +85,7 @@ fn a_project_in_another_folder_does_not_begin_with_empty_volumes() {
         None,
     );
     assert_eq!(cluster.place(&blog, false), Ok(Place::Own));
-    // Whoever names the project has said what it is, in the file too.
+    // An explicit project name settles the question, including one given in the file.
     let named = read(STACK, "/srv/release-2", Some("release-2"), None);
     assert_eq!(cluster.place(&named, true), Ok(Place::Own));
     let in_file = read(
@@ -141,7 +141,7 @@ fn what_an_earlier_release_put_into_default_is_updated_there() {
     let cluster = Cluster::default().with(&stored, None);
     let shop = read(&STACK.replace(":16", ":17"), "/srv/shop", None, None);
     assert_eq!(cluster.place(&shop, false), Ok(Place::Default));
-    // From then on it is known, whatever changes.
+    // From then on the project is recognized, regardless of changes to its file.
     let cluster = Cluster::default().with(&stored, Some("shop"));
     let changed = read(
         &STACK.replace("postgres", "mariadb"),
@@ -150,7 +150,7 @@ fn what_an_earlier_release_put_into_default_is_updated_there() {
         None,
     );
     assert_eq!(cluster.place(&changed, false), Ok(Place::Default));
-    // Its data alone says so too.
+    // The project's data alone is enough to recognize it.
     let cluster = Cluster::with_data(&["default/shop_data"]);
     assert_eq!(cluster.place(&shop, false), Ok(Place::Default));
     let cluster = Cluster::with_data(&["shop/shop_data", "default/shop_data"]);
@@ -190,14 +190,14 @@ fn what_may_be_of_another_project_is_refused() {
     );
     let named = read(STACK, "/srv/release-2", Some("release-2"), None);
     assert_eq!(cluster.place(&named, true), Ok(Place::Own));
-    // Nor does a namespace on the command line cost the data.
+    // A namespace on the command line must not lose the data either.
     let moved = read(STACK, "/srv/release-2", None, Some("default"));
     let refused = cluster.place(&moved, false).unwrap_err();
     assert!(
         refused.contains("`-p shop` updates it with its data"),
         "{refused}"
     );
-    // One small service in common makes no project.
+    // One small service in common does not make two projects the same.
     let small = read(
         "services: {cache: {image: redis}}\n",
         "/srv/shop",

@@ -1,4 +1,4 @@
-//! Whole deploys on small clusters: what is sent for a file, and what the same file means afterwards.
+//! Whole deploys on small clusters: the request for a file, and the effect of deploying the same file again.
 
 use dunlin_api::{DeployService, ImageContent, Snapshot};
 use dunlin_compose::{Choice, Project, RegularFile};
@@ -25,7 +25,7 @@ fn shop(text: &str) -> Project {
     read(text, "/srv/shop", None, None)
 }
 
-/// Two nodes, of which the first is asked.
+/// Two nodes; the caller is connected to the first.
 fn cluster() -> Snapshot {
     let mut this = node("n1");
     this.this = true;
@@ -72,7 +72,7 @@ fn refused(project: &Project, options: &Options, snapshot: &Snapshot) -> Refusal
     }
 }
 
-/// The cluster once it has taken a deploy.
+/// The cluster's snapshot after a deploy.
 fn after(deployment: &Deployment, mut before: Snapshot) -> Snapshot {
     for service in &deployment.request.services {
         before.services.retain(|one| one.service != service.service);
@@ -110,7 +110,7 @@ fn the_same_file_again_changes_nothing() {
         assert_eq!(again.request.services, first.request.services);
         assert!(again.request.decided_on.values().all(Option::is_some));
     }
-    // Constraints hold in any order, also in that of an earlier release.
+    // The order of constraints does not matter, including the order that an earlier release stored.
     let mut then = then;
     for known in &mut then.services {
         known.spec.placement.constraints.reverse();
@@ -132,13 +132,13 @@ fn a_new_content_is_a_new_edition() {
     let changed = deploy(&text.replace("content: a", "content: b"), &then);
     assert_ne!(spec(&changed, "web").edition, spec(&first, "web").edition);
     assert_eq!(spec(&changed, "db"), spec(&first, "db"));
-    // Of a secret only a node can say so.
+    // Only a node can detect that a secret has changed.
     let mut facts = Facts::default();
     let key = "shop/pw".parse().unwrap();
     facts.sealed.insert(key, ContentId::of(b"sealed anew"));
     let changed = with(&shop(&text), &Options::default(), facts, &then).unwrap();
     assert_ne!(spec(&changed, "db").edition, spec(&first, "db").edition);
-    // What has no edition is of an earlier release, and runs on.
+    // A service without an edition comes from an earlier release and keeps running.
     for known in &mut then.services {
         known.spec.edition = None;
     }
@@ -165,7 +165,7 @@ fn a_renamed_service_goes_before_the_one_that_takes_its_place() {
         "{:?}",
         renamed.notes
     );
-    // What nobody takes the place of is left alone.
+    // An orphan that no service replaces is left alone.
     let text = "services: {web: {image: nginx, ports: ['80:80']}}\n";
     let fewer = deploy(text, &then);
     assert_eq!(fewer.request.services.len(), 1);
@@ -213,7 +213,7 @@ fn an_open_question_comes_with_its_choices() {
         settings.collect::<Vec<_>>(),
         [&project("shop"), &project("shop-new")]
     );
-    // Either of them answers it.
+    // Either project name resolves the refusal.
     let named = Options {
         is_named: true,
         ..Options::default()
@@ -318,9 +318,9 @@ fn a_deployed_service_keeps_its_tag_until_the_newest_is_requested() {
             "nginx:1@sha256:00",
         ),
         ("nginx:1@sha256:00", &always, "nginx:1@sha256:11"),
-        // Deployed without its content, which no registry could say.
+        // Deployed without a digest, because no registry answered.
         ("nginx:1", &Options::default(), "nginx:1"),
-        // The node has the same.
+        // The node has the same content.
         ("nginx:1", &always, "nginx:1"),
         (
             "nginx:0@sha256:00",
@@ -329,7 +329,7 @@ fn a_deployed_service_keeps_its_tag_until_the_newest_is_requested() {
         ),
     ] {
         then.services[0].spec.image = known.to_owned();
-        // The registry says 11, and so does the node.
+        // Both the registry and the node report digest 11.
         let facts = Facts::default();
         let decided = with(&shop(text), options, facts, &then).unwrap();
         assert_eq!(spec(&decided, "web").image, expected, "{known}");
