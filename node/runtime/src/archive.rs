@@ -1,8 +1,8 @@
-//! The data of volumes as a tar archive, out of a directory and into one.
+//! Packs the data of a volume into a tar archive, and unpacks an archive into a directory.
 //!
-//! What is packed may be written to by a hostile workload at that moment, so nothing on the way is
-//! followed: directories are opened one below the other, never by a path. What is unpacked may come
-//! from anywhere, and is written in the same way; whatever would reach outside the volume is refused.
+//! A hostile workload may write to a volume while it is being packed, so symbolic links are never followed: each
+//! directory is opened relative to its parent, never by path. An archive may come from anywhere, so it is unpacked in
+//! the same way, and entries that would escape the volume are refused.
 
 mod pack;
 mod pipe;
@@ -24,14 +24,14 @@ pub(crate) use tree::Attributes;
 pub use unpack::unpack;
 pub use whole::{Output, build, explain, finish, open};
 
-/// Directories below each other, at most: each holds a file descriptor open while it is packed.
+/// Maximum directory depth. Each level holds a file descriptor open while it is packed.
 pub(crate) const MAX_DEPTH: usize = 128;
 
-/// Before the names of extended attributes in archives, as GNU tar, bsdtar and Docker write them.
+/// Prefix of extended attribute names in archives, as written by GNU tar, bsdtar and Docker.
 const EXTENDED: &str = "SCHILY.xattr.";
 
-/// Whether an extended attribute goes with a file: what programs keep there, access lists, and the
-/// capabilities of programs. Others belong to the host.
+/// Whether an extended attribute is archived with its file: user attributes, ACLs and file capabilities. All others
+/// belong to the host.
 pub(crate) fn is_kept(name: &str) -> bool {
     name.starts_with("user.")
         || name.starts_with("system.posix_acl_")

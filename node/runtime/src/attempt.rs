@@ -1,4 +1,4 @@
-//! The task of one attempt: start, watch, stop, in the order asked.
+//! The task that starts, watches and stops one attempt, handling its orders in sequence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use super::prepare::prepared;
 use super::select::{self, Choice};
 use super::{Ending, Live, Runtime, Shared, StartContext, StartError};
 
-/// Orders that may wait for an attempt that is busy. The engine sends a start, a stop and a
-/// removal; the rest is room for repetitions.
+/// Capacity of an attempt's order queue. The engine sends a start, a stop and a removal. The rest is room for repeated
+/// orders.
 pub(super) const QUEUE: usize = 16;
 
-/// How long the news of an end may wait for the last lines of the log.
+/// How long the exit event may wait for the last lines of the log.
 const LAST_WORDS_LIMIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -34,23 +34,23 @@ pub(super) enum Order {
         signal: Option<String>,
         grace_ms: u64,
     },
-    /// Bring its secrets and configs up to date.
+    /// Update the attempt's secrets and configs.
     Refresh(Arc<ServiceSpec>),
-    /// Delete what is left of it.
+    /// Delete the attempt's remains.
     Remove,
 }
 
 pub(super) enum Begin {
-    /// Make all that it needs, and start nothing.
+    /// Create everything that the attempt needs, without starting it.
     Make(Box<Workload>),
     Start(Box<Workload>, Option<Deadline>),
-    /// With one that runs, once the token says that the engine has heard of it.
+    /// Take over a running attempt, once the token signals that the engine has been notified of it.
     Adopted(Box<Live>, Arc<dyn Runtime>, CancellationToken),
 }
 
 pub(super) struct Done {
     pub(super) id: WorkloadId,
-    /// Absent when it was never started.
+    /// `None` if the attempt was never started.
     pub(super) ending: Option<Ending>,
     /// Orders that arrived after the attempt ended.
     pub(super) rest: mpsc::Receiver<Order>,
@@ -81,7 +81,7 @@ impl Attempt {
                 self.watch(*live, runtime, None, None).await
             }
         };
-        // When the daemon ends, the replica goes on, and needs its files.
+        // When the daemon shuts down, the replica keeps running and still needs its files.
         if !self.orders.is_closed() {
             self.shared.remove_files(&self.id).await;
         }
@@ -129,10 +129,10 @@ impl Attempt {
                         cancel.cancel();
                         stop = Some((signal, grace_ms));
                     }
-                    // It is being started; and what is about to live is not removed.
+                    // The attempt is already starting, and an attempt that is about to run is not removed.
                     Order::Start(..) | Order::Remove => {}
                     Order::Extend(later) => dead_by = Some(later),
-                    // What comes while it starts is brought to it when it runs.
+                    // A refresh that arrives during startup is applied once the attempt runs.
                     Order::Refresh(spec) => refresh = Some(spec),
                 },
             }
@@ -206,9 +206,9 @@ impl Attempt {
                         runtime.extend(&id, later).await;
                     }
                     Some(Order::Refresh(spec)) => self.refresh(&spec, &runtime).await,
-                    // Only the dead are removed.
+                    // Only attempts that have ended are removed.
                     Some(Order::Remove) => {}
-                    // The daemon ends; the replica does not.
+                    // The daemon is shutting down. The replica keeps running.
                     None => return None,
                 },
                 () = lapse(dead_by), if dead_by.is_some() => {
@@ -234,8 +234,8 @@ impl Attempt {
         }
     }
 
-    /// News of what a container listens on. Of processes only the ports of their specification are
-    /// known, and parts of jobs serve nobody.
+    /// Events about the ports that a container listens on. For processes only the ports in the specification are known,
+    /// and job runs serve no clients.
     fn listening(&self, running: &Running, choice: Choice) -> BoxStream<'static, RuntimeEvent> {
         let serves = RunId::of_service(&self.id.slot.service).is_none();
         match self.shared.docker.as_ref() {
@@ -244,7 +244,7 @@ impl Attempt {
         }
     }
 
-    /// Brings its files up to date and notifies it, if they were not.
+    /// Updates the attempt's files and, if they changed, signals the attempt.
     async fn refresh(&self, spec: &Arc<ServiceSpec>, runtime: &Arc<dyn Runtime>) {
         let choice = runtime.choice();
         let changed = self.shared.refresh_files(&self.id, spec, choice).await;
@@ -253,7 +253,7 @@ impl Attempt {
         }
     }
 
-    /// The news of the end, with the last lines of the log if it was a failure.
+    /// The exit event, with the last lines of the log if the attempt failed.
     async fn last_event(&self, ending: Ending) -> RuntimeEvent {
         let mut event = self.shared.ended(&self.id, ending).await;
         if let RuntimeEvent::Exited {
@@ -285,7 +285,7 @@ impl Attempt {
     }
 
     async fn send(&self, event: RuntimeEvent) {
-        // Without a receiver the daemon is ending.
+        // If the receiver is gone, the daemon is shutting down.
         let _ = self.events.send(event).await;
     }
 }
@@ -311,7 +311,7 @@ impl Shared {
         signal: Option<String>,
         grace_ms: u64,
     ) {
-        // One that stands still could not use the time that it is given.
+        // A frozen replica could not use its grace period.
         self.freezer.release(id).await;
         runtime.stop(id, signal, grace_ms).await;
     }
@@ -331,7 +331,7 @@ impl Shared {
         prepared.unwrap_or_else(|_panic| Err(StartError::transient("writing its files failed")))
     }
 
-    /// The event of an end, with the attempt's outputs.
+    /// The exit event, with the attempt's outputs.
     pub(super) async fn ended(&self, id: &WorkloadId, ending: Ending) -> RuntimeEvent {
         let outputs = self.read_outputs(id).await;
         ending.event(id.clone(), outputs)

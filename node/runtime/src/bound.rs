@@ -1,6 +1,6 @@
-//! Whether the files of bind mounts are where a replica needs them.
+//! Checks that the files of bind mounts exist before a replica starts.
 //!
-//! A container engine makes a folder that is missing, and a database would begin anew in it.
+//! A container engine creates a missing directory, and a database would then start with no data.
 
 use std::fs;
 use std::path::Path;
@@ -9,13 +9,13 @@ use dunlin_core::io::{NeededFiles, Workload};
 
 use super::StartError;
 
-/// Refuses a container whose files are not here.
+/// Refuses a container if its files are not on this host.
 pub(super) fn check(workload: &Workload) -> Result<(), StartError> {
     workload.files.iter().try_for_each(check_one)
 }
 
-/// The same for a process: it opens its files by itself, and notices when they are gone; but it does not
-/// know that another host has them.
+/// The check for a process. A process opens its own files and notices if they are missing, but it cannot know that
+/// another host has them.
 pub(super) fn check_restored(workload: &Workload) -> Result<(), StartError> {
     let mut files = workload.files.iter();
     files.try_for_each(|files| match files.elsewhere {
@@ -26,7 +26,7 @@ pub(super) fn check_restored(workload: &Workload) -> Result<(), StartError> {
 
 fn check_one(files: &NeededFiles) -> Result<(), StartError> {
     let path = Path::new(&files.path);
-    // What this daemon may not look at the engine may.
+    // The engine may have access to a path that this daemon cannot inspect.
     let is_missing = matches!(fs::exists(path), Ok(false));
     let is_empty = || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
     match &files.elsewhere {

@@ -1,4 +1,4 @@
-//! What a daemon says of itself to its runtimes.
+//! The daemon's configuration for its runtimes.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,28 +13,28 @@ use crate::SecretVault;
 #[derive(Debug, Clone)]
 pub struct RuntimesConfig {
     pub node: NodeId,
-    /// The cluster's id: with the node it marks the containers that are ours.
+    /// The cluster's id. Together with the node id, it labels the containers that this daemon owns.
     pub cluster: String,
     /// Holds `workloads/` and `volumes/`.
     pub data_dir: PathBuf,
-    /// Where the ports of this node's replicas are reached that have no address of their own. All of the
-    /// host's addresses, where these may change: then the daemon reaches them at loopback.
+    /// The address at which replicas without their own address are reached. If the host's addresses may change, this is
+    /// the unspecified address, and the daemon reaches the replicas on loopback.
     pub advertise: IpAddr,
-    /// What is executed, with the attempt's directory added, to supervise a process: usually the
-    /// daemon's own executable and [`crate::supervisor::SUBCOMMAND`]. Its first part is also what
-    /// a replica's program name `dunlin` stands for.
+    /// The command that supervises a process, to which the attempt's directory is appended. Usually the daemon's own
+    /// executable and [`crate::supervisor::SUBCOMMAND`]. Its first element is also run when a replica's program name is
+    /// `dunlin`.
     pub supervisor_command: Vec<OsString>,
-    /// Restricts this node to one runtime; [`RuntimeKind::Auto`] offers all there are.
+    /// Restricts this node to one runtime. [`RuntimeKind::Auto`] offers all available runtimes.
     pub allowed: RuntimeKind,
     /// DNS server for containers, if they can use it.
     pub resolver: Option<Resolver>,
     /// DNS server for processes on the host, if one runs.
     pub names: Option<Names>,
-    /// Holds the secrets and configs of replicas; without it none that uses some is started.
+    /// Holds the secrets and configs of replicas. Without it, replicas that use any are not started.
     pub vault: Option<Arc<SecretVault>>,
     /// Socket of Docker or Podman; the usual places are tried when absent.
     pub docker_socket: Option<String>,
-    /// How long the logs of replicas that are gone are kept.
+    /// How long the logs of removed replicas are kept.
     pub keep_logs: Duration,
     pub images: ImageSettings,
     /// Notified of replicas that see their clients' addresses.
@@ -44,11 +44,11 @@ pub struct RuntimesConfig {
 /// How images are kept and shared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageSettings {
-    /// How long one stays that nothing needs.
+    /// How long an unused image is kept.
     pub keep: Duration,
-    /// The percentage of the disk from which on it stays no longer than it must.
+    /// Disk usage, in percent, from which unused images are removed as early as possible.
     pub full: u8,
-    /// Most bytes a second that are sent to other nodes, all images together.
+    /// Maximum bytes per second sent to other nodes, for all images together.
     pub rate: Option<u64>,
 }
 
@@ -63,7 +63,7 @@ impl Default for ImageSettings {
 }
 
 impl RuntimesConfig {
-    /// Where the daemon reaches replicas that have no address of their own: one that does not change.
+    /// A stable address at which the daemon reaches replicas that have no address of their own.
     pub(crate) fn own_address(&self) -> IpAddr {
         match self.advertise {
             IpAddr::V4(any) if any.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -74,19 +74,19 @@ impl RuntimesConfig {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resolver {
-    /// Its address, as containers and processes reach it; it answers on port 53, for a resolv.conf
-    /// holds no port.
+    /// The server's address as seen by containers and processes. It listens on port 53, because `resolv.conf` cannot
+    /// name a port.
     pub address: IpAddr,
     pub suffix: String,
 }
 
 impl Resolver {
-    /// Dots from which on a name is first tried as it is. Two: `web.shop` is a service and its
-    /// namespace before it is somebody's site, and names below it, such as `tasks.web`, too. Names
-    /// with one dot cost two denials more, which are answered on this host.
+    /// Number of dots from which a name is first tried as an absolute name. With two, `web.shop` resolves as a service
+    /// and its namespace before it is tried as an internet site, and so do names such as `tasks.web`. Other names with
+    /// one dot cost two more negative answers, which this host gives locally.
     pub const DOTS: &str = "ndots:2";
 
-    /// The domains in which a replica in this namespace looks for names that are not whole.
+    /// The DNS search domains of a replica in this namespace.
     pub fn search(&self, namespace: &str) -> [String; 2] {
         [format!("{namespace}.{}", self.suffix), self.suffix.clone()]
     }
@@ -103,7 +103,7 @@ impl Names {
     /// The only port that `resolv.conf` supports.
     const PORT: u16 = 53;
 
-    /// The resolv.conf of a replica in this namespace; none where it would not lead here.
+    /// The `resolv.conf` of a replica in this namespace. `None` if the server does not listen on port 53.
     pub(crate) fn resolv_conf(&self, namespace: &str) -> Option<String> {
         if self.server.port() != Self::PORT {
             return None;

@@ -1,4 +1,4 @@
-//! Until when a replica with a lease may live.
+//! The deadline until which a replica with a lease may run.
 
 use std::time::Duration;
 

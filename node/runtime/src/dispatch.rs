@@ -1,4 +1,4 @@
-//! Hands the engine's commands to the tasks of the attempts they are about.
+//! Dispatches the engine's commands to the tasks of the attempts that they concern.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ enum Finished {
     Attempt(Done),
     Fetched(Fetched),
     Adoption(Vec<(Found, Arc<dyn Runtime>)>),
-    /// What runs from an earlier life has to be asked for again.
+    /// The replicas left from an earlier run of the daemon must be listed again.
     Strays,
     Side,
 }
@@ -42,7 +42,7 @@ struct Dispatch {
     ended: VecDeque<WorkloadId>,
     prober: Prober,
     preparations: Preparations,
-    /// Whether the engine has asked what runs from an earlier life.
+    /// Whether the engine has asked for the replicas left from an earlier run of the daemon.
     was_asked: bool,
 }
 
@@ -132,7 +132,7 @@ impl Dispatch {
         self.tasks.spawn(async move {
             loop {
                 let change = docker.changes();
-                // Subscribed before this look: no change falls in between.
+                // The subscription precedes this refresh, so no change is missed.
                 shared.refresh_offer();
                 change.await;
             }
@@ -147,7 +147,7 @@ impl Dispatch {
         });
     }
 
-    /// The engine takes up what it wants, and has the rest stopped.
+    /// Reports strays to the engine, which adopts those that it wants and stops the rest.
     fn found_strays(&mut self) {
         if let Some(docker) = self.shared.docker.clone() {
             self.look_for_strays(&docker);
@@ -173,7 +173,7 @@ impl Dispatch {
                 self.ended.retain(|other| *other != id);
                 self.remove(id);
             }
-            // It has ended, or has not been adopted yet, and then its adoption brings this again.
+            // The attempt has ended, or has not been adopted yet. In that case the order is sent again after adoption.
             (Some(Entry::Ended(_)) | None, Order::Refresh(_) | Order::Extend(_)) => {}
             (None, Order::Start(workload, dead_by)) => {
                 self.spawn(id, Begin::Start(workload, dead_by));
@@ -237,8 +237,8 @@ impl Dispatch {
         });
     }
 
-    /// Takes over what was found, then says so: a command about one of them, which can only follow
-    /// the news, finds it known. Nothing is said of any one of them before.
+    /// Takes over the attempts that were found, then reports them to the engine. A command about one of them can only
+    /// follow that event, so the attempt is already known by then. No event about any of them is sent earlier.
     fn adopted(&mut self, all: Vec<(Found, Arc<dyn Runtime>)>) {
         let list: Vec<Adopted> = all.iter().map(|(found, _)| found.adopted.clone()).collect();
         let living = list
@@ -288,7 +288,7 @@ impl Dispatch {
     ) {
         let running = found.adopted.running;
         let id = running.id.clone();
-        // One that has ended may have been started again by others.
+        // An attempt that has ended may have been restarted by another program.
         if let Some(ended) = found.ended
             && !matches!(self.entries.get(&id), Some(Entry::Active(_)))
         {
@@ -332,7 +332,8 @@ impl Dispatch {
         });
     }
 
-    /// From a task of its own: this loop never waits for the engine, which may wait for it.
+    /// Sends the event from a separate task. This loop must never wait for the engine, which may be waiting for this
+    /// loop.
     fn send_event(&mut self, event: impl Future<Output = RuntimeEvent> + Send + 'static) {
         let events = self.events.clone();
         self.tasks.spawn(async move {

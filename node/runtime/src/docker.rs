@@ -1,21 +1,19 @@
-//! Replicas as containers of Docker (20.10 or newer) or Podman, through the Docker API.
+//! Runs replicas as containers of Docker (20.10 or newer) or Podman, through the Docker API.
 //!
-//! The engine keeps the truth: each container carries labels that say which cluster, node and
-//! attempt it belongs to, so nothing is stored here, and only containers with both our cluster's
-//! and our node's label are ever touched. The engine restarts nothing (restart policy `no`):
-//! when and where to restart is decided elsewhere.
+//! The container engine is the source of truth: each container has labels for its cluster, node and attempt, so this
+//! runtime stores nothing itself. It only touches containers that have both this cluster's and this node's label. The
+//! engine restarts nothing (restart policy `no`), because Dunlin decides when and where to restart.
 //!
-//! Ends are learnt from the engine's event stream. Whenever the stream is lost, all containers
-//! are listed again once a new one is open, so that no end is missed. While the engine does not
-//! answer, nothing is concluded: containers may well run on without it.
+//! The runtime learns of exits from the engine's event stream. After losing the stream, it opens a new one and lists
+//! all containers again, so that no exit is missed. While the engine does not respond, the runtime draws no
+//! conclusions, because containers may keep running without it.
 //!
-//! What a replica sees: `DUNLIN_PORT_<port>` as with the process runtime (here they are the ports of
-//! the specification themselves), and volumes mounted where it says. Networks are bridges ([`walls`]),
-//! and addresses show which replica connects ([`sources`]).
+//! A replica gets `DUNLIN_PORT_<port>` as in the process runtime (here the values are the specification's own ports),
+//! and its volumes at the specified paths. Networks are bridges ([`bridges`]), and a connection's source address
+//! identifies the replica ([`sources`]).
 //!
-//! Nothing that a replica writes is lost: its container serves its next attempts too ([`former`]), and
-//! volumes are directories of ours ([`volumes`]), also those that only its image asks for
-//! ([`image_volumes`]).
+//! Data that a replica writes is not lost: its later attempts reuse its container ([`previous`]), and volumes are
+//! directories that Dunlin manages ([`volumes`]), including volumes that only the image declares ([`image_volumes`]).
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -101,19 +99,19 @@ use sources::Sources;
 pub use subnets::MemberAddresses;
 use waiters::Waiters;
 
-/// Containers that are created and started at the same time, for each CPU and in all. Starting one
-/// keeps a CPU busy for some 0.1 s, and now and then waits for a lock of the kernel. On a 2-core host
-/// thirty took as long by fives as by eights and sixteens, and a fifth longer all at once; three
-/// engines that shared it were 4 % faster by fives than by tens.
+/// Number of containers that are created and started concurrently, per CPU and in total. A start keeps a CPU busy for
+/// about 0.1 s, and occasionally waits for a kernel lock. On a 2-core host, 30 containers took equally long at a
+/// concurrency of 5, 8 and 16, and a fifth longer all at once. Three engines sharing that host were 4 % faster at 5
+/// than at 10.
 const STARTS_PER_CPU: usize = 2;
-/// On one slow CPU too a start that hangs shall not be all that goes on.
+/// Even on a single slow CPU, one hung start must not block all others.
 const MIN_PARALLEL_STARTS: usize = 4;
 const MAX_PARALLEL_STARTS: usize = 16;
 
-/// Time between two questions about a container that is between two states: Podman takes part of a
-/// second to clean up after one.
+/// Retry interval for a container that is between two states. Podman takes a fraction of a second to clean up after a
+/// container.
 const BETWEEN_STATES: Duration = Duration::from_millis(100);
-/// Questions about a container that is between two states; then it counts as a failure.
+/// Number of tries for a container that is between two states, before the request fails.
 const BETWEEN_STATES_TRIES: usize = 50;
 
 #[derive(Debug, Clone)]
@@ -125,11 +123,11 @@ struct Engine {
     version: String,
     /// Whether containers have no address that this host can reach.
     rootless: bool,
-    /// Whether it may be on another host, with another file system.
+    /// Whether the engine may be on another host, with a different file system.
     remote: bool,
 }
 
-/// The docker runtime of a node; the engine itself may come and go.
+/// The Docker runtime of a node. The engine itself may stop and start at any time.
 pub(super) struct DockerRuntime {
     inner: Arc<Inner>,
 }
@@ -155,7 +153,7 @@ struct Inner {
     strays: Notify,
     /// Notified when the engine failed to report a container's end.
     doubts: Notify,
-    /// Notified when a container was removed, which may have been the last one of its networks.
+    /// Notified when a container was removed, because it may have been the last one in its networks.
     removals: Notify,
     starts: Semaphore,
     images: Images,
@@ -167,13 +165,13 @@ struct Inner {
 }
 
 impl Engine {
-    /// What there is to know of a container. While one stops, Podman gives states that Docker does
-    /// not have, and the answer cannot be read: that passes.
+    /// Inspects a container. While a container stops, Podman reports states that Docker does not have and the response
+    /// cannot be parsed. That error is transient.
     async fn inspect(&self, container: &str) -> Result<ContainerInspectResponse, Error> {
         patiently(|| self.client.inspect_container(container, None)).await
     }
 
-    /// All containers with these labels, dead or alive.
+    /// Lists all containers with these labels, running or not.
     async fn list(
         &self,
         filters: &HashMap<String, Vec<String>>,
@@ -241,7 +239,7 @@ impl DockerRuntime {
                 gpus: Mutex::default(),
             }),
         };
-        // Before anything connects: who it is must be known.
+        // Load the networks before any container connects, so that its source address can be identified.
         if let Some(engine) = opened.inner.client() {
             opened.inner.networks.list(&engine).await;
             opened.inner.open_firewall(&engine).await;
@@ -249,9 +247,9 @@ impl DockerRuntime {
         opened
     }
 
-    /// Sets who knows the addresses that no network here may have.
+    /// Sets the source of the cluster members' addresses, which no local network may overlap.
     pub(super) fn spare_members(&self, members: Arc<dyn MemberAddresses>) {
-        // It is set once, at the start.
+        // Set only once, at startup.
         let _set = self.inner.bridges.members.set(members);
     }
 
@@ -264,8 +262,8 @@ impl DockerRuntime {
         engine.as_ref().map(|engine| engine.version.clone())
     }
 
-    /// Replicas that have gone on after out-of-memory kills since the last call, and how many processes were killed.
-    /// The end of others is reported with its cause.
+    /// The replicas that have survived out-of-memory kills since the last call, with the number of killed processes.
+    /// For replicas that exited, the exit event reports the cause.
     pub(super) async fn oom_kills(&self) -> BTreeMap<SlotId, u64> {
         let mut reported = BTreeMap::new();
         for (container, (slot, count)) in self.inner.oom_kills.take() {
@@ -276,17 +274,17 @@ impl DockerRuntime {
         reported
     }
 
-    /// Whether an address is that of a container of this host.
+    /// Whether an address belongs to a container on this host.
     pub(super) fn has_container(&self, address: IpAddr) -> bool {
         self.inner.networks.contain(address)
     }
 
-    /// The networks of the replica whose container has this address, if it was noted.
+    /// The networks of the replica with this container address, if the address is recorded.
     pub(super) fn source(&self, address: IpAddr) -> Option<Arc<model::Networks>> {
         self.inner.sources.get(address)
     }
 
-    /// The same, for an address of a container that nobody has noted.
+    /// Like `source`, but also looks up a container address that is not recorded yet.
     pub(super) fn find_source(
         &self,
         address: IpAddr,
@@ -294,40 +292,40 @@ impl DockerRuntime {
         self.inner.source(address).boxed()
     }
 
-    /// Returns when an engine has come or gone.
+    /// Completes when an engine has appeared or disappeared.
     pub(super) fn changes(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut engine = self.inner.engine.subscribe();
         async move {
-            // The sender lives as long as the runtime does.
+            // The sender lives as long as the runtime.
             let _ = engine.changed().await;
         }
     }
 
-    /// What this attempt has left will be removed: no start that is ordered later goes on with it.
+    /// Marks this attempt's container for removal, so that no later start reuses it.
     pub(super) fn doom(&self, id: &WorkloadId) {
         let name = self.inner.owner.name(id);
         self.inner.waiters.set_doomed(&name, true);
     }
 
-    /// Returns when what runs from an earlier life has to be asked for again: an engine has come that was
-    /// away then, or there are containers that nobody here waits for.
+    /// Completes when the containers from an earlier run of the daemon must be listed again: an engine that was
+    /// unavailable at startup has appeared, or there are containers that no attempt is watching.
     pub(super) fn strays(&self) -> impl Future<Output = ()> + Send + 'static {
         let inner = Arc::clone(&self.inner);
         async move { inner.strays.notified().await }
     }
 
-    /// A container has ended and the engine has not said so: it may hang.
+    /// Signals that a container has exited without an event from the engine, which may be hung.
     pub(super) fn doubt(&self) {
         self.inner.doubts.notify_one();
     }
 
-    /// Returns when the engine should have reported an end that has just happened.
+    /// Completes when the engine should have reported an exit that has just happened.
     pub(super) fn silence(&self) -> BoxFuture<'static, ()> {
         let inner = Arc::clone(&self.inner);
         async move { inner.silence().await }.boxed()
     }
 
-    /// Follows the engine for ever: its events, its going and coming back.
+    /// Follows the engine forever: its events, its outages and its recoveries.
     pub(super) fn follow(&self) -> impl Future<Output = ()> + Send + 'static {
         self.inner.clone().follow()
     }
@@ -335,7 +333,7 @@ impl DockerRuntime {
 
 pub use connect::engines_of_users;
 
-/// Removes the rules of this host that serve the proxies of this daemon, which is ending.
+/// Removes the host rules that serve this daemon's proxies. Called when the daemon shuts down.
 pub async fn forget_rules() {
     reach::close_firewall().await;
     marks::keep(&std::collections::BTreeSet::new()).await;
@@ -353,7 +351,7 @@ impl Inner {
     async fn any_engine(&self) -> Option<Engine> {
         let mut engine = self.engine.subscribe();
         let there = engine.wait_for(Option::is_some).await;
-        // The sender lives as long as this.
+        // The sender lives as long as `self`.
         there.ok()?.clone()
     }
 }

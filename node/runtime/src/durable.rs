@@ -38,7 +38,7 @@ pub fn write_durably(path: &Path, content: &[u8]) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Makes an error out of the system's, with what was done to which path.
+/// Wraps an I/O error with the action and the path.
 pub fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
     let path = path.to_owned();
     move |source| FileError {

@@ -8,8 +8,8 @@ use dunlin_state::model::Slot;
 /// The `PATH` of a replica when the daemon has none: Docker's default.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The outputs of jobs, over them the specification's environment, and over that Dunlin's own, which
-/// code may rely on.
+/// A replica's environment, in increasing precedence: job outputs, the specification's environment, and Dunlin's own
+/// variables, which programs can therefore rely on.
 pub(super) fn of_replica(workload: &Workload) -> BTreeMap<String, String> {
     let id = &workload.id;
     let own = [
@@ -28,8 +28,8 @@ pub(super) fn of_replica(workload: &Workload) -> BTreeMap<String, String> {
     environment
 }
 
-/// Fills in what Swarm's stack files say of a task, such as `{{.Task.Slot}}`. All other text stays as it
-/// is: programs have templates of their own.
+/// Expands Swarm's task templates, such as `{{.Task.Slot}}`. All other text is left unchanged, because programs have
+/// their own templates.
 pub(super) fn fill_in(text: &str, workload: &Workload) -> String {
     let mut filled = String::new();
     let mut rest = text;
@@ -38,7 +38,7 @@ pub(super) fn fill_in(text: &str, workload: &Workload) -> String {
         filled.push_str(before);
         let end = template.find("}}").map(|at| at + 2);
         let value = end.and_then(|end| of_template(&template[2..end - 2], workload));
-        // What is no template of ours may hold one further on.
+        // An unknown template may contain a known one further on.
         let taken = if value.is_some() { end.unwrap_or(2) } else { 2 };
         filled.push_str(value.as_deref().unwrap_or("{{"));
         rest = &template[taken..];
@@ -46,7 +46,7 @@ pub(super) fn fill_in(text: &str, workload: &Workload) -> String {
     filled + rest
 }
 
-/// What the inner part of a template stands for; `None` where Swarm does not know it either.
+/// The value of a template's inner expression. `None` if Swarm does not know it either.
 fn of_template(name: &str, workload: &Workload) -> Option<String> {
     let service = &workload.id.slot.service;
     // Swarm counts from one, and does not count the tasks of global services.
@@ -71,8 +71,8 @@ fn of_template(name: &str, workload: &Workload) -> Option<String> {
     })
 }
 
-/// The same over a small base from the daemon's environment, for a host process: the rest of the
-/// daemon's environment is nobody's business.
+/// The environment of a host process: that of [`of_replica`] on top of a few of the daemon's variables. The rest of the
+/// daemon's environment is not passed on.
 pub(super) fn of_process(workload: &Workload) -> BTreeMap<String, String> {
     let variable = |name: &str| std::env::var(name).ok();
     let mut environment = BTreeMap::from([

@@ -1,7 +1,7 @@
-//! A command that a person runs beside a replica: what is asked for, and the wires to that person.
+//! Commands that a user runs beside a replica: the request, and the stdio channels to the user.
 //!
-//! Nobody here knows where the person is. The wires are bounded, so that a command which prints
-//! faster than it is read waits, and input that is not read is not taken.
+//! This crate does not know where the user is. The channels are bounded, so a command blocks if it prints faster than
+//! the client reads, and input is not accepted faster than the command reads it.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Bytes of input or output at a time.
+/// Size of one piece of input or output, in bytes.
 pub(super) const PIECE: usize = 16 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExecOrder {
     pub command: Vec<String>,
     pub stdin: bool,
-    /// Lines and columns of the terminal that it gets, if it gets one.
+    /// Lines and columns of the command's terminal, if it gets one.
     pub terminal: Option<(u16, u16)>,
     /// Variables beyond those of the replica.
     pub environment: BTreeMap<String, String>,
@@ -24,15 +24,15 @@ pub struct ExecOrder {
     pub user: Option<String>,
     /// Overrides the replica's working directory.
     pub working_dir: Option<String>,
-    /// What the command does with files, which a container engine does itself.
+    /// The file operation that the command performs. A container engine performs it natively.
     pub files: Option<FileAct>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FileAct {
-    /// Print `directory`, `file`, or nothing when nothing is there.
+    /// Print `directory`, `file`, or nothing if the path does not exist.
     Look(String),
-    /// Print it as a tar archive.
+    /// Print the path's content as a tar archive.
     Read(String),
     /// Unpack a tar archive into this directory.
     Write(String),
@@ -48,19 +48,19 @@ pub enum ExecInput {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExecOutput {
-    /// On standard output, or on its terminal.
+    /// Data from standard output, or from the terminal.
     Out(Bytes),
-    /// On standard error.
+    /// Data from standard error.
     Err(Bytes),
 }
 
 #[derive(Debug)]
 pub struct ExecStdio {
-    /// What the person sends.
+    /// Input from the client.
     pub input: mpsc::Receiver<ExecInput>,
-    /// What the command prints.
+    /// Output from the command.
     pub output: mpsc::Sender<ExecOutput>,
-    /// Cancelled when the person has gone.
+    /// Cancelled when the client disconnects.
     pub cut: CancellationToken,
 }
 

@@ -1,4 +1,4 @@
-//! What becomes of a command that is run beside a replica.
+//! Runs a non-interactive command beside a replica and captures its result.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -8,18 +8,17 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::probe::no_answer;
 
-/// Bytes of its output that are kept for a complaint; the rest is read and thrown away.
+/// Bytes of output that are kept for an error message. The rest is read and discarded.
 const MAX_OUTPUT: usize = 1_024;
 
-/// How long output is waited for after the command has ended: what it left in the background may
-/// hold the pipes open.
+/// How long to wait for output after the command has exited. Its background processes may hold the pipes open.
 const OUTPUT_GRACE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Executed {
-    /// Its exit code; 128 + n for signal n.
+    /// The exit code; 128 + n for signal n.
     pub(super) code: i64,
-    /// The beginning of its output.
+    /// The beginning of the output.
     pub(super) output: Vec<u8>,
 }
 
@@ -49,8 +48,8 @@ impl Beginning {
     }
 }
 
-/// Runs a process of this host, in a group of its own, which is killed when the command has ended,
-/// has taken too long, or is not waited for any more. `entered` gets its number.
+/// Runs a host process in its own process group. The group is killed when the command exits, times out, or the future
+/// is dropped. `entered` is called with the PID.
 pub(super) async fn run(
     command: std::process::Command,
     limit: Duration,
@@ -91,7 +90,7 @@ pub(super) async fn run(
             .map_err(|_elapsed| no_answer(limit))?
             .map_err(|error| format!("{program} cannot be waited for: {error}"))?;
         if !read {
-            // Whatever is not there by now is not worth waiting for.
+            // Output that has not arrived by then is not worth waiting for.
             let _ = tokio::time::timeout(OUTPUT_GRACE, &mut reading).await;
         }
         status
@@ -135,7 +134,7 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(leader) = self.0 {
-            // Nothing of it may be left, which is what is wanted.
+            // This fails if the group is already gone, which is the goal.
             let _ = rustix::process::kill_process_group(leader, Signal::KILL);
         }
     }
@@ -173,7 +172,7 @@ mod tests {
         let result = run(shell(hangs), short, |pid| leader = pid).await;
         assert!(result.unwrap_err().contains("no answer"));
         let group = Pid::from_raw(i32::try_from(leader).unwrap()).unwrap();
-        // The kernel and init take a moment to clear the dead away.
+        // The kernel and init take a moment to reap the killed processes.
         let gone = async {
             while rustix::process::test_kill_process_group(group).is_ok() {
                 tokio::time::sleep(Duration::from_millis(5)).await;

@@ -1,23 +1,23 @@
-//! Secrets and configs as files of replicas, in memory only.
+//! Provides secrets and configs to replicas as files, in memory only.
 //!
-//! Each attempt with such files has a directory on a tmpfs, `<base>/<node>/<attempt>/`, with
-//! `secrets/`, `configs/`, and for containers `placed/`:
+//! Each attempt with such files has a directory on a tmpfs, `<base>/<node>/<attempt>/`, with `secrets/`, `configs/`,
+//! and for containers `placed/`:
 //!
 //! | | a process | a container |
 //! |---|---|---|
 //! | secrets | the directory `DUNLIN_SECRETS_DIR` | the directory `/run/secrets`, or a file at an absolute target |
 //! | configs | the directory `DUNLIN_CONFIGS_DIR` | a file at `/<target>`, or at an absolute target |
-//! | owner unless said | the process's user | 0:0 |
-//! | mode unless said | 0400 | 0444, as Docker |
+//! | default owner | the process's user | 0:0 |
+//! | default mode | 0400 | 0444, as Docker |
 //!
-//! A file in a directory that the replica sees is replaced by renaming, so that it is always whole.
-//! A file that is mounted by itself is overwritten in place, because a mount follows the file and
-//! not its name. Without a tmpfs nothing is written, and the replica is not started.
+//! A file in a directory that the replica sees is replaced by a rename, so it is always complete. A file that is
+//! mounted individually is overwritten in place, because a mount follows the inode and not the name. Without a tmpfs
+//! nothing is written, and the replica is not started.
 //!
-//! A container has its files mounted from the directory of the attempt that it was made for. When a
-//! later attempt goes on with it, that one's directory is a link to there.
+//! A container's files are mounted from the directory of the attempt that it was created for. When a later attempt
+//! reuses the container, that attempt's directory is a symbolic link to the original one.
 //!
-//! What a tmpfs cannot promise: the kernel may swap it out.
+//! Note that the kernel may swap out a tmpfs.
 
 mod place;
 mod write;
@@ -46,7 +46,7 @@ const SECRETS_MOUNT: &str = "/run/secrets";
 pub(super) struct Files {
     vault: Option<Arc<SecretVault>>,
     base: Base,
-    /// Held while the common directory is made and taken into use, and while it is removed.
+    /// Held while the shared base directory is created and first used, and while it is removed.
     turn: Arc<Mutex<()>>,
 }
 
@@ -84,7 +84,7 @@ impl Files {
             return Ok(());
         }
         let turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
-        // Another node may have a place in memory.
+        // Permanent for this node: another node may have a tmpfs.
         let directory = self.base.make().map_err(StartError::permanent)?;
         let directory = directory.join(leaf(&workload.id));
         let contents = self.contents(&workload.id, &workload.spec);
@@ -101,14 +101,14 @@ impl Files {
         })
     }
 
-    /// Brings the files of a living attempt up to date; blocking. Returns whether any has changed.
+    /// Updates the files of a running attempt; blocking. Returns whether any file changed.
     pub(super) fn refresh(&self, id: &WorkloadId, spec: &ServiceSpec, choice: Choice) -> bool {
         let Ok(directory) = self.directory(id) else {
             return false;
         };
         let contents = match self.contents(id, spec) {
             Ok(contents) if directory.is_dir() => contents,
-            // It has been notified too early, and is notified again.
+            // The refresh came too early, and will be repeated.
             Ok(_) | Err(_) => return false,
         };
         let owner = match owner(spec, choice) {
@@ -217,8 +217,8 @@ impl Files {
         binds
     }
 
-    /// Puts the files of an attempt, which have been written, where the container has them that was made for
-    /// an earlier one; blocking.
+    /// Moves an attempt's files, which must already be written, to the path that a container created for an earlier
+    /// attempt has mounted; blocking.
     pub(super) fn stand_in(&self, id: &WorkloadId, made_for: &WorkloadId) -> std::io::Result<()> {
         let (Ok(own), Ok(place)) = (self.directory(id), self.directory(made_for)) else {
             return Ok(());
@@ -276,7 +276,7 @@ fn target(link: &Path) -> Option<String> {
     target.to_str().map(str::to_owned)
 }
 
-/// Deletes a directory, and if it is a link what it stands for; nothing when it is not there.
+/// Deletes a directory, and its target if it is a link. Does nothing if it does not exist.
 fn remove(directory: &Path) -> std::io::Result<()> {
     if let Some(place) = target(directory) {
         fs::remove_file(directory)?;
@@ -293,7 +293,7 @@ enum Place {
     /// In the secrets directory, which the replica sees as a whole.
     Secrets,
     Configs,
-    /// A secret of a container that is mounted by itself.
+    /// A container's secret that is mounted as an individual file.
     Alone,
 }
 
@@ -329,8 +329,8 @@ fn owner(spec: &ServiceSpec, choice: Choice) -> Result<Ownership, String> {
     Ok(Ownership::new(user))
 }
 
-/// A directory name that no other attempt on this node has. Service and namespace are DNS labels and
-/// the rest numbers or a node's id.
+/// A directory name that is unique to the attempt on this node. Service and namespace are DNS labels, and the other
+/// parts are numbers or a node id.
 pub(super) fn leaf(id: &WorkloadId) -> String {
     use dunlin_state::model::Slot;
     let (service, slot) = (&id.slot.service, &id.slot.slot);

@@ -1,4 +1,4 @@
-//! What the container engine of this node and its registries know of images, for people who deploy.
+//! Image queries to this node's container engine and its registries, for deploys.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,7 +17,8 @@ pub use super::docker::images::{
 const NO_CONTAINERS: &str = "this node runs no containers";
 
 impl RuntimesHandle {
-    /// What the tag of an image means to services of this namespace. Beside it stands the digest that they have.
+    /// Resolves an image's tag for services of this namespace. `image` is the name, with the digest that the services
+    /// currently have.
     pub async fn look_up_image(
         &self,
         image: (&str, Option<&str>),
@@ -30,7 +31,7 @@ impl RuntimesHandle {
         }
     }
 
-    /// What the tag of an image means in its registry now, or why that is not known.
+    /// Resolves an image's tag in its registry, or returns the reason why that failed.
     pub async fn newest_image(&self, image: &str, namespace: &str) -> Result<Meaning, String> {
         match &self.shared.docker {
             Some(docker) => docker.newest(image, namespace).await,
@@ -38,7 +39,7 @@ impl RuntimesHandle {
         }
     }
 
-    /// The architectures that an image is for whose content is named, if that is known.
+    /// The architectures of an image that is pinned by content, if they are known.
     pub async fn image_archs(&self, image: &str, namespace: &str) -> Vec<String> {
         match &self.shared.docker {
             Some(docker) => docker.archs(image, namespace).await,
@@ -46,7 +47,7 @@ impl RuntimesHandle {
         }
     }
 
-    /// How to ask the registry of an image what its engine has no question for.
+    /// The settings for contacting an image's registry directly, for queries that the engine's API lacks.
     pub async fn registry_access(&self, image: &str, namespace: &str) -> Access {
         match &self.shared.docker {
             Some(docker) => docker.registry_access(image, namespace).await,
@@ -87,7 +88,7 @@ impl RuntimesHandle {
         }
     }
 
-    /// Gets an image from another node, where a slot needs it. Returns whether it was not here.
+    /// Fetches a copy of a slot's image from another node. Returns whether the image was missing here.
     pub async fn keep_image(&self, image: &str, slot: &SlotId) -> Result<bool, String> {
         match &self.shared.docker {
             Some(docker) => docker.keep_image(image, slot).await,
@@ -108,8 +109,8 @@ impl RuntimesHandle {
         }
     }
 
-    /// Removes images that Dunlin brought and nothing has needed for so many milliseconds, or as long as is set. Returns
-    /// them.
+    /// Removes images that Dunlin fetched or built and that have been unneeded for `keep` milliseconds, or for the
+    /// configured time. Returns the removed images.
     pub async fn sweep_images(
         &self,
         needed: &BTreeSet<String>,
@@ -122,7 +123,7 @@ impl RuntimesHandle {
         }
     }
 
-    /// How many layers of an image are here for services of a namespace, from the lowest on.
+    /// Counts an image's layers, from the lowest up, that are present and usable by services of a namespace.
     pub async fn count_image_layers(&self, layers: &[String], namespace: &str) -> usize {
         match &self.shared.docker {
             Some(docker) => docker.count_layers(layers, namespace).await,
@@ -130,7 +131,7 @@ impl RuntimesHandle {
         }
     }
 
-    /// What an image holds that is here, for another node with a replica in this namespace.
+    /// Describes a local image to another node that has a replica in this namespace.
     pub async fn describe_image(
         &self,
         image: &str,
@@ -142,8 +143,8 @@ impl RuntimesHandle {
         }
     }
 
-    /// The archive of an image that is here, for another node with a replica in this namespace, without the layers
-    /// that are there and after the bytes that have arrived.
+    /// Streams the archive of a local image to another node that has a replica in this namespace. Omits the layers and
+    /// bytes that the other node already has (`arrived`).
     pub async fn lend_image(
         &self,
         image: &str,

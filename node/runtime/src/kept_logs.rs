@@ -1,7 +1,8 @@
-//! Logs of attempts that are gone: replaced by an update, moved to another node, or ended for good.
+//! Keeps the logs of removed attempts: those replaced by an update, moved to another node, or ended permanently.
 //!
-//! Before an attempt is removed, the end of its log is copied to a file of its own, in the format that supervisors
-//! write ([`crate::supervisor`]). Files go when they are too old, and the oldest ones when all together are too large.
+//! Before an attempt is removed, the tail of its log is copied to a separate file, in the format that supervisors write
+//! ([`crate::supervisor`]). Files are deleted when they are too old, and the oldest are deleted when the total size is
+//! too large.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -16,35 +17,35 @@ use dunlin_state::model::{ServiceKey, Slot};
 use crate::logs::{LogFilter, LogLine, LogQuery, LogStream};
 use crate::{Runtime, RuntimesHandle, Shared};
 
-/// Bytes of the end of a log that are kept: what a program says before it dies, and an hour or a day before.
+/// Bytes kept from the end of a log: enough for a program's last messages, and the hour or day before them.
 const MAX_LOG: usize = 1024 * 1024;
 
-/// Bytes of all such files together.
+/// Limit in bytes for all these files together.
 const MAX_ALL: u64 = 256 * 1024 * 1024;
 
-/// Bytes of one answer, of all that a service has left here.
+/// Limit in bytes for one response with a service's kept logs on this node.
 const MAX_ANSWER: usize = 512 * 1024;
 
 const FOLDER: &str = "former-logs";
 
-/// How long they are kept unless a person says otherwise.
+/// Default retention of the logs.
 pub const KEEP_LOGS: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// Where they are on this node.
+/// The kept logs on this node.
 #[derive(Debug, Clone)]
 pub(crate) struct KeptLogs {
     root: PathBuf,
     keep: Duration,
 }
 
-/// A line that a replica has written which is gone.
+/// A log line of a removed replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptLine {
     pub slot: Slot,
     pub line: LogLine,
 }
 
-/// Deletes all of them: the node has left its cluster.
+/// Deletes all kept logs. Called when the node has left its cluster.
 pub fn forget_logs(data_dir: &Path) {
     match fs::remove_dir_all(data_dir.join(FOLDER)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -131,14 +132,14 @@ impl KeptLogs {
             if let Err(error) = fs::remove_file(&path) {
                 tracing::warn!(path = %path.display(), %error, "an old log stays on disk");
             }
-            // Those of the service and the namespace, when nothing is left in them.
+            // Remove the directories of the service and the namespace once they are empty.
             for folder in path.ancestors().skip(1).take(2) {
                 let _not_empty = fs::remove_dir(folder);
             }
         }
     }
 
-    /// Lines of replicas of a service that are gone.
+    /// Reads the lines of a service's removed replicas.
     pub(crate) fn read(&self, service: &ServiceKey, wanted: &LogFilter) -> Vec<KeptLine> {
         let folder = fs::read_dir(self.folder(service)).into_iter().flatten();
         let mut found = Vec::new();
@@ -154,12 +155,12 @@ impl KeptLogs {
     }
 }
 
-/// As many of the newest lines as fit into an answer, oldest first.
+/// The newest lines that fit into a response, oldest first.
 fn newest(mut found: Vec<KeptLine>) -> Vec<KeptLine> {
     found.sort_by_key(|previous| previous.line.at);
     let mut room = MAX_ANSWER;
     let fitting = found.iter().rev().take_while(|previous| {
-        // JSON adds names and numbers to each.
+        // JSON adds field names and numbers to each line.
         let left = room.checked_sub(previous.line.text.len() + 64);
         room = left.unwrap_or(0);
         left.is_some()
@@ -169,7 +170,7 @@ fn newest(mut found: Vec<KeptLine>) -> Vec<KeptLine> {
     found
 }
 
-/// Of names that begin with a slot and a hyphen.
+/// Parses the slot from a file name that begins with a slot and a hyphen.
 pub(crate) fn slot_of(name: &str) -> Option<Slot> {
     let slot = name.split('-').next()?;
     match slot.parse() {
@@ -197,7 +198,7 @@ impl Shared {
 }
 
 impl RuntimesHandle {
-    /// The newest lines of attempts of a service that are gone from this node, or were replaced, oldest first.
+    /// The newest lines of a service's attempts that were removed from this node or replaced, oldest first.
     pub async fn kept_lines(&self, service: ServiceKey, wanted: LogFilter) -> Vec<KeptLine> {
         let wanted = Arc::new(wanted);
         let mut found = Vec::new();
@@ -229,7 +230,7 @@ async fn end_of_log(
     let (mut lines, mut bytes) = (VecDeque::new(), 0);
     while let Ok(Some(chunk)) = runtime.logs(&query).await {
         if chunk.id != *id {
-            // Its container has gone on with a later attempt, and has its lines.
+            // A later attempt has reused the container, which still has these lines.
             break;
         }
         let is_over = chunk.at_end || query.cursor == Some(chunk.next);

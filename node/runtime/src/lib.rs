@@ -1,15 +1,15 @@
-//! Where replicas really run.
+//! Runs replicas as processes or containers.
 //!
-//! [`Runtimes`] takes the engine's [`RuntimeCommand`]s and answers with [`RuntimeEvent`]s. Behind
-//! it stands one trait with two implementations: `process` (supervised host processes, needs
-//! nothing) and `docker` (Docker or Podman through their API). Each attempt to run a slot has one
-//! task that does what is asked of it in order; attempts know nothing of each other.
+//! [`Runtimes`] takes the engine's [`RuntimeCommand`]s and answers with [`RuntimeEvent`]s. It uses one trait with two
+//! implementations: `process` (supervised host processes, with no dependencies) and `docker` (Docker or Podman through
+//! their API). Each attempt to run a slot has one task that executes its commands in order. Attempts are independent of
+//! each other.
 //!
-//! What is absent: policy. Nothing here restarts, places, or judges health; [`probe`] only tries
-//! what it is asked to.
+//! This crate contains no policy. It does not restart or place replicas, or judge their health, and [`probe`] only runs
+//! the checks that it is asked to.
 //!
-//! Dropping [`Runtimes::run`] stops no replica. They outlive the daemon and are found again by
-//! [`RuntimeCommand::Adopt`].
+//! Dropping [`Runtimes::run`] stops no replica. Replicas outlive the daemon, and [`RuntimeCommand::Adopt`] finds them
+//! again.
 //!
 //! [`RuntimeCommand`]: dunlin_core::io::RuntimeCommand
 //! [`RuntimeCommand::Adopt`]: dunlin_core::io::RuntimeCommand::Adopt
@@ -91,8 +91,8 @@ use supervisor::freezer::Target;
 use transfer::{Source, Spool};
 pub use volumes::VolumeRoot;
 
-/// Bytes at which a replica's log file is put aside; two are kept, so that a chatty replica takes
-/// at most twice this from the disk.
+/// Size in bytes at which a replica's log file is rotated. Two files are kept, so a replica uses at most twice this
+/// much disk space.
 pub const LOG_FILE_BYTES: u64 = 5 * 1024 * 1024;
 
 /// The runtimes that a node can use now.
@@ -102,7 +102,7 @@ pub struct Offer {
     pub runtimes: Vec<String>,
     /// Version of the container engine, if one answers.
     pub engine: Option<String>,
-    /// What the operator should know, such as limits that cannot be enforced.
+    /// Warnings for the operator, such as limits that cannot be enforced.
     pub notes: Vec<String>,
 }
 
@@ -153,18 +153,18 @@ impl Ending {
 
 struct Live {
     running: Running,
-    /// Completes when it has ended. Dropping it stops nothing.
+    /// Completes when the attempt has ended. Dropping this future does not stop the attempt.
     ended: BoxFuture<'static, Ending>,
 }
 
 /// An attempt that an earlier daemon process started.
 struct Found {
     adopted: Adopted,
-    /// Absent when it has ended already.
+    /// `None` if the attempt has already ended.
     ended: Option<BoxFuture<'static, Ending>>,
 }
 
-/// Why an attempt was not started. Nothing of it runs.
+/// The reason why an attempt was not started. No part of it is running.
 #[derive(Debug, Error)]
 enum StartError {
     #[error("{reason}")]
@@ -193,10 +193,10 @@ impl StartError {
     }
 }
 
-/// What a start may report and must heed on its way.
+/// The event channel, cancellation token and deadline of a start.
 struct StartContext<'a> {
     events: &'a mpsc::Sender<RuntimeEvent>,
-    /// Set when the attempt is to stop before it has started.
+    /// Cancelled when the attempt should stop before it has started.
     cancel: &'a CancellationToken,
     /// Deadline by which the attempt must have ended.
     dead_by: Option<Deadline>,
@@ -209,16 +209,16 @@ trait Runtime: Send + Sync {
     /// Finds attempts that an earlier daemon process started.
     fn adopt(&self) -> BoxFuture<'_, Vec<Found>>;
 
-    /// Brings here what an attempt needs, which may take long, and checks what can be known before. The attempt
-    /// before it runs on.
+    /// Fetches everything that an attempt needs, which may take a long time, and runs the checks that are possible in
+    /// advance. The previous attempt keeps running.
     fn fetch<'a>(
         &'a self,
         workload: &'a Workload,
         context: StartContext<'a>,
     ) -> BoxFuture<'a, Result<(), StartError>>;
 
-    /// Makes all that is left but to start an attempt, of which everything is here. Nothing else happens to the
-    /// attempt meanwhile.
+    /// Does all remaining preparation for a fetched attempt, short of starting it. No other operation on the attempt
+    /// runs concurrently.
     fn make<'a>(
         &'a self,
         _workload: &'a Workload,
@@ -234,8 +234,8 @@ trait Runtime: Send + Sync {
         context: StartContext<'a>,
     ) -> BoxFuture<'a, Result<Live, StartError>>;
 
-    /// Sends the signal, waits for the grace, kills. [`Live::ended`] reports when it worked, and the
-    /// caller drops this future then.
+    /// Sends the signal, waits for the grace period, then kills. [`Live::ended`] reports the exit, and the caller then
+    /// drops this future.
     fn stop<'a>(
         &'a self,
         id: &'a WorkloadId,
@@ -243,28 +243,28 @@ trait Runtime: Send + Sync {
         grace_ms: u64,
     ) -> BoxFuture<'a, ()>;
 
-    /// Sends a signal to a living attempt that is not asked to end.
+    /// Sends a signal to a running attempt without stopping it.
     fn notify<'a>(&'a self, id: &'a WorkloadId, signal: &'a str) -> BoxFuture<'a, ()>;
 
-    /// A living attempt may live until then. What keeps it while no daemon lives is notified; otherwise
-    /// only the daemon counts.
+    /// Extends a running attempt's deadline. Notifies the process that enforces the deadline while the daemon is dead,
+    /// if there is one. Otherwise only the daemon enforces it.
     fn extend<'a>(&'a self, _id: &'a WorkloadId, _dead_by: Deadline) -> BoxFuture<'a, ()> {
         Box::pin(std::future::ready(()))
     }
 
-    /// Deletes what a dead attempt left behind; leaves a living one alone.
+    /// Deletes the remains of an attempt that has ended. Does nothing to a running attempt.
     fn remove<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, ()>;
 
-    /// The data of a volume is gone from this host: nothing needs to stand for it any more.
+    /// Releases the runtime's resources for a volume after its data was deleted from this host.
     fn forget_volume<'a>(&'a self, _volume: &'a VolumeId) -> BoxFuture<'a, ()> {
         Box::pin(std::future::ready(()))
     }
 
-    /// How an attempt that lives is frozen. `None` when no such attempt runs here.
+    /// The freeze target of a running attempt. `None` if no such attempt runs here.
     fn target<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Option<Result<Target, String>>>;
 
-    /// Runs a command beside an attempt that lives, for at most so long; then it is killed with all
-    /// that it has started, and the error says so. `None` when no such attempt runs here.
+    /// Runs a command beside a running attempt. After `limit`, the command and all its descendants are killed, and the
+    /// error says so. Returns `None` if no such attempt runs here.
     fn execute<'a>(
         &'a self,
         id: &'a WorkloadId,
@@ -272,9 +272,9 @@ trait Runtime: Send + Sync {
         limit: Duration,
     ) -> BoxFuture<'a, Option<Result<Executed, String>>>;
 
-    /// Runs a command beside an attempt that lives, with somebody at its wires, and returns its exit
-    /// code; or says why it could not be run. When the wires are cut, it is ended with all that it
-    /// has started. `None` when no such attempt runs here.
+    /// Runs an interactive command beside a running attempt, and returns its exit code or the reason why it could not
+    /// run. When the client disconnects, the command and all its descendants are killed. Returns `None` if no such
+    /// attempt runs here.
     fn exec<'a>(
         &'a self,
         id: &'a WorkloadId,
@@ -282,14 +282,14 @@ trait Runtime: Send + Sync {
         stdio: &'a mut ExecStdio,
     ) -> BoxFuture<'a, Option<Result<i32, String>>>;
 
-    /// What an attempt that lives has used. `None` when no such attempt runs here.
+    /// The resource usage of a running attempt. `None` if no such attempt runs here.
     fn usage<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Option<Result<Usage, String>>>;
 
-    /// Reads the log of an attempt, living or dead. `None` when it knows no such attempt.
+    /// Reads the log of an attempt, running or ended. Returns `None` if the runtime knows no such attempt.
     fn logs<'a>(&'a self, query: &'a LogQuery)
     -> BoxFuture<'a, Result<Option<LogChunk>, LogError>>;
 
-    /// Attempts of a service that others have replaced, and that are not removed yet.
+    /// A service's attempts that have been replaced but not yet removed.
     fn replaced<'a>(&'a self, service: &'a ServiceKey) -> BoxFuture<'a, Vec<WorkloadId>>;
 }
 
@@ -366,12 +366,12 @@ impl RuntimesHandle {
         self.offer().runtimes
     }
 
-    /// Follows [`RuntimesHandle::offer`]: a container engine comes and goes.
+    /// Watches [`RuntimesHandle::offer`], which changes when a container engine appears or disappears.
     pub fn watch(&self) -> watch::Receiver<Offer> {
         self.shared.offer.subscribe()
     }
 
-    /// Containers that have gone on after out-of-memory kills since the last call, and how many processes were killed.
+    /// The containers that have survived out-of-memory kills since the last call, with the number of killed processes.
     async fn oom_kills(&self) -> BTreeMap<SlotId, u64> {
         match &self.shared.docker {
             Some(docker) => docker.oom_kills().await,
@@ -379,14 +379,14 @@ impl RuntimesHandle {
         }
     }
 
-    /// Sets who knows the addresses that no network of containers may have.
+    /// Sets the source of the cluster members' addresses, which no container network may overlap.
     pub fn spare_members(&self, members: Arc<dyn MemberAddresses>) {
         if let Some(docker) = &self.shared.docker {
             docker.spare_members(members);
         }
     }
 
-    /// Whether the routing rules stand that containers of this host need.
+    /// Checks whether the routing rules that this host's containers need are in place.
     pub async fn routing_rules(&self) -> RoutingRules {
         match &self.shared.docker {
             Some(docker) => docker.rules().await,
@@ -394,14 +394,14 @@ impl RuntimesHandle {
         }
     }
 
-    /// Whether an address is that of a container of this host.
+    /// Whether an address belongs to a container on this host.
     pub fn has_container(&self, address: IpAddr) -> bool {
         let docker = self.shared.docker.as_ref();
         docker.is_some_and(|docker| docker.has_container(address))
     }
 
-    /// Reads a piece of a replica's log, running or dead. For more, ask again with
-    /// [`LogChunk::next`]; when nothing new is there and the replica lives, wait a moment first.
+    /// Reads a piece of a replica's log, running or ended. For more, call again with [`LogChunk::next`]. If there were
+    /// no new lines and the replica is running, wait a moment first.
     pub async fn logs(&self, query: &LogQuery) -> Result<LogChunk, LogError> {
         for runtime in self.shared.all() {
             if let Some(chunk) = runtime.logs(query).await? {
@@ -413,8 +413,7 @@ impl RuntimesHandle {
 }
 
 impl RuntimesHandle {
-    /// Runs a command beside a replica, with somebody at its wires, and returns its exit code; or
-    /// says why it could not be run.
+    /// Runs an interactive command beside a replica, and returns its exit code or the reason why it could not run.
     pub async fn exec(
         &self,
         id: &WorkloadId,
@@ -429,7 +428,7 @@ impl RuntimesHandle {
         Err(format!("{} does not run any more", id.slot))
     }
 
-    /// Runs a command beside a replica, for at most so long; an error unless it ends with code 0.
+    /// Runs a command beside a replica with a time limit. Fails unless the command exits with code 0.
     pub async fn execute(
         &self,
         id: &WorkloadId,
@@ -439,8 +438,8 @@ impl RuntimesHandle {
         self.shared.execute(id, command, limit).await
     }
 
-    /// Copies a directory as it is at one moment, for which the replicas that write to it stand still for a few
-    /// seconds at most. The copy is on the disk of the volumes.
+    /// Takes a point-in-time copy of a directory. The replicas that write to it are frozen for a few seconds at most.
+    /// The copy is on the same disk as the volumes.
     pub async fn snapshot(
         &self,
         directory: &Path,
@@ -450,8 +449,8 @@ impl RuntimesHandle {
         snapshot::take((volumes.root(), directory), writers, &*self.shared).await
     }
 
-    /// Writes what a copy of the directory lacks to be as that is at one moment, for which the replicas that write to
-    /// it stand still for a few seconds at most.
+    /// Writes the differences that bring a copy up to a point-in-time state of the directory. The replicas that write
+    /// to it are frozen for a few seconds at most.
     pub async fn differences(
         &self,
         source: Source,
@@ -461,7 +460,7 @@ impl RuntimesHandle {
         transfer::spool(volumes.root(), source, writers, &*self.shared).await
     }
 
-    /// Whether a replica is a process of this host, which has the host's files.
+    /// Whether a replica is a host process, and so uses the host's file system.
     pub async fn is_process(&self, id: &WorkloadId) -> bool {
         match &self.shared.process {
             Some(process) => process.target(id).await.is_some(),
@@ -469,14 +468,14 @@ impl RuntimesHandle {
         }
     }
 
-    /// Lets go of what stands for a volume whose data was deleted.
+    /// Releases the runtimes' resources for a volume after its data was deleted.
     pub async fn forget_volume(&self, volume: &VolumeId) {
         for runtime in self.shared.all() {
             runtime.forget_volume(volume).await;
         }
     }
 
-    /// What a replica has used; or says why that is not known.
+    /// A replica's resource usage, or the reason why it is unknown.
     pub async fn usage(&self, id: &WorkloadId) -> Result<Usage, String> {
         for runtime in self.shared.all() {
             if let Some(used) = runtime.usage(id).await {
@@ -511,7 +510,7 @@ impl Shared {
         process.into_iter().chain(docker).collect()
     }
 
-    /// Publishes what is on offer, if it has changed.
+    /// Publishes the offer, if it has changed.
     fn refresh_offer(&self) {
         let engine = self.docker.as_ref().and_then(|docker| docker.version());
         let mut offer = Offer::default();

@@ -1,4 +1,4 @@
-//! Logs of replicas, as asked for and answered.
+//! Queries and responses for replica logs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,19 +9,19 @@ use thiserror::Error;
 
 use crate::supervisor::{Stream, parse_record};
 
-/// The least that [`LogQuery::max_bytes`] is taken as: room for the longest line.
+/// Lower bound for [`LogQuery::max_bytes`]: enough for the longest line.
 const MIN_CHUNK_BYTES: usize = 64 * 1024;
 const MAX_CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Time in which one answer is searched for: less than peers wait.
+/// Time limit for the search behind one response. It is shorter than the peers' timeout.
 pub(super) const SEARCH: Duration = Duration::from_secs(1);
 
-/// Which lines are wanted.
+/// A filter for log lines.
 #[derive(Debug, Clone, Default)]
 pub struct LogFilter {
-    /// Only those written then or later, in milliseconds since the Unix epoch.
+    /// Only lines written at or after this time, in milliseconds since the Unix epoch.
     pub since: u64,
-    /// Only those in which this is found.
+    /// Only lines that match this pattern.
     pub pattern: Option<LogPattern>,
 }
 
@@ -30,7 +30,7 @@ impl LogFilter {
         at >= self.since && self.pattern.as_ref().is_none_or(|p| p.is_match(text))
     }
 
-    /// Finds what is wanted among whole lines as supervisors write them.
+    /// Finds the matching lines among complete records in the supervisor's format.
     pub(super) fn scan(&self, mut records: &[u8], mut found: impl FnMut(LogLine)) {
         let ends = |byte: &u8| *byte == b'\n';
         while !records.is_empty() {
@@ -52,14 +52,15 @@ pub struct LogQuery {
     pub slot: SlotId,
     /// Epoch and attempt; the newest on this node when absent.
     pub attempt: Option<(u64, u32)>,
-    /// [`LogChunk::next`] of the piece before; from the start when absent. If that part is gone
-    /// meanwhile, reading goes on with the oldest that is left.
+    /// [`LogChunk::next`] of the previous piece, or `None` to read from the start. If that part has been deleted,
+    /// reading continues with the oldest remaining line.
     pub cursor: Option<u64>,
     /// Return only this many last lines; ignored with a cursor.
     pub tail: Option<u32>,
-    /// About how much to return, between 64 KiB and 1 MiB.
+    /// Approximate number of bytes to return, between 64 KiB and 1 MiB.
     pub max_bytes: usize,
-    /// Only these lines; all when absent. What takes long to find comes in several pieces, and some have none.
+    /// Only lines that match this filter, or all if `None`. A slow search returns several pieces, some of which may be
+    /// empty.
     pub wanted: Option<Arc<LogFilter>>,
 }
 
@@ -83,14 +84,14 @@ impl LogQuery {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogChunk {
-    /// The attempt it is from. A follower that sees the end asks for the newest attempt again.
+    /// The attempt that the chunk is from. A follower that reaches its end asks for the newest attempt again.
     pub id: WorkloadId,
     pub lines: Vec<LogLine>,
     /// Cursor for the next chunk; valid only for this attempt.
     pub next: u64,
     /// Whether the attempt has ended and nothing follows.
     pub eof: bool,
-    /// Whether no more was there when it was read.
+    /// Whether the read reached the current end of the log.
     pub at_end: bool,
 }
 
@@ -99,14 +100,14 @@ pub struct LogLine {
     /// Milliseconds since the Unix epoch, by this node's clock.
     pub at: u64,
     pub stream: LogStream,
-    /// The text without its line end; whatever bytes the replica wrote.
+    /// The text without its line ending. May contain any bytes.
     pub text: Vec<u8>,
-    /// Whether the line was too long and goes on in the next one of this stream.
+    /// Whether the line was too long and continues in the next line of this stream.
     pub partial: bool,
 }
 
 impl LogLine {
-    /// Reads a line as a supervisor writes it, if it is one and wanted.
+    /// Parses a record in the supervisor's format. Returns `None` if it is invalid or not wanted.
     pub(super) fn read(record: &[u8], wanted: impl Fn(u64, &[u8]) -> bool) -> Option<Self> {
         let (at, stream, partial, text) = parse_record(record)?;
         wanted(at, text).then(|| Self {

@@ -1,9 +1,8 @@
-//! Reports when the kernel has killed a part of a replica for its memory, and the replica goes on: its
-//! log may say nothing of that, and no exit code does.
+//! Reports when the kernel has OOM-killed part of a replica and the replica keeps running. Its log may not mention
+//! that, and there is no exit code.
 //!
-//! With the second version of cgroups the whole replica ends then, which its supervisor reports. With the first
-//! one the kernel chooses a process, as a worker of a web server. It does so in containers with both, and their engine
-//! reports it.
+//! With cgroup v2 the whole replica is killed, which its supervisor reports. With cgroup v1 the kernel picks one
+//! process, such as a web server's worker. In containers it does so with both versions, and their engine reports it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,16 +19,16 @@ use crate::RuntimesHandle;
 use crate::supervisor::cgroup::CgroupPlan;
 use crate::supervisor::{LaunchSpec, Paths, read_json};
 
-/// Time between two looks: one small file for each replica with a limit.
+/// Polling interval. Each poll reads one small file per replica with a limit.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// Replicas that are looked at: more than a host sensibly runs.
+/// Maximum number of watched replicas: more than a host would reasonably run.
 const MAX_WATCHED: usize = 4_096;
 
 #[derive(Debug)]
 struct Seen {
     slot: SlotId,
-    /// Its cgroup, if that limits its memory.
+    /// The replica's cgroup, if it has a memory limit.
     limited: Option<CgroupPlan>,
     kills: u64,
 }
@@ -46,7 +45,7 @@ impl OomKills {
         }
     }
 
-    /// Those since the last call.
+    /// Takes the kills since the last call.
     pub(crate) fn take(&self) -> BTreeMap<String, (SlotId, u64)> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }

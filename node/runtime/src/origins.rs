@@ -1,8 +1,7 @@
-//! Who connects to a virtual address of this node: what the runtimes know of its replicas.
+//! Identifies the replica that connects to a virtual address of this node.
 //!
-//! A container has an address of its own, also towards this host. A process has the host's, and is
-//! recognized by its socket. What is neither is a person or a program of the host, whom networks do
-//! not hold back.
+//! A container has its own address, even towards this host. A process uses the host's address, and is identified by its
+//! socket. Any other client is a user or program on the host, which network rules do not restrict.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -16,7 +15,7 @@ use super::RuntimesHandle;
 impl Origins for RuntimesHandle {
     fn known(&self, peer: &Peer, target: &Networks) -> Option<Origin> {
         let address = peer.from.ip().to_canonical();
-        // This host talks to itself: so do programs, and processes, but no container.
+        // A connection from this host to itself comes from a host program or a process replica, never from a container.
         let own = address.is_loopback() || address == peer.to.ip().to_canonical();
         if let Some(docker) = self.shared.docker.as_ref().filter(|_| !own) {
             if let Some(networks) = docker.source(address) {
@@ -49,7 +48,7 @@ impl Origins for RuntimesHandle {
 type Asking<'a> = futures::future::BoxFuture<'a, Option<Arc<Networks>>>;
 
 impl RuntimesHandle {
-    /// Asks for the container at an address that may be one's.
+    /// Looks up the container at an address, if the address may belong to one.
     fn container_at(&self, address: IpAddr) -> Option<Asking<'_>> {
         let docker = self.shared.docker.as_ref()?;
         let may_be = docker.has_container(address);

@@ -1,8 +1,8 @@
-//! The files that parts of jobs write their outputs to, one for each attempt, below the daemon's
-//! data directory. A container sees its file at [`MOUNT`], where it may be of any user.
+//! The files that job runs write their outputs to, one per attempt, below the daemon's data directory. A container sees
+//! its file at [`MOUNT`], and may write it as any user.
 //!
-//! Whoever writes is not trusted: what is read is a file and no link, device or pipe, has a bound, and
-//! is checked as a whole.
+//! The writer is not trusted: the daemon reads only a regular file (no link, device or pipe), limits its size, and
+//! validates the whole content.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -37,8 +37,8 @@ impl OutputFiles {
         self.0.join(leaf(id))
     }
 
-    /// Makes the file of an attempt that is about to start, if it may report outputs; blocking. What it
-    /// has written is kept when it lives already.
+    /// Creates the file for an attempt that is about to start, if it may report outputs; blocking. If the attempt is
+    /// already running, its existing output is kept.
     pub(super) fn prepare(&self, workload: &Workload, choice: Choice) -> Result<(), StartError> {
         if !workload.reports_outputs {
             return Ok(());
@@ -46,7 +46,7 @@ impl OutputFiles {
         let path = self.path(&workload.id);
         let mode = match choice {
             Choice::Process => 0o600,
-            // Nobody else comes through the directory above.
+            // The parent directory keeps other users out.
             Choice::Docker => 0o666,
         };
         let made = DirBuilder::new()

@@ -1,8 +1,8 @@
-//! What an attempt needs is made ready while the one before it runs on.
+//! Prepares an attempt while the previous attempt is still running.
 //!
-//! First its image comes, which may take long, and the replica may be started again as it was meanwhile. Then
-//! its container is made, in the task of the attempt. If that has been made for the old specification by then,
-//! only the image is there.
+//! First the image is fetched. That may take a long time, and the replica may be restarted with its old specification
+//! meanwhile. Then the attempt's task creates the container. If a container for this attempt has been created for the
+//! old specification by then, only the image is prepared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{RuntimesHandle, Shared, StartContext, StartError};
 
-/// What is on its way for attempts that are to come, one of each slot.
+/// The preparations in progress, at most one per slot.
 #[derive(Debug, Default)]
 pub(super) struct Preparations {
     by_slot: BTreeMap<SlotId, Preparation>,
@@ -35,7 +35,7 @@ impl Drop for Preparation {
     }
 }
 
-/// What has come of the first step.
+/// The result of the first step, the fetch.
 pub(super) struct Fetched {
     pub(super) workload: Box<Workload>,
     pub(super) result: Result<(), StartError>,
@@ -43,7 +43,8 @@ pub(super) struct Fetched {
 }
 
 impl Preparations {
-    /// Begins with an attempt, in place of what was on its way for the slot. `None` when it is this very one.
+    /// Starts preparing an attempt, replacing any other preparation for the slot. Returns `None` if this attempt is
+    /// already being prepared.
     pub(super) fn begin(
         &mut self,
         workload: Box<Workload>,
@@ -97,7 +98,7 @@ impl Preparations {
 }
 
 impl RuntimesHandle {
-    /// Brings here what a replica needs that may be started here later, such as its image.
+    /// Prefetches resources, such as the image, for a replica that may be started here later.
     pub async fn fetch(
         &self,
         slot: SlotId,
@@ -121,7 +122,7 @@ impl RuntimesHandle {
             reports_outputs: false,
             lease_ms: None,
         };
-        // The engine knows nothing of it.
+        // The engine does not know about this fetch, so its events are dropped.
         let (events, _unheard) = mpsc::channel(16);
         let context = StartContext {
             events: &events,
@@ -143,14 +144,14 @@ impl Shared {
         runtime.fetch(workload, context).await
     }
 
-    /// The second step.
+    /// The second step: creates everything that the attempt needs, without starting it.
     pub(super) async fn make(
         &self,
         workload: &Workload,
         events: &mpsc::Sender<RuntimeEvent>,
     ) -> Result<(), StartError> {
         let (choice, runtime) = self.runtime_for(workload)?;
-        // The engine wants to see what it mounts. They are written anew when it starts.
+        // The container engine requires the mounted files to exist. They are written again at the start.
         self.prepare_files(workload, choice).await?;
         let context = StartContext {
             events,
@@ -163,7 +164,7 @@ impl Shared {
     }
 }
 
-/// The news of the end of a preparation.
+/// The event that reports the result of a preparation.
 pub(super) fn prepared(workload: &Workload, result: Result<(), StartError>) -> RuntimeEvent {
     let result = result.map_err(|error| match error {
         StartError::Failed { reason, permanent } => Obstacle { reason, permanent },

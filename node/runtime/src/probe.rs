@@ -1,9 +1,8 @@
-//! Trying whether replicas are well.
+//! Runs health probes against replicas.
 //!
-//! Each probe is one task with a hard end: after its timeout it has failed, and whatever was
-//! started for it has been killed. There is at most one task per check of a replica, a later probe
-//! taking the place of an earlier one, and all of them end with the replica. How many work at the
-//! same time is bounded; the rest wait, and their time starts when they do.
+//! Each probe is one task with a hard timeout, after which it has failed and any process started for it has been
+//! killed. There is at most one task per check of a replica: a later probe replaces an earlier one, and all of them end
+//! with the replica. Concurrency is bounded. Other probes wait, and their timeout starts only when they run.
 
 mod http;
 
@@ -62,7 +61,7 @@ impl Prober {
             // The semaphore is never closed.
             let _turn = turns.acquire().await;
             let result = patiently(&order, &shared).await;
-            // Without a receiver the daemon is ending.
+            // If the receiver is gone, the daemon is shutting down.
             let _ = events
                 .send(RuntimeEvent::Probed {
                     id: order.id,
@@ -84,7 +83,7 @@ impl Prober {
             .for_each(|(_, handle)| handle.abort());
     }
 
-    /// Waits until a probe has ended; for ever while none is under way.
+    /// Waits until a probe has ended. Never completes while no probe is running.
     pub(super) async fn ended(&mut self) -> Result<(), JoinError> {
         let (id, result) = match self.tasks.join_next_with_id().await {
             Some(Ok((id, ()))) => (id, Ok(())),
@@ -101,7 +100,8 @@ impl Prober {
     }
 }
 
-/// A replica that stands still for a copy of its data cannot answer, and is not unwell.
+/// Retries a probe that failed during a freeze. A replica that is frozen for a snapshot cannot respond, but is not
+/// unhealthy.
 async fn patiently(order: &ProbeOrder, shared: &Shared) -> Result<(), String> {
     loop {
         let times = shared.freezer.runs(&order.id.workload).await;
@@ -118,7 +118,7 @@ async fn attempt(order: &ProbeOrder, shared: &Shared) -> Result<(), String> {
         match &order.probe {
             Probe::Tcp(address) => connect(*address).await.map(drop),
             Probe::Http { address, test } => http::get(*address, test).await,
-            // It ends by itself in time, with all that it has started.
+            // The command enforces the time limit itself, and kills all its descendants.
             Probe::Exec(command) => shared.execute(&order.id.workload, command, limit).await,
         }
     };

@@ -1,27 +1,23 @@
-//! Replicas as supervised host processes: the runtime that every node has.
+//! Runs replicas as supervised host processes. Every node has this runtime.
 //!
-//! Each attempt has a directory `workloads/<namespace>/<service>/<slot>-<epoch>-<attempt>/` below
-//! the data directory and a supervisor process ([`crate::supervisor`]) that holds its lock. The
-//! directory is the whole truth: what it says and whether its lock is held is all that a new life
-//! of the daemon needs.
+//! Each attempt has a directory `workloads/<namespace>/<service>/<slot>-<epoch>-<attempt>/` below the data directory,
+//! and a supervisor process ([`crate::supervisor`]) that holds the directory's lock. The directory is the only source
+//! of truth: a restarted daemon needs only its content and whether its lock is held.
 //!
-//! What a replica sees of its host:
-//! - Its ports. Replicas share the host's network, so a free host port stands for each port of
-//!   the specification: `DUNLIN_PORT_<port>` for each, `PORT` for the one declared first. A port
-//!   published in host mode is exactly the published one. `HOST` (unless the specification sets
-//!   it) is the address at which peers reach this node; listening on it or on all addresses both
-//!   work, listening on 127.0.0.1 only works where that is the node's address.
-//! - Its volumes. Nothing is mounted: a named volume is the directory
-//!   `volumes/<namespace>/<name>` below the data directory, given as `DUNLIN_VOLUME_<NAME>`. A
-//!   bind mount's host path is visible to a process anyway.
-//! - Names of the cluster: `/etc/resolv.conf` is its own where the daemon may make mounts (root) and
-//!   answers DNS on port 53; `DUNLIN_DNS` and `DUNLIN_DNS_SEARCH` say in any case where names are
-//!   answered and in which domains to look for short ones.
-//! - A file for its outputs, if it is a part of a job ([`super::outputs`]).
+//! A replica gets the following from its host:
+//! - Ports. Replicas share the host's network, so each port of the specification is mapped to a free host port:
+//!   `DUNLIN_PORT_<port>` for each, and `PORT` for the first one declared. A port published in host mode is exactly the
+//!   published one. `HOST` (unless the specification sets it) is the address at which peers reach this node. Listening
+//!   on it or on all addresses both work. Listening on 127.0.0.1 only works if that is the node's address.
+//! - Volumes. Nothing is mounted: a named volume is the directory `volumes/<namespace>/<name>` below the data
+//!   directory, given as `DUNLIN_VOLUME_<NAME>`. A bind mount's host path is visible to a process anyway.
+//! - Cluster DNS. The replica gets its own `/etc/resolv.conf` if the daemon may create mounts (root) and serves DNS on
+//!   port 53. In any case, `DUNLIN_DNS` and `DUNLIN_DNS_SEARCH` give the DNS server and the search domains.
+//! - A file for its outputs, if it is a job run ([`super::outputs`]).
 //! - Its secrets and configs, as files in two directories ([`super::files`]).
-//! - A working directory of its own that goes away with the attempt, unless the specification
-//!   names one. With another user than the daemon's it is that user's home.
-//! - Of the daemon's environment only `PATH`, `LANG`, `TZ` and `HOME`.
+//! - Its own working directory, which is removed with the attempt, unless the specification names one. If it runs as
+//!   another user than the daemon, this is that user's home directory.
+//! - Only `PATH`, `LANG`, `TZ` and `HOME` from the daemon's environment.
 //!
 //! Needs Linux 5.3 (`pidfd_open`).
 
@@ -124,12 +120,12 @@ impl ProcessRuntime {
         })
     }
 
-    /// Whether a replica here may not connect to services in these networks.
+    /// Whether some replica on this node may not connect to services in these networks.
     pub(super) fn has_others(&self, networks: &Networks) -> bool {
         self.inner.sources.has_others(networks)
     }
 
-    /// The networks of the replica that has opened a connection, if it is one of those.
+    /// The networks of the replica that opened a connection, if it is one that may not connect to `target`.
     pub(super) async fn find_source(
         &self,
         peer: Peer,
@@ -156,7 +152,7 @@ impl Runtime for ProcessRuntime {
         self.inner.clone().adopt().boxed()
     }
 
-    /// Nothing has to come; whether its program exists can be known before.
+    /// There is nothing to fetch, so this only checks in advance that the program exists.
     fn fetch<'a>(
         &'a self,
         workload: &'a Workload,
@@ -294,8 +290,8 @@ impl Inner {
             Ok(prepared) => prepared,
             Err(reason) => return Some(Err(reason)),
         };
-        // It ends with the workload then, and counts against the workload's limits, as in a
-        // container. Where it cannot enter, only that is lost.
+        // In the cgroup, the command ends with the workload and counts against its limits, as in a container. If it
+        // cannot join the cgroup, it still runs.
         let enter = move |pid: u32| {
             for mut procs in cgroup.iter().flat_map(CgroupPlan::open_procs) {
                 let _ = procs.write_all(pid.to_string().as_bytes());
@@ -304,7 +300,7 @@ impl Inner {
         Some(execute::run(command, limit, enter).await)
     }
 
-    /// Waits for the end of an attempt, whose connections are nobody's then.
+    /// Waits for an attempt to end, then stops attributing connections to it.
     fn ended(self: &Arc<Self>, watched: Watched, paths: Paths) -> BoxFuture<'static, Ending> {
         let inner = self.clone();
         async move {
@@ -316,8 +312,8 @@ impl Inner {
         .boxed()
     }
 
-    /// The report on an attempt that runs and got the address `given` to listen at: an earlier daemon
-    /// may have said another address.
+    /// The report for a running attempt that was given the listen address `given`. An earlier daemon may have given
+    /// another address than the current one.
     fn running(&self, id: &WorkloadId, record: &RunRecord, given: IpAddr) -> Running {
         let address = match given.is_unspecified() {
             true => self.address,
@@ -375,7 +371,7 @@ fn is_held(paths: &Paths) -> io::Result<bool> {
     Ok(take_lock(&paths.lock())?.is_none())
 }
 
-/// Takes an attempt's lock; `None` while a supervisor has it.
+/// Takes an attempt's lock. Returns `None` while a supervisor holds it.
 fn take_lock(path: &Path) -> io::Result<Option<std::fs::File>> {
     let file = std::fs::File::options()
         .create(true)

@@ -1,19 +1,19 @@
-//! Keeps what is sent to other nodes below a number of bytes a second.
+//! Limits the data sent to other nodes to a number of bytes per second.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// Time that may be made up for: timers are coarser than the time of a piece on a fast link.
+/// Maximum lag that a sender may catch up on. On a fast link, timers are coarser than the time to send one piece.
 const BEHIND: Duration = Duration::from_millis(100);
 
 /// Clones share one limit.
 #[derive(Debug, Clone)]
 pub struct Rate {
-    /// Bytes a second.
+    /// Bytes per second.
     limit: Option<u64>,
-    /// When all that was sent so far has had its time.
+    /// The time at which all data sent so far is within the limit.
     free: Arc<Mutex<Instant>>,
 }
 
@@ -26,7 +26,7 @@ impl Rate {
         }
     }
 
-    /// Returns when so many bytes more have had their time.
+    /// Waits until sending `bytes` more bytes is within the limit.
     pub async fn wait_for(&self, bytes: usize) {
         let Some(limit) = self.limit else {
             return;

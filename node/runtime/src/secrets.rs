@@ -1,9 +1,8 @@
-//! The holder of the keys of secrets on this node.
+//! Holds the keys of secrets on this node.
 //!
-//! What it does is ordered by the machine in `dunlin_core::secrets`, which decides who may have
-//! which key. Keys and values are in this process's memory only; on disk the keys lie in one file,
-//! sealed to this node's own key ([`KeyFile`]), so that a node that boots alone can start its
-//! replicas again.
+//! The state machine in `dunlin_core::secrets` decides which node may have which key, and sends orders to this module.
+//! Keys and values exist in plain text only in this process's memory. On disk the keys are stored in one file, sealed
+//! to this node's own key ([`KeyFile`]), so that a node that boots alone can restart its replicas.
 
 mod keyfile;
 #[cfg(test)]
@@ -36,7 +35,7 @@ pub enum SealError {
     Cipher(#[from] BadSecret),
 }
 
-/// A secret or config as a file of a replica. It shows its content to nobody.
+/// A secret or config as a file of a replica. Its content is never printed.
 pub struct Content {
     pub kind: ItemKind,
     pub mount: FileMount,
@@ -69,8 +68,8 @@ impl fmt::Debug for SecretVault {
 }
 
 impl SecretVault {
-    /// The holder of a node, with what the disk has from an earlier life. A file that cannot be
-    /// read is passed over: the keys come from other nodes again.
+    /// Opens a node's vault with the keys that an earlier run saved on disk. An unreadable file is ignored, and the
+    /// keys are fetched from other nodes again.
     pub fn open(own: SecretKey, dir: &Path) -> (Arc<Self>, KeyWriter) {
         let path = dir.join(keyfile::NAME);
         let (kept, changes) = tokio::sync::watch::channel(KeyFile::read(&path));
@@ -86,7 +85,7 @@ impl SecretVault {
         (Arc::new(vault), KeyWriter::new(path, changes))
     }
 
-    /// Deletes what the disk has: the node has left its cluster.
+    /// Deletes the key file. Called when the node has left its cluster.
     pub fn forget(dir: &Path) -> Result<(), FileError> {
         let path = dir.join(keyfile::NAME);
         match std::fs::remove_file(&path) {
@@ -97,7 +96,7 @@ impl SecretVault {
         }
     }
 
-    /// A holder that keeps nothing over a restart: for tests of what delivers secrets.
+    /// A vault that persists nothing, for tests of secret delivery.
     pub fn in_memory(own: SecretKey) -> Arc<Self> {
         let (kept, _) = tokio::sync::watch::channel(KeyFile::default());
         let state = State {
@@ -178,7 +177,7 @@ impl SecretVault {
         let boxes = boxes.chain(given.map(Bytes::copy_from_slice));
         for sealed in boxes {
             let key = SealedKey::open(&self.own, &name, &item.stored, &sealed);
-            // A lying peer may seal a key that opens nothing.
+            // A malicious peer may send a sealed key that does not decrypt the secret.
             let Some(key) = key.ok().filter(|key| key.open(&name, &item.stored).is_ok()) else {
                 continue;
             };
@@ -219,7 +218,7 @@ impl SecretVault {
         let key = ContentKey::new(random()?);
         let stored = key.seal(&name, random()?, value)?;
         let mut boxes = BTreeMap::new();
-        // The own one first: it must not fall out of the list when there are too many.
+        // This node comes first, so that it stays in the list if there are too many nodes.
         let others = to.iter().filter(|node| **node != self.me());
         let most = dunlin_state::desired::MAX_SECRET_BOXES;
         for node in std::iter::once(&self.me()).chain(others).take(most) {
@@ -239,8 +238,7 @@ impl SecretVault {
         read(&self.state(), ItemKind::Secret, secret)
     }
 
-    /// The login that opens the registry of an image for services of this namespace, if there is one that this
-    /// node can read, and which version it is.
+    /// The registry login for an image and namespace, with its version, if there is one that this node can decrypt.
     pub fn login(&self, image: &str, namespace: &str) -> Option<(ContentId, RegistryLogin)> {
         let state = self.state();
         let secrets = &state.items.secrets;
@@ -248,7 +246,8 @@ impl SecretVault {
         keys.find_map(|key| {
             let (item, name) = (secrets.get(&key)?, key.to_string());
             let known = state.open.get(&key).filter(|(c, _)| *c == item.content);
-            // A person may need it where no replica does: who took it can open it.
+            // A user may need the login although no replica here does. The node that accepted the secret has a sealed
+            // key stored with it.
             let beside = || {
                 let sealed = item.boxes.get(&self.me())?;
                 SealedKey::open(&self.own, &name, &item.stored, sealed).ok()
@@ -259,7 +258,7 @@ impl SecretVault {
         })
     }
 
-    /// Whether a secret has this value already; `false` too when it cannot be opened here.
+    /// Whether a secret already has this value. Also `false` if this node cannot decrypt it.
     pub fn has_value(&self, secret: &ItemKey, value: &[u8]) -> bool {
         let state = self.state();
         let held = read(&state, ItemKind::Secret, secret);
@@ -276,7 +275,7 @@ impl SecretVault {
         let configs = spec.configs.iter().map(|m| (ItemKind::Config, m));
         let mut contents = Vec::new();
         for (kind, mount) in secrets.chain(configs) {
-            // Names were checked when the specification was taken.
+            // Names were validated when the specification was accepted.
             let Ok(item) = mount.item(service.namespace()) else {
                 continue;
             };

@@ -1,4 +1,4 @@
-//! Which runtime an attempt gets.
+//! Chooses the runtime for an attempt.
 
 use dunlin_state::model::{RuntimeKind, ServiceSpec};
 
@@ -10,8 +10,8 @@ pub(super) enum Choice {
     Docker,
 }
 
-/// Chooses for a specification. `engine_up` says whether a container engine answers now. What has an
-/// image runs in a container or not at all, as placement has it (`resolve_runtime`).
+/// Chooses the runtime for a specification. `engine_up` says whether a container engine currently responds. A service
+/// with an image runs in a container or not at all, as in placement (`resolve_runtime`).
 pub(super) fn choose(
     spec: &ServiceSpec,
     allowed: RuntimeKind,
@@ -21,7 +21,7 @@ pub(super) fn choose(
         (false, _) => Err(StartError::permanent(
             "it needs a container, and this node was started with --runtime process",
         )),
-        // It may be about to start, and the data of the container is here.
+        // The engine may be about to start, and the container's data is on this node.
         (true, false) => Err(StartError::transient(
             "it needs a container engine, and neither Docker nor Podman answers on this node",
         )),
@@ -71,7 +71,7 @@ mod tests {
             (Auto, Auto, true, "img", "", Ok(Choice::Docker)),
             (Auto, Auto, true, "img", "run", Ok(Choice::Docker)),
             (Auto, Auto, true, "", "run", Ok(Choice::Process)),
-            // The command of an image is none for the host.
+            // A command meant for an image is not run on the host.
             (Auto, Auto, false, "img", "run", Err("neither Docker")),
             (Auto, Auto, false, "img", "", Err("neither Docker")),
             (Auto, Auto, true, "", "", Err("neither an image nor")),

@@ -1,8 +1,8 @@
-//! Copies of directories as they were at one moment, although programs write to them.
+//! Point-in-time copies of directories that programs are writing to.
 //!
-//! A directory is copied while its replicas run, again and again until little has changed. Then they are frozen,
-//! what has changed since is copied, and they go on: for a database the copy is what a power cut would have left.
-//! No replica waits for what is done with the copy then.
+//! A directory is copied repeatedly while its replicas run, until little changes between rounds. Then the replicas are
+//! frozen, the remaining changes are copied, and the replicas are thawed. To a database, the copy looks like the state
+//! after a power loss. No replica waits for any later processing of the copy.
 
 mod changes;
 mod copy;
@@ -32,19 +32,20 @@ pub(crate) use self::room::{Guarded, RESERVE, no_room};
 use crate::archive::{discard, scratch};
 use crate::supervisor::freezer::Target;
 
-/// The longest that replicas stand still: clients wait, and most give up after 30 s.
+/// Maximum time for which replicas are frozen. Their clients wait meanwhile, and most give up after 30 s.
 const PAUSE: Duration = Duration::from_secs(10);
-/// How often replicas are frozen for one copy.
+/// Maximum number of freezes for one copy.
 const PAUSES: usize = 2;
 /// A round this short has found little to copy.
 const SHORT: Duration = Duration::from_millis(300);
-/// Rounds before the replicas are frozen. What changes faster than it is copied never gets short.
+/// Maximum number of rounds before the replicas are frozen. If data changes faster than it is copied, no round is ever
+/// short.
 const ROUNDS: usize = 6;
 
-/// Why there is no copy. Nothing stands still any more.
+/// The reason why no copy was made. No replica remains frozen.
 #[derive(Debug, Error)]
 pub enum NoSnapshot {
-    /// There is no room for it, the directory cannot be read, or the replicas cannot be frozen.
+    /// There is no space for the copy, the directory cannot be read, or the replicas cannot be frozen.
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
@@ -68,7 +69,7 @@ impl Snapshot {
         &self.directory
     }
 
-    /// How long replicas stood still for it.
+    /// How long replicas were frozen for this copy.
     pub fn paused(&self) -> Duration {
         self.paused
     }
@@ -77,7 +78,7 @@ impl Snapshot {
 impl Drop for Snapshot {
     fn drop(&mut self) {
         let directory = std::mem::take(&mut self.directory);
-        // What is left behind goes with the next start.
+        // Any leftovers are deleted at the daemon's next start.
         let delete = move || drop(discard(&directory));
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(delete)),
@@ -86,23 +87,23 @@ impl Drop for Snapshot {
     }
 }
 
-/// Says which replicas write to a directory, once none is about to start or to end.
+/// Returns the replicas that write to a directory, once none of them is starting or stopping.
 pub type Writers<'a> =
     dyn Fn() -> BoxFuture<'a, Result<Vec<WorkloadId>, String>> + Send + Sync + 'a;
 
-/// What runs the replicas.
+/// The runtimes' interface for freezing replicas.
 pub(crate) trait Freezes: Sync {
     fn freezer(&self) -> &Arc<Freezer>;
 
     fn target<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Result<Target, String>>;
 }
 
-/// Something like a directory that is brought up to date again and again, each time by what has changed since.
+/// A copy of a directory that is updated incrementally, in rounds.
 pub(crate) trait Follows: Send + 'static {
-    /// Nothing writes to the directory meanwhile if it is `frozen`.
+    /// Runs one round. If `frozen` is set, nothing writes to the directory meanwhile.
     fn update(&mut self, frozen: bool, limit: &Limit) -> io::Result<()>;
 
-    /// Whether that can go on after a time that was cut short.
+    /// Whether updates can continue after an interrupted round.
     fn goes_on(&self) -> bool {
         true
     }
@@ -131,7 +132,7 @@ pub(crate) async fn take(
     Ok(snapshot)
 }
 
-/// A copy and where it is: that goes only when nothing is written to it any more.
+/// A copy in progress and its directory, which is deleted only after writing has stopped.
 struct Taking {
     copy: LiveCopy,
     snapshot: Snapshot,
@@ -143,7 +144,7 @@ impl Follows for Taking {
     }
 }
 
-/// Brings `copy` up to date with its directory as that was at one moment. Returns how long replicas stood still.
+/// Updates `copy` to a point-in-time state of its directory. Returns how long replicas were frozen.
 pub(crate) async fn follow<F: Follows>(
     copy: F,
     writers: &Writers<'_>,
@@ -163,7 +164,7 @@ pub(crate) async fn follow<F: Follows>(
         let ids = writers().await.map_err(NoSnapshot::Writers)?;
         let (copied, updated) = work.finish(&ids, runtimes, &cut).await?;
         work = copied;
-        // Another one may have started meanwhile.
+        // Another writer may have started in the meantime.
         if updated && writers().await.map_err(NoSnapshot::Writers)? == ids {
             return Ok((work.copy, work.paused));
         }
@@ -180,7 +181,7 @@ struct Work<F> {
 }
 
 impl<F: Follows> Work<F> {
-    /// Brings the copy up to date, on a thread that may wait for the disk.
+    /// Updates the copy on a blocking thread.
     async fn update(mut self, frozen: bool, limit: &Limit) -> io::Result<(Self, io::Result<()>)> {
         let limit = limit.clone();
         let updating = spawn_blocking(move || {
@@ -190,7 +191,7 @@ impl<F: Follows> Work<F> {
         updating.await.map_err(io::Error::other)
     }
 
-    /// Copies while everything runs, until a round is short or not shorter than the one before.
+    /// Copies while the replicas run, until a round is short or not shorter than the previous one.
     async fn catch_up(mut self, limit: &Limit) -> io::Result<Self> {
         let mut before = Duration::MAX;
         for _ in 0..ROUNDS {
@@ -207,7 +208,7 @@ impl<F: Follows> Work<F> {
         Ok(self)
     }
 
-    /// Copies the rest while the replicas stand still. Returns whether that was done in time.
+    /// Copies the remaining changes while the replicas are frozen. Returns whether it finished in time.
     async fn finish(
         mut self,
         ids: &[WorkloadId],
@@ -230,7 +231,7 @@ impl<F: Follows> Work<F> {
         self = work;
         self.paused += paused;
         match updated {
-            // The freezer has its own clock, which counts.
+            // The freezer measures the pause with its own clock, which is authoritative.
             Ok(()) => Ok((self, paused < PAUSE)),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok((self, false)),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(NoSnapshot::Stopped),

@@ -1,18 +1,18 @@
-//! The small process that stands between the daemon and one replica of the process runtime.
+//! The small process between the daemon and one replica of the process runtime.
 //!
-//! A replica must outlive the daemon (restart, upgrade, crash) and its end must still be known. So
-//! the daemon never is its parent: for each attempt it executes itself again as
-//! `dunlin __supervise <directory>`, and that process, in a session of its own,
+//! A replica must outlive the daemon (restart, upgrade, crash), and its exit must still be recorded. So the daemon is
+//! never its parent. For each attempt the daemon executes itself as `dunlin __supervise <directory>`. That process runs
+//! in its own session, and:
 //!
-//! 1. takes the lock of the attempt's directory, which shows everyone that it lives;
-//! 2. chooses free ports, enters the replica's cgroup where it may, and starts the workload;
-//! 3. writes [`RunRecord`] and reports to the daemon through its standard output how that went;
-//! 4. copies what the workload prints into a bounded log, and obeys the FIFO `control`;
-//! 5. when the workload ends, kills what it left behind, writes [`ExitRecord`] and ends.
+//! 1. takes the lock of the attempt's directory, which shows that it is alive;
+//! 2. chooses free ports, enters the replica's cgroup if permitted, and starts the workload;
+//! 3. writes [`RunRecord`] and reports the result to the daemon on its standard output;
+//! 4. copies the workload's output into a bounded log, and takes orders from the FIFO `control`;
+//! 5. when the workload exits, kills its remaining processes, writes [`ExitRecord`] and exits.
 //!
-//! It is one thread with one poll loop: no tokio, no allocation that grows. It forwards nothing
-//! else and knows nothing of the cluster. Should it be killed, the kernel kills the workload
-//! (`PR_SET_PDEATHSIG`), so that nothing ever runs unseen.
+//! The supervisor is one thread with one poll loop, without tokio and with bounded memory. It forwards nothing else and
+//! knows nothing about the cluster. If it is killed, the kernel kills the workload (`PR_SET_PDEATHSIG`), so no workload
+//! ever runs unsupervised.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -71,9 +71,9 @@ impl Refusal {
     }
 }
 
-/// Supervises the attempt whose directory this is, until it has ended; or [freezes](freezer) replicas, or ends a container
-/// with its [lease](fence). Must be called first thing
-/// in a process with a single thread.
+/// Supervises the attempt in this directory until it has ended. With a special argument instead, [freezes](freezer)
+/// replicas or kills a container at the end of its [lease](fence). Must be called first thing in a single-threaded
+/// process.
 pub fn main(directory: &Path) -> ExitCode {
     sys::close_inherited();
     // Fails only when this process leads a group already, and then it has a session as well.
@@ -106,8 +106,8 @@ pub fn main(directory: &Path) -> ExitCode {
 
 fn start(paths: &Paths) -> Result<(launch::Launched, File), Refusal> {
     let lock = lock(&paths.lock())?;
-    // Only now: a daemon that found the lock free has drawn its conclusion, or made the directory
-    // anew for another supervisor.
+    // Check this only after taking the lock. A daemon that found the lock free has already recorded an exit, or has
+    // recreated the directory for another supervisor.
     if paths.exit().exists() {
         return Err(Refusal::transient("it was given up before it had started"));
     }
@@ -116,7 +116,7 @@ fn start(paths: &Paths) -> Result<(launch::Launched, File), Refusal> {
     let launched = launch::launch(paths, &spec)?;
     let written = write_json(&paths.run(), &launched.record);
     if let Err(error) = written {
-        // Without the record nobody could adopt it.
+        // Without the record, no daemon could adopt the workload.
         launched.abandon();
         return Err(Refusal::transient(format!(
             "cannot write {}: {error}",
@@ -142,7 +142,7 @@ fn lock(path: &Path) -> Result<File, Refusal> {
     Ok(file)
 }
 
-/// Answers the daemon, then lets go of the pipe: the daemon waits for its end.
+/// Answers the daemon, then closes the pipe, because the daemon waits for EOF.
 fn answer_daemon(answer: &Handshake) {
     let mut out = std::io::stdout().lock();
     if let Ok(mut text) = serde_json::to_vec(answer) {

@@ -1,13 +1,13 @@
-//! A copy of a directory on another node, brought up to date by what differs.
+//! Keeps a copy of a directory on another node up to date by sending differences.
 //!
-//! The sender remembers what the receiver has: the times of files, by which it leaves out what has not changed, and
-//! a hash of each block, by which it finds what has. It writes the differences as [`steps`], which name one entry
-//! below the other and never a path. Should it have forgotten, or a connection have broken, the receiver lists its
-//! copy, and only what differs travels.
+//! The sender remembers the receiver's state: file timestamps, to skip unchanged files, and a hash of each block, to
+//! find the changes. It writes the differences as [`steps`], which name one directory entry at a time and never a path.
+//! If the sender has lost that state, or a connection has broken, the receiver lists its copy, and again only the
+//! differences are sent.
 //!
-//! The receiver changes its copy by the steps. They may be repeated from the beginning and have the same result, so
-//! a whole copy is brought up to date in one step: first all differences are on the disk, verified, then they are
-//! applied, again after a crash.
+//! The receiver applies the steps to its copy. Replaying them from the beginning gives the same result, so a complete
+//! copy is updated atomically: all differences are first stored on disk and verified, then applied, and applied again
+//! after a crash.
 
 mod apply;
 mod copies;
@@ -23,8 +23,8 @@ pub use source::{Differences, Source};
 pub use spool::Spool;
 pub(crate) use spool::spool;
 
-/// What is compared, and travels, together. Databases write pages of 4 to 16 KiB all over their files: larger blocks
-/// would send several times what has changed, smaller ones take memory (24 bytes each).
+/// The unit of comparison and transfer. Databases write pages of 4 to 16 KiB all over their files. Larger blocks would
+/// send several times the changed data, and smaller ones take more memory (24 bytes each).
 const BLOCK: usize = 16 * 1024;
 
 /// A hash of content or attributes: 128 bits of BLAKE3.

@@ -1,24 +1,24 @@
-//! What a replica has used, as its runtime counts it.
+//! A replica's resource usage, as its runtime reports it.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Counters of a replica at one moment. What cannot be known is absent.
+/// A replica's usage counters at one point in time. Unknown values are absent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Usage {
     /// CPU time since the start, in microseconds.
     pub cpu_us: Option<u64>,
-    /// Bytes of memory now, without what the kernel could drop at once.
+    /// Current memory use in bytes, without caches that the kernel could drop at once.
     pub memory: Option<u64>,
     pub processes: Option<u64>,
-    /// Bytes received and sent since it started. Processes share their host's network.
+    /// Bytes received and sent since the start. Absent for processes, which share their host's network.
     pub network: Option<(u64, u64)>,
 }
 
 impl Usage {
-    /// Thousandths of a core used since an earlier moment; nothing when it was started anew in
+    /// Average CPU use since an earlier sample, in thousandths of a core. `None` if the replica was restarted in
     /// between.
     pub fn cpu_millis_since(&self, before: &Self, passed: Duration) -> Option<u64> {
         let used = self.cpu_us?.checked_sub(before.cpu_us?)?;

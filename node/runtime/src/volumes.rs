@@ -1,5 +1,5 @@
-//! Where the data of named volumes is on this host: one directory each, for both runtimes, so that a
-//! service which changes its runtime finds what it has written.
+//! The location of named volumes on this host. Each has one directory that both runtimes use, so a service that changes
+//! its runtime keeps its data.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -24,14 +24,14 @@ impl VolumeRoot {
         &self.0
     }
 
-    /// Makes the directory that holds them, and finishes what a crash has interrupted.
+    /// Creates the volumes' root directory, and completes operations that a crash interrupted.
     pub(super) fn prepare(&self) -> Result<(), OpenError> {
         let prepared = make(&self.0).and_then(|()| recover(&self.0));
         let path = self.0.clone();
         prepared.map_err(|source| OpenError::DataDir { path, source })
     }
 
-    /// Deletes what was left over then.
+    /// Deletes the leftovers of an earlier daemon.
     pub(super) async fn sweep(self) {
         let swept = tokio::task::spawn_blocking(move || sweep(&self.0)).await;
         if !matches!(swept, Ok(Ok(()))) {
@@ -41,12 +41,12 @@ impl VolumeRoot {
         }
     }
 
-    /// Where the data of a volume is, or would be. None of its parts can be `..` or have a slash.
+    /// The path of a volume's data, which need not exist. No component can be `..` or contain a slash.
     pub fn path(&self, volume: &VolumeId) -> PathBuf {
         self.0.join(volume.namespace()).join(volume.local_name())
     }
 
-    /// The directory of a mount: made if the volume is new, and else there; `None` for a bind mount.
+    /// The directory of a mount. It is created for a new volume, and must exist otherwise. `None` for a bind mount.
     pub(super) fn open(
         &self,
         workload: &Workload,
@@ -82,7 +82,7 @@ impl VolumeRoot {
     }
 }
 
-/// What is in it belongs to whoever the replica runs as; the directories above are the daemon's.
+/// The content belongs to the replica's user. The parent directories belong to the daemon.
 fn make(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o755).create(path)
 }

@@ -1,5 +1,5 @@
-//! The docker runtime against a real engine. Without one each test says so and returns, unless
-//! `DUNLIN_REQUIRE_DOCKER=1` says that there must be one.
+//! Tests the Docker runtime against a real engine. Without an engine, each test prints a notice and returns, unless
+//! `DUNLIN_REQUIRE_DOCKER=1` requires one.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 #[path = "support/container_copies.rs"]
@@ -68,7 +68,7 @@ fn image() -> Result<(), String> {
     .clone()
 }
 
-/// A node with an engine, or nothing if there is none.
+/// A node with an engine, or `None` if there is no engine.
 async fn lab() -> Option<Lab> {
     let lab = Lab::with(RuntimeKind::Docker, support::node()).await;
     // An engine that is busy with other tests may take longer than a daemon waits at its start.
@@ -95,7 +95,7 @@ async fn lab() -> Option<Lab> {
     None
 }
 
-/// Where the engine under test listens: `DOCKER_HOST`, as for the daemon and the CLI.
+/// The socket of the engine under test: `DOCKER_HOST`, as for the daemon and the CLI.
 fn engine_socket() -> String {
     let named = std::env::var("DOCKER_HOST").unwrap_or_default();
     match named.strip_prefix("unix://") {
@@ -156,7 +156,7 @@ fn volumes_of(node: NodeId) -> Vec<String> {
     list.lines().map(str::to_owned).collect()
 }
 
-/// Removes what a test has started, also when it fails.
+/// Removes the resources that a test has created, even if it fails.
 struct CleanUp(NodeId);
 
 impl Drop for CleanUp {
@@ -193,7 +193,8 @@ async fn commands_run_inside_containers_and_are_killed_when_they_hang() {
     let result = lab.probe(&running.id, hangs, 2_000).await;
     assert_eq!(result, Err("no answer within 2 s".to_owned()));
     if rustix::process::geteuid().is_root() {
-        // Nothing in the container has this argument; written so that the search misses itself.
+        // No process in the container should have this argument. The pattern is written so that it does not match
+        // itself.
         let left = command("! grep -q '100[0]' /proc/[0-9]*/cmdline");
         let deadline = Instant::now() + Duration::from_secs(30);
         while lab.probe(&running.id, left.clone(), 10_000).await.is_err() {
@@ -275,7 +276,7 @@ async fn a_stop_asks_first_and_kills_after_the_grace() {
     .await;
     lab.expect_exit(&polite, 5).await;
 
-    // The first process of a container ignores what it does not handle.
+    // A container's first process ignores signals that it does not handle.
     let stubborn = lab.start(1, container("echo up; sleep 1000")).await.id;
     lab.wait_for_line(&stubborn, "up").await;
     lab.send(RuntimeCommand::Stop {
@@ -313,7 +314,7 @@ async fn containers_survive_the_daemon_and_are_adopted() {
         lasting,
         "a repeated start starts nothing"
     );
-    // A dead one of another specification that is in the way is replaced.
+    // A stopped container of another specification with the same name is replaced.
     lab.revision = "r2".to_owned();
     let again = lab.start(1, container("exit 4")).await.id;
     lab.expect_exit(&again, 4).await;
@@ -442,7 +443,7 @@ async fn memory_limits_are_enforced_and_their_victims_named() {
             ..
         } => {
             assert_eq!((found, code), (id, 137));
-            // Podman learns of it from a helper, on some hosts too late.
+            // Podman learns of the OOM kill from a helper process, on some hosts too late.
             let podman = docker(&["version"]).contains("Podman");
             assert!(oom || podman, "the end is not put down to memory");
         }
@@ -472,7 +473,7 @@ async fn a_named_volume_outlives_its_containers() {
     }
     let mut node = lab.config.node.to_string();
     node.truncate(6);
-    // What stands for it goes with the data, and nothing of somebody else by that name.
+    // The engine volume is removed with the data, but a foreign volume of the same name is not.
     let entry = format!("dunlin-n-{node}-default.{name}");
     let listed = || docker(&["volume", "ls", "--quiet"]).contains(&entry);
     assert!(listed());
@@ -512,7 +513,7 @@ async fn thirty_containers_start_together() {
     }
     for _ in &ids {
         match lab.next().await {
-            // Nobody waits long for an engine that is busy with thirty ends.
+            // The runtime does not wait long for an engine that is busy with thirty exits.
             RuntimeEvent::Exited { code: 137, .. } | RuntimeEvent::Lost(_) => {}
             other => panic!("{other:?}"),
         }

@@ -19,7 +19,7 @@ fn check(text: &str, expected: &[Expected<'_>]) {
     }
 }
 
-/// Checks the faults of a service's keys, whose lines start at 4:5.
+/// Checks the faults of a service's keys. Their lines start at 4:5.
 #[track_caller]
 pub(super) fn service(lines: &str, expected: &[Expected<'_>]) {
     check(&file(lines), expected);

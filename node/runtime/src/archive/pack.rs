@@ -1,4 +1,4 @@
-//! From a directory to an archive.
+//! Packs a directory into an archive.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -16,16 +16,16 @@ use tar::{Builder, EntryType, Header};
 use super::tree::extended;
 use super::{EXTENDED, MAX_DEPTH, build};
 
-/// Writes everything below `root` as an archive. Returns how many entries are neither files,
-/// directories nor symbolic links (sockets, devices), which an archive does not hold.
+/// Writes everything below `root` as an archive. Returns the number of skipped entries: those that are not files,
+/// directories or symbolic links, such as sockets and devices.
 ///
 /// # Errors
-/// When something cannot be read or the archive cannot be written; it has no end then.
+/// When an entry cannot be read or the archive cannot be written. The archive then has no end marker.
 pub fn pack(root: &Path, out: impl Write) -> io::Result<u64> {
     pack_as(Path::new(""), root, out)
 }
 
-/// The same, with all of it below a directory of this name.
+/// Like [`pack`], but puts all entries below a directory called `name`.
 ///
 /// # Errors
 /// As for [`pack`].
@@ -34,7 +34,7 @@ pub fn pack_as(name: &Path, root: &Path, out: impl Write) -> io::Result<u64> {
     let directory = rustix::fs::open(root, flags, Mode::empty())?;
     build(out, |builder| {
         let mut skipped = 0;
-        // Also the owner of the volume's own directory counts: its programs write there.
+        // The owner of the volume's root directory matters too, because programs write there.
         let file = File::from(directory.try_clone()?);
         pack_extended(builder, &file)?;
         let mut own = header(EntryType::Directory, &file)?;
@@ -49,7 +49,7 @@ pub fn pack_as(name: &Path, root: &Path, out: impl Write) -> io::Result<u64> {
     })
 }
 
-/// What is in a directory, in order.
+/// The names in a directory, sorted.
 pub(crate) fn names(directory: &OwnedFd) -> io::Result<BTreeSet<CString>> {
     let mut names = BTreeSet::new();
     for entry in Dir::read_from(directory)? {
@@ -68,12 +68,12 @@ fn pack_directory(
     depth: usize,
     skipped: &mut u64,
 ) -> io::Result<()> {
-    // In order: the same content gives the same archive.
+    // Sorted, so that the same content gives the same archive.
     for name in names(directory)? {
         let below = path.join(std::ffi::OsStr::from_bytes(name.to_bytes()));
         let stat = match statat(directory, name.as_c_str(), AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => stat,
-            // It was deleted meanwhile.
+            // The entry was deleted in the meantime.
             Err(Errno::NOENT) => continue,
             Err(error) => return Err(error.into()),
         };
@@ -116,7 +116,7 @@ fn pack_directory(
     Ok(())
 }
 
-/// A file that grows or shrinks while it is read gets the size that it had at first.
+/// Packs a file. If it grows or shrinks while it is read, it keeps its initial size in the archive.
 fn pack_file(builder: &mut Builder<impl Write>, file: &File, path: PathBuf) -> io::Result<()> {
     pack_extended(builder, file)?;
     let mut header = header(EntryType::Regular, file)?;

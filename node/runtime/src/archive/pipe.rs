@@ -1,16 +1,16 @@
-//! Archives are packed and unpacked by threads that may wait, and travel in channels between tasks that may not.
+//! Channels between the blocking threads that pack and unpack archives and the async tasks that transfer them.
 
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-/// Bytes of an archive in one piece.
+/// Size of one piece of an archive, in bytes.
 pub const PIECE: usize = 32 * 1024;
-/// Pieces that a channel holds.
+/// Capacity of a channel, in pieces.
 const PIECES: usize = 32;
 
-/// A piece of an archive, or why no more of it comes.
+/// A piece of an archive, or the error that ended it.
 pub type Piece = io::Result<Bytes>;
 
 /// A bounded channel for pieces.
@@ -41,7 +41,7 @@ pub struct PieceReader {
 }
 
 impl PieceReader {
-    /// Reads what comes from here, until its senders are gone.
+    /// Reads from the channel until all its senders are dropped.
     pub fn new(from: mpsc::Receiver<Piece>) -> Self {
         let rest = Bytes::new();
         Self { from, rest }

@@ -1,6 +1,6 @@
-//! Data of removed volumes, which is kept for a while: people notice too late what they have deleted.
+//! Keeps the data of removed volumes for a while, because users notice mistaken deletions late.
 //!
-//! Each copy has a directory of its own, named after what there is to know of it.
+//! Each copy has its own directory, and the directory's path holds all its metadata.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -15,7 +15,7 @@ use super::shelf::{discard, list};
 /// Starts with a dot, so that no namespace can have this name.
 const REMOVED: &str = ".removed";
 
-/// A copy of a volume that was removed, and whose data is still there. The greatest is the one that counted last.
+/// The retained data of a removed volume. The greatest value in sort order is the copy that was current last.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeptData {
     pub volume: VolumeId,
@@ -25,7 +25,7 @@ pub struct KeptData {
 }
 
 impl KeptData {
-    /// Where it is, below the directory with all volumes.
+    /// The copy's path below the root directory of all volumes.
     pub fn path(&self, root: &Path) -> PathBuf {
         let name = format!("{}-{}", self.generation, self.at);
         of_volume(root, &self.volume).join(name)
@@ -46,10 +46,10 @@ fn of_volume(root: &Path, volume: &VolumeId) -> PathBuf {
     namespace.join(volume.local_name())
 }
 
-/// Keeps a directory that is in no volume's place any more.
+/// Retains a directory that no longer holds the current data of any volume.
 ///
 /// # Errors
-/// When it cannot be moved; then it is where it was.
+/// When the directory cannot be moved. It then stays where it was.
 pub fn keep(root: &Path, data: &Path, as_copy: &KeptData) -> io::Result<()> {
     let path = as_copy.path(root);
     let parent = path.parent().unwrap_or(root);
@@ -61,7 +61,7 @@ pub fn keep(root: &Path, data: &Path, as_copy: &KeptData) -> io::Result<()> {
     File::open(parent)?.sync_all()
 }
 
-/// All that is kept.
+/// Lists all retained copies.
 ///
 /// # Errors
 /// When a directory cannot be read.
@@ -80,10 +80,10 @@ pub fn kept(root: &Path) -> io::Result<Vec<KeptData>> {
     Ok(found)
 }
 
-/// Deletes all that is kept of a volume. Returns whether there was anything.
+/// Deletes all retained copies of a volume. Returns whether there were any.
 ///
 /// # Errors
-/// When something of it cannot be deleted.
+/// When some of the data cannot be deleted.
 pub fn forget(root: &Path, volume: &VolumeId) -> io::Result<bool> {
     let path = of_volume(root, volume);
     let was_there = fs::exists(&path)?;
@@ -91,15 +91,15 @@ pub fn forget(root: &Path, volume: &VolumeId) -> io::Result<bool> {
     Ok(was_there)
 }
 
-/// Deletes what was removed before this time, in milliseconds since the Unix epoch.
+/// Deletes the copies that were removed before this time, in milliseconds since the Unix epoch.
 ///
 /// # Errors
-/// When something of it cannot be deleted.
+/// When some of the data cannot be deleted.
 pub fn expire(root: &Path, before: u64) -> io::Result<()> {
     for old in kept(root)?.iter().filter(|kept| kept.at < before) {
         let path = old.path(root);
         discard(&path)?;
-        // They go with the last thing in them.
+        // Remove the parent directories once they are empty.
         for above in path.ancestors().skip(1).take(2) {
             let _others = fs::remove_dir(above);
         }
@@ -132,7 +132,7 @@ mod tests {
             };
             keep(root, &aside, &copy).unwrap();
         }
-        // A restart leaves it alone.
+        // A restart keeps the retained data.
         recover(root).unwrap();
         sweep(root).unwrap();
         let newest = kept(root).unwrap().into_iter().max().unwrap();

@@ -1,5 +1,5 @@
-//! Directories come into their place, and leave it, in one step. Whenever a crash or a power cut comes, one
-//! whole copy is in place: the old data or the new. At most there is something to sweep up.
+//! Moves directories into and out of place atomically. After a crash or power failure at any point, one complete copy
+//! is in place: the old data or the new. At worst there are leftovers to sweep.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -10,23 +10,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rustix::fs::{CWD, RenameFlags, renameat_with, syncfs};
 use rustix::io::Errno;
 
-/// Holds what may be deleted after a crash. Starts with a dot, so that no namespace can have this name.
+/// Holds data that may be deleted after a crash. Starts with a dot, so that no namespace can have this name.
 const SCRATCH: &str = ".scratch";
 /// Holds data that is being replaced, where the file system cannot exchange two directories.
 const REPLACED: &str = ".replaced";
-/// Holds what an earlier process has left, until it is deleted.
+/// Holds the leftovers of an earlier process until they are deleted.
 const SWEPT: &str = ".swept";
 
-/// A new, empty directory on the same file system as all volumes, for the daemon alone.
+/// Creates an empty directory on the same file system as the volumes, accessible only to the daemon.
 ///
 /// # Errors
-/// When it cannot be made.
+/// When the directory cannot be created.
 pub fn scratch(root: &Path) -> io::Result<PathBuf> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let name = format!("{}-{number}", std::process::id());
     let path = root.join(SCRATCH).join(name);
-    // Of a process that had the same number once.
+    // An earlier process with the same PID may have left this path.
     discard(&path)?;
     DirBuilder::new()
         .recursive(true)
@@ -35,20 +35,20 @@ pub fn scratch(root: &Path) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Writes all of the directory's file system to the disk, which is quicker than one file after the other.
+/// Syncs the directory's whole file system, which is faster than syncing each file.
 ///
 /// # Errors
-/// When something could not be written.
+/// When some data could not be written.
 pub fn sync(directory: &Path) -> io::Result<()> {
     Ok(syncfs(File::open(directory)?)?)
 }
 
-/// Puts `new` where the data of a volume belongs. It has been [synced](sync). Returns where the data is that
-/// was there: it may be discarded.
+/// Moves `new`, which must have been [synced](sync), into a volume's place. Returns the new path of the previous data,
+/// which the caller may discard.
 ///
 /// # Errors
-/// When it cannot be moved. Either data may be in place then, and is whole: so `new` is left to the next
-/// start, and not discarded.
+/// When the directory cannot be moved. Either the old or the new data is then in place and complete, so the caller must
+/// leave `new` for the next start instead of discarding it.
 pub fn put_in_place(root: &Path, new: &Path, place: &Path) -> io::Result<Option<PathBuf>> {
     let parent = place.parent().unwrap_or(root);
     fs::create_dir_all(parent)?;
@@ -64,14 +64,14 @@ pub fn put_in_place(root: &Path, new: &Path, place: &Path) -> io::Result<Option<
         }
         Err(error) => return Err(error.into()),
     };
-    // Before the old data goes.
+    // Make the rename durable before the old data is deleted.
     for directory in [parent, root] {
         File::open(directory)?.sync_all()?;
     }
     Ok(old)
 }
 
-/// The same in two steps. In between, [`recover`] would bring the old data back.
+/// Exchanges the directories with two renames. After a crash between them, [`recover`] restores the old data.
 fn replace(
     root: &Path,
     new: &Path,
@@ -79,7 +79,7 @@ fn replace(
     rename: impl Fn(&Path, &Path) -> io::Result<()>,
 ) -> io::Result<Option<PathBuf>> {
     let old = replaced(root, place)?;
-    // Another one was in place since.
+    // Any leftover here is stale: other data has been in place since.
     discard(&old)?;
     fs::create_dir_all(old.parent().unwrap_or(root))?;
     rename(place, &old)?;
@@ -90,21 +90,21 @@ fn replace(
     Ok(Some(old))
 }
 
-/// Where the data of a place is while other data takes it.
+/// The path that holds the old data of `place` while it is being replaced.
 fn replaced(root: &Path, place: &Path) -> io::Result<PathBuf> {
     let name = place.strip_prefix(root).map_err(io::Error::other)?;
     Ok(root.join(REPLACED).join(name))
 }
 
-/// Moves a directory out of the way, if there is one.
+/// Moves a directory out of the way, if it exists.
 ///
 /// # Errors
-/// When it cannot be moved; then it is still there.
+/// When the directory cannot be moved. It then stays in place.
 pub fn set_aside(root: &Path, place: &Path) -> io::Result<Option<PathBuf>> {
     if !fs::exists(place)? {
         return Ok(None);
     }
-    // It must not come back in place of what is removed.
+    // Recovery must not restore older data in place of the removed directory.
     discard(&replaced(root, place)?)?;
     // A directory may be renamed over an empty one.
     let aside = scratch(root)?;
@@ -112,11 +112,11 @@ pub fn set_aside(root: &Path, place: &Path) -> io::Result<Option<PathBuf>> {
     Ok(Some(aside))
 }
 
-/// Finishes what a crash has interrupted, at the start of the daemon. What is left over goes with the next
-/// [`sweep`].
+/// Completes operations that a crash interrupted. Called when the daemon starts. The next [`sweep`] deletes the
+/// leftovers.
 ///
 /// # Errors
-/// When something cannot be moved.
+/// When a directory cannot be moved.
 pub(crate) fn recover(root: &Path) -> io::Result<()> {
     let replaced = root.join(REPLACED);
     for namespace in list(&replaced)? {
@@ -136,7 +136,7 @@ pub(crate) fn recover(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A name in a directory, which is made, that nothing has yet: an earlier sweep may have been interrupted.
+/// Creates `directory` and returns an unused name in it. An interrupted sweep may have left entries there.
 fn unused(directory: &Path) -> io::Result<PathBuf> {
     fs::create_dir_all(directory)?;
     let mut number = 0;
@@ -149,15 +149,15 @@ fn unused(directory: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Deletes what an earlier process has left behind. That may take long.
+/// Deletes the leftovers of an earlier process. This may take a long time.
 ///
 /// # Errors
-/// When something of it cannot be deleted.
+/// When some of them cannot be deleted.
 pub(crate) fn sweep(root: &Path) -> io::Result<()> {
     discard(&root.join(SWEPT))
 }
 
-/// What is in a directory; nothing if there is none.
+/// The entries of a directory. Empty if the directory does not exist.
 pub(super) fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(directory) {
         Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
@@ -166,10 +166,10 @@ pub(super) fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-/// Deletes a directory with everything in it; nothing when it is not there.
+/// Deletes a directory recursively. Does nothing if it does not exist.
 ///
 /// # Errors
-/// When something in it cannot be deleted.
+/// When an entry cannot be deleted.
 pub fn discard(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -216,7 +216,7 @@ mod tests {
             (content(&place), content(&old)),
             ("two".into(), "one".into())
         );
-        // As after a crash at this moment: both are whole, and the new one stays.
+        // Simulate a crash at this point: both copies are complete, and the new one stays.
         recover(root).unwrap();
         sweep(root).unwrap();
         assert_eq!(content(&place), "two");

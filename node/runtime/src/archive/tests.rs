@@ -9,7 +9,7 @@ use super::*;
 
 fn entry(kind: EntryType, path: &str, link: &str) -> Vec<u8> {
     let mut header = Header::new_gnu();
-    // As a hostile writer would: the library checks what it is given.
+    // Write the raw bytes, as a hostile writer would, because the library validates its input.
     let raw = header.as_mut_bytes();
     raw[..path.len()].copy_from_slice(path.as_bytes());
     raw[157..157 + link.len()].copy_from_slice(link.as_bytes());
@@ -76,7 +76,8 @@ fn what_reaches_outside_is_refused() {
     }
 }
 
-/// Links may lead anywhere: they mean something in the container. What goes through one is refused.
+/// Symbolic links may point anywhere, because they are resolved in the container. Entries that go through a link are
+/// refused.
 #[test]
 fn links_are_kept_and_never_followed() {
     let outside = TempDir::new().unwrap();
@@ -112,7 +113,7 @@ fn links_are_kept_and_never_followed() {
     assert_eq!(again, there);
 }
 
-/// A container that does not run as root finds its volume as it has left it.
+/// A container that does not run as root must find its volume's owner and mode unchanged.
 #[test]
 fn a_volume_keeps_what_is_said_of_its_own_directory() {
     let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
@@ -128,7 +129,7 @@ fn a_volume_keeps_what_is_said_of_its_own_directory() {
     let found = fs::metadata(to.path()).unwrap();
     assert_eq!(found.mode() & 0o7777, 0o2750);
     assert!(!root || (found.uid(), found.gid()) == (999, 998));
-    // An archive that does not say so.
+    // An archive without an entry for the root directory.
     let bare = TempDir::new().unwrap();
     unpack(&entry(EntryType::Regular, "a", "")[..], bare.path()).unwrap();
     let found = fs::metadata(bare.path()).unwrap();
@@ -154,7 +155,7 @@ fn sparse_files_pipes_and_attributes_are_kept() {
     assert!(fs::read(&path).unwrap().ends_with(b"\0end"));
     let kind = fs::metadata(to.path().join("pipe")).unwrap().file_type();
     assert!(kind.is_fifo());
-    // Not every file system of a test has them.
+    // The test's file system may not support extended attributes.
     if set.is_ok() {
         let mut value = [0; 16];
         let count = fgetxattr(fs::File::open(path).unwrap(), "user.origin", &mut value[..]);
@@ -210,7 +211,7 @@ fn an_archive_that_fails_has_no_end() {
     assert!(why(&written).contains("is cut"));
 }
 
-/// Programs that people make archives with, as far as this host has them.
+/// Tests the common archivers that are installed on this host.
 #[test]
 fn archives_of_other_programs_are_taken() {
     let from = TempDir::new().unwrap();

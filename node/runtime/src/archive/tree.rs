@@ -1,7 +1,7 @@
-//! Makes files and directories below a directory that is nobody else's.
+//! Creates files and directories below a directory that no other program uses.
 //!
-//! Nothing on the way is followed: directories are opened one below the other, never by a path. So a
-//! link may lead anywhere and still nothing outside is touched.
+//! Symbolic links are never followed: each directory is opened relative to its parent, never by path. A link may
+//! therefore point anywhere, and nothing outside the tree is touched.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -19,7 +19,7 @@ use rustix::io::Errno;
 
 use super::is_kept;
 
-/// Bytes that are looked at together: what is all zeros is not written, and takes no room on the disk.
+/// Block size for detecting zeros. An all-zero block is not written and takes no disk space.
 const PIECE: usize = 32 * 1024;
 
 /// A path from the root of the tree, as its components.
@@ -49,18 +49,18 @@ impl Attributes {
         })
     }
 
-    /// Gives these to a file or directory.
+    /// Applies these attributes to a file or directory.
     pub(crate) fn put_on(&self, file: &impl AsFd) -> io::Result<()> {
-        // Only root may give files away.
+        // Only root may change a file's owner.
         if rustix::process::geteuid().is_root() {
             let (uid, gid) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
             fchown(file, Some(uid), Some(gid))?;
         }
-        // After the owner, whose change takes some of both away.
+        // Set the mode and extended attributes after the owner, because changing the owner clears some of both.
         fchmod(file, Mode::from_raw_mode(self.mode & 0o7777))?;
         for (name, value) in &self.extended {
             match fsetxattr(file, name.as_str(), value, XattrFlags::empty()) {
-                // This file system keeps none, or this user may not.
+                // The file system does not support extended attributes, or this user may not set them.
                 Ok(()) | Err(Errno::NOTSUP | Errno::PERM) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -69,14 +69,14 @@ impl Attributes {
     }
 }
 
-/// The extended attributes that go with a file.
+/// The extended attributes that are archived with a file.
 pub(super) fn extended(file: &File) -> io::Result<Vec<(String, Vec<u8>)>> {
-    /// The most that Linux keeps for one file and gives at once.
+    /// The most bytes that Linux stores for one file and returns in one call.
     const MAX: usize = 64 * 1024;
     let mut names = vec![0; MAX];
     let count = match flistxattr(file, &mut names[..]) {
         Ok(count) => count,
-        // This file system has none.
+        // The file system does not support extended attributes.
         Err(Errno::NOTSUP) => 0,
         Err(error) => return Err(error.into()),
     };
@@ -108,8 +108,8 @@ impl Tree {
         })
     }
 
-    /// Makes a directory, and those above it. They are for this process alone until they are
-    /// [finished](Self::finish), because one that may not be written to would keep its content out.
+    /// Creates a directory and its parents. They are private to this process until they are [finished](Self::finish),
+    /// because a read-only directory could not be filled.
     pub(super) fn directory(&self, path: &Parts) -> io::Result<OwnedFd> {
         let mut here = self.root.try_clone()?;
         for name in path {
@@ -199,7 +199,7 @@ fn times(attributes: &Attributes) -> Timestamps {
     }
 }
 
-/// Writes what is not zero, so that a sparse file stays one.
+/// Writes only the non-zero blocks, so that a sparse file stays sparse.
 fn write(file: &File, mut content: impl Read) -> io::Result<()> {
     let mut piece = vec![0; PIECE];
     let mut at = 0;

@@ -1,4 +1,4 @@
-//! From an archive to a directory.
+//! Unpacks an archive into a directory.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,28 +12,28 @@ use thiserror::Error;
 use super::tree::{Attributes, Tree};
 use super::{EXTENDED, MAX_DEPTH, explain, finish, is_kept, open};
 
-/// Why an archive is not taken. What was unpacked of it is to be thrown away.
+/// The reason why an archive is rejected. The caller must discard anything already unpacked.
 #[derive(Debug, Error)]
 pub enum BadArchive {
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// An entry would reach outside the volume.
+    /// An entry would escape the volume.
     #[error("it is refused: '{path}' {why}")]
     Hostile { path: String, why: &'static str },
     #[error("'{path}': {source}")]
     Entry { path: String, source: io::Error },
 }
 
-/// Directories of one archive: their attributes wait in memory until all else is there.
+/// Maximum number of directories in one archive. Their attributes stay in memory until all entries are unpacked.
 const MAX_DIRECTORIES: usize = 100_000;
 
-/// Unpacks an archive below `root`, which is empty and no other program's. Files keep their owners when
-/// this is root, and their modes, times and extended attributes; so does `root` itself, when the
-/// archive has them. All that comes is read, also what follows the archive.
+/// Unpacks an archive below `root`, which must be empty and unused by other programs. Files keep their modes, times and
+/// extended attributes, and their owners if this process runs as root. The same holds for `root` itself if the archive
+/// has an entry for it. The input is read to its end, including any data after the archive.
 ///
 /// # Errors
-/// When it is damaged or cut, or holds what does not belong into a volume: absolute paths, `..`, hard links
-/// that lead outside, devices.
+/// When the archive is damaged or truncated, or contains entries that do not belong in a volume: absolute paths, `..`,
+/// hard links that point outside, or devices.
 pub fn unpack(from: impl Read, root: &Path) -> Result<(), BadArchive> {
     let mut archive = open(from)?;
     let tree = Tree::open(root)?;
@@ -50,8 +50,8 @@ pub fn unpack(from: impl Read, root: &Path) -> Result<(), BadArchive> {
     }
 }
 
-/// Unpacks all but the attributes of directories, which it returns: deeper ones come first when they are
-/// read backwards.
+/// Unpacks everything except the attributes of directories, which it returns. In reverse order, deeper directories come
+/// first.
 fn unpack_entries(
     archive: &mut Archive<impl Read>,
     tree: &Tree,
@@ -68,7 +68,7 @@ fn unpack_entries(
         let Some(parts) = inside(&path) else {
             return Err(hostile("is an absolute path, or has '..' in it"));
         };
-        // A file in the deepest directory.
+        // Allow one more level, for a file in the deepest directory.
         if parts.len() > MAX_DEPTH + 1 {
             return Err(hostile("is too deep"));
         }
@@ -86,7 +86,7 @@ fn unpack_entries(
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 tree.file(&parts, &attributes, &mut entry)
             }
-            // It means something where the volume is mounted, and nobody follows it here.
+            // The link is resolved where the volume is mounted, and is never followed here.
             EntryType::Symlink => tree.symbolic_link(&parts, &attributes, &link),
             EntryType::Link => match inside(&link).filter(|target| !target.is_empty()) {
                 Some(target) => tree.hard_link(&parts, &target),
@@ -106,7 +106,7 @@ fn unpack_entries(
     Ok(directories)
 }
 
-/// What the volume's directory is like when the archive does not say.
+/// Attributes of the volume's root directory if the archive has no entry for it.
 const ROOT: Attributes = Attributes {
     mode: 0o755,
     uid: 0,
@@ -121,7 +121,7 @@ const fn seconds(tv_sec: i64) -> Timespec {
 
 fn attributes(entry: &mut Entry<'_, impl Read>) -> io::Result<Attributes> {
     let mut extended = Vec::new();
-    // One with a line break in its value is not understood by the library, and is left out.
+    // The library cannot parse an attribute with a line break in its value, so such attributes are skipped.
     let extensions = entry.pax_extensions()?.into_iter().flatten();
     for extension in extensions.filter_map(Result::ok) {
         let name = extension.key().ok().and_then(|k| k.strip_prefix(EXTENDED));
@@ -143,7 +143,7 @@ fn attributes(entry: &mut Entry<'_, impl Read>) -> io::Result<Attributes> {
     })
 }
 
-/// The parts of a path that stays inside; `None` when it does not.
+/// The components of a path, or `None` if the path escapes the root.
 fn inside(path: &Path) -> Option<Vec<OsString>> {
     let mut parts = Vec::new();
     for part in path.components() {

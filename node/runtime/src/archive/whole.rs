@@ -1,7 +1,7 @@
-//! The end of an archive: two empty blocks say that it is whole.
+//! The end marker of an archive: two empty blocks show that it is complete.
 //!
-//! An archive that is cut between two entries looks like a shorter one. So one that could not be
-//! finished gets no end, and one without an end is not taken.
+//! An archive that is truncated between two entries looks like a shorter archive. Therefore an archive that could not
+//! be finished gets no end marker, and an archive without the marker is rejected.
 
 use std::io::{self, Chain, Cursor, Read, Write};
 
@@ -9,7 +9,7 @@ use tar::{Archive, Builder};
 
 const BLOCK: usize = 512;
 
-/// How compressed files begin, and what unpacks them.
+/// Magic numbers of compressed files, each with the program that decompresses it.
 const COMPRESSED: [(&[u8], &str); 4] = [
     (b"\x1f\x8b", "gzip"),
     (b"BZh", "bzip2"),
@@ -17,7 +17,7 @@ const COMPRESSED: [(&[u8], &str); 4] = [
     (b"\x28\xb5\x2f\xfd", "zstd"),
 ];
 
-/// Where an archive is written to, until that fails.
+/// The writer of an archive. It is dropped after a failure.
 pub struct Output<W>(Option<W>);
 
 impl<W: Write> Write for Output<W> {
@@ -31,11 +31,11 @@ impl<W: Write> Write for Output<W> {
     }
 }
 
-/// Fills an archive and ends it. One that cannot be filled gets no end, which its builder would
-/// otherwise write when it is dropped.
+/// Fills an archive and writes its end marker. If filling fails, the marker is suppressed, because the builder would
+/// otherwise write it on drop.
 ///
 /// # Errors
-/// When it cannot be filled or written.
+/// When the archive cannot be filled or written.
 pub fn build<W: Write, T>(
     out: W,
     fill: impl FnOnce(&mut Builder<Output<W>>) -> io::Result<T>,
@@ -50,10 +50,10 @@ pub fn build<W: Write, T>(
     filled
 }
 
-/// Begins to read an archive; [`finish`] it after its last entry.
+/// Opens an archive for reading. Call [`finish`] after the last entry.
 ///
 /// # Errors
-/// When there is none: no input at all, or a compressed one.
+/// When the input is empty or compressed.
 pub fn open<R: Read>(mut from: R) -> io::Result<Archive<Chain<Cursor<Vec<u8>>, R>>> {
     let mut start = Vec::new();
     from.by_ref().take(BLOCK as u64).read_to_end(&mut start)?;
@@ -71,13 +71,14 @@ pub fn open<R: Read>(mut from: R) -> io::Result<Archive<Chain<Cursor<Vec<u8>>, R
     Ok(Archive::new(Cursor::new(start).chain(from)))
 }
 
-/// Checks that an archive ends where its entries do, and reads what follows: its sender waits for that.
+/// Checks that the end marker follows the last entry, and drains the remaining input, because the sender waits for
+/// that.
 ///
 /// # Errors
-/// When it was cut, or reading fails.
+/// When the archive is truncated, or reading fails.
 pub fn finish(archive: Archive<impl Read>) -> io::Result<()> {
     let mut from = archive.into_inner();
-    // The first of the two has told the library that no entry follows.
+    // The library has already consumed the first of the two empty blocks.
     let mut last = Vec::new();
     from.by_ref().take(BLOCK as u64).read_to_end(&mut last)?;
     if last.len() < BLOCK || last.iter().any(|byte| *byte != 0) {
@@ -86,7 +87,7 @@ pub fn finish(archive: Archive<impl Read>) -> io::Result<()> {
     io::copy(&mut from, &mut io::sink()).map(drop)
 }
 
-/// Why an archive cannot be read on: nothing more comes, or what comes makes no sense.
+/// Explains a read error: the archive is either truncated or damaged.
 pub fn explain(archive: Archive<impl Read>, error: &io::Error) -> io::Error {
     match archive.into_inner().read(&mut [0]) {
         Ok(0) => cut(),

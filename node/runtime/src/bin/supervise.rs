@@ -1,4 +1,4 @@
-//! The supervisor as an executable of its own, for this package's tests: they have no `dunlin`.
+//! The supervisor as a separate executable, for this package's tests, which have no `dunlin` binary.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! Finding the containers of an earlier life of the daemon.
+//! Finds the containers left by an earlier run of the daemon.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use super::super::{Ending, Found};
 use super::follow::ending;
 use super::{Engine, Inner};
 
-/// How long adoption waits for an engine whose socket exists. What comes back with a later one is
-/// reported then.
+/// How long adoption waits for an engine if its socket exists. If the engine appears later, its containers are reported
+/// then.
 const ENGINE_PATIENCE: Duration = Duration::from_secs(3);
 const TRIES: u32 = 3;
 
 impl Inner {
-    /// Finds all containers of this node, living and dead.
+    /// Finds all containers of this node, running or not.
     pub(super) async fn adopt(self: Arc<Self>) -> Vec<Found> {
         let list = match self.wait_for_engine().await {
             Some(engine) => self.list_all(&engine).await.map(|list| (engine, list)),
@@ -67,7 +67,7 @@ impl Inner {
     async fn take_over(&self, engine: &Engine, container: ContainerSummary) -> Option<Found> {
         let previous = self.previous(container)?;
         let (container, labelled) = (previous.container, previous.labelled);
-        // Waited for first, then looked at: nothing that happens in between is missed.
+        // Register the waiter before inspecting, so that no event in between is missed.
         let ended = self.waiters.wait(&container);
         let found = engine.inspect(&container).await.ok()?;
         let state = found.state.clone().unwrap_or_default();
@@ -98,10 +98,10 @@ impl Inner {
                     ended: Some(self.tied(engine, &found, ended)),
                 })
             }
-            // By this life of the daemon, which was asked a second time what runs.
+            // This run of the daemon is starting the container, and has been asked to adopt a second time.
             None if self.waiters.is_starting(&self.owner.name(&labelled.id)) => None,
             None => {
-                // Created and never started: the daemon ended in between.
+                // Created but never started: the daemon exited in between.
                 self.discard(engine, &container).await;
                 None
             }

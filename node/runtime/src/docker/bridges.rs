@@ -1,11 +1,10 @@
-//! A bridge of its own for each network of services, so that containers of this host that share
-//! none do not reach each other past the proxy either: engines let nothing pass between bridges.
+//! One bridge per service network. Engines forward nothing between bridges, so containers on this host that share no
+//! network cannot bypass the proxy to reach each other.
 //!
-//! Containers in nothing but the default network of the default namespace stay on the engine's own
-//! bridge: most are, and it costs nothing. Bridges are made when they are first needed and removed
-//! when no container is in them, not even a dead one, which may be started again. Each gets a small subnet
-//! ([`subnets`](super::subnets)), and one that is internal leads nowhere but to this host
-//! ([`rules`](super::rules)).
+//! Containers that are only in the default network of the default namespace stay on the engine's default bridge. That
+//! covers most containers and costs nothing. A bridge is created on first use and removed when it has no containers,
+//! not even stopped ones, which may be started again. Each bridge gets a small subnet ([`subnets`](super::subnets)),
+//! and an internal bridge can reach only this host ([`rules`](super::rules)).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -32,14 +31,14 @@ use super::{Engine, Inner, options, rules};
 
 const OWN_BRIDGE: &str = "bridge";
 
-/// The options of a bridge's device: its name and the size of its packets.
+/// Driver options of a bridge's device: its name and its MTU.
 const DEVICE: &str = "com.docker.network.bridge.name";
 const MTU: &str = "com.docker.network.driver.mtu";
 
-/// Subnets that are tried for one bridge: others on this host may take one at the same time.
+/// Number of subnets to try for one bridge, because other programs on this host may take one concurrently.
 const SUBNETS: usize = 8;
 
-/// Keeps bridges from being removed while containers are being put into them.
+/// Prevents bridges from being removed while containers are being attached to them.
 #[derive(Debug, Default)]
 pub(super) struct Bridges {
     in_use: RwLock<()>,
@@ -48,10 +47,10 @@ pub(super) struct Bridges {
     pub(super) members: OnceLock<Arc<dyn MemberAddresses>>,
 }
 
-/// The networks of a replica by their full names, and what it wants of each.
+/// The networks of a replica by full name, each with the replica's options for it.
 pub(super) type Wanted = BTreeMap<String, NetworkOptions>;
 
-/// The networks that a replica is to be in; none when its specification gives it another one.
+/// The networks that a replica should join. Empty if its specification sets another network mode.
 pub(super) fn wanted(workload: &Workload) -> Wanted {
     let (service, spec) = (&workload.id.slot.service, &workload.spec);
     if options::has_own_network(spec) {
@@ -75,7 +74,7 @@ pub(super) fn wanted(workload: &Workload) -> Wanted {
     spec.networks.iter().map(one).collect()
 }
 
-/// The bridges of one container: the one that it is created in, and the others.
+/// The bridges of one container: the bridge that it is created in, and the others.
 #[derive(Clone)]
 pub(super) struct AttachedBridges {
     pub(super) first: String,
@@ -84,8 +83,8 @@ pub(super) struct AttachedBridges {
     ends: BTreeMap<String, EndpointSettings>,
 }
 
-/// Containers are made anew when this text is another one. What it is in a bridge is part of the
-/// specification, which shows that already.
+/// A container is recreated when this text changes. The endpoint settings are omitted, because the specification
+/// already covers them.
 impl fmt::Debug for AttachedBridges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut shown = f.debug_struct("Rooms");
@@ -119,8 +118,8 @@ impl AttachedBridges {
         })
     }
 
-    /// Has the engine itself answer for the names of a replica, where this node cannot: then containers of one
-    /// host at least find each other. It does so in networks, and not on its own bridge.
+    /// Makes the engine resolve a replica's names when this node cannot, so that containers on one host can at least
+    /// find each other. The engine does that in user-defined networks, not on its default bridge.
     pub(super) fn call(&mut self, workload: &Workload) {
         let service = &workload.id.slot.service;
         let own = [
@@ -158,7 +157,7 @@ impl AttachedBridges {
     }
 }
 
-/// Whether it is the network of services that say nothing of any.
+/// Whether this is the network of services that specify no network.
 fn is_plain(network: &str, options: &NetworkOptions) -> bool {
     let own = ServiceKey::DEFAULT_NAMESPACE;
     network == format!("{own}/{DEFAULT_NETWORK}") && *options == NetworkOptions::default()
@@ -177,15 +176,15 @@ fn endpoint(options: &NetworkOptions) -> EndpointSettings {
 }
 
 impl Inner {
-    /// The bridges of a container that is to be started, all of which exist then, and what keeps
-    /// them until it runs.
+    /// Ensures that the bridges of a container exist. Returns them with a guard that prevents their removal until the
+    /// container runs.
     pub(super) async fn attached(
         &self,
         engine: &Engine,
         wanted: &Wanted,
     ) -> Result<(Option<AttachedBridges>, RwLockReadGuard<'_, ()>), StartError> {
         let in_use = self.bridges.in_use.read().await;
-        // The packet filter of a rootless engine's bridges is not the host's.
+        // A rootless engine's bridges do not use the host's packet filter.
         let internal = wanted.iter().find(|(_, options)| options.internal);
         if let Some((network, _)) = internal.filter(|_| engine.rootless) {
             return Err(cannot_seal(network, "its container engine is rootless"));
@@ -198,14 +197,14 @@ impl Inner {
                 made |= self.make(engine, network, options).await?;
             }
             if made {
-                // From now on its addresses are known to be containers'.
+                // From now on, the new bridge's addresses are recognised as container addresses.
                 self.networks.list(engine).await;
             }
         }
         Ok((attached, in_use))
     }
 
-    /// Makes the bridge of a network, unless it exists; whether it was made.
+    /// Creates the bridge of a network unless it exists. Returns whether it was created.
     async fn make(
         &self,
         engine: &Engine,
@@ -224,7 +223,7 @@ impl Inner {
                     "its container engine may be on another host",
                 ));
             }
-            // Before the bridge is there, and each time: the host may have started anew since.
+            // Seal before the bridge exists, and on every call, because the host may have rebooted.
             let sealed = rules::seal(device, options.ipv6.is_some()).await;
             sealed.map_err(|error| cannot_seal(network, &error.to_string()))?;
         }
@@ -244,7 +243,7 @@ impl Inner {
             .await
     }
 
-    /// Makes a bridge with the subnet that is wanted, or else with one that is free.
+    /// Creates a bridge with the requested subnet, or else with a free one.
     async fn make_in_subnet(
         &self,
         engine: &Engine,
@@ -291,7 +290,7 @@ impl Inner {
             });
             let error = match engine.client.create_network(request.clone()).await {
                 Ok(_) => return Ok(true),
-                // Of this name there is one already.
+                // A bridge with this name already exists.
                 Err(error) if status(&error) == Some(409) => return Ok(false),
                 Err(error) => error,
             };
@@ -320,7 +319,7 @@ impl Inner {
         Ok(())
     }
 
-    /// The networks of ours.
+    /// Lists the engine networks that this daemon owns.
     pub(super) async fn bridges(
         &self,
         engine: &Engine,
@@ -331,7 +330,7 @@ impl Inner {
         engine.client.list_networks(Some(options)).await
     }
 
-    /// Removes the bridges of ours that none of these containers is in, and puts back the rules of the others.
+    /// Removes this daemon's bridges that none of these containers uses, and restores the rules of the others.
     pub(super) async fn tear_down(&self, engine: &Engine, containers: &[ContainerSummary]) {
         self.note_missing(engine).await;
         self.sweep_returns().await;
@@ -355,7 +354,7 @@ impl Inner {
             Some((name, network.options.unwrap_or_default().remove(DEVICE)))
         });
         for (name, device) in unused {
-            // The engine refuses while something of others is in it.
+            // The engine refuses while a foreign container is attached.
             if let Err(error) = engine.client.remove_network(&name).await {
                 debug!(name, %error, "a bridge is left standing");
             } else if let Some(device) = device {
@@ -365,7 +364,7 @@ impl Inner {
     }
 }
 
-/// Puts back the seals of internal bridges: others remove rules that they do not know, as systemd-networkd does
+/// Restores the seals of internal bridges. Other programs remove rules that they do not know: systemd-networkd does so
 /// whenever it sets up a link.
 async fn seal_again(networks: &[bollard::models::Network]) {
     for network in networks {
@@ -378,20 +377,20 @@ async fn seal_again(networks: &[bollard::models::Network]) {
     }
 }
 
-/// The device of a bridge that has to have a seal.
+/// The device name of a bridge that needs a seal.
 pub(super) fn device_of(network: &bollard::models::Network) -> Option<&str> {
     let device = network.options.as_ref()?.get(DEVICE)?;
     Some(device.as_str())
 }
 
-/// The device of an internal bridge, which has to be known before it is there. The system allows 15 bytes.
+/// The device name of an internal bridge, which must be known before the bridge exists. Linux allows 15 bytes.
 fn device(bridge: &str) -> String {
     let hash = blake3::hash(bridge.as_bytes()).to_hex();
     format!("dl{}", &hash[..12])
 }
 
 fn ipam(subnet: Cidr, options: &NetworkOptions) -> IpamConfig {
-    // What is said of the wanted subnet means nothing in another one.
+    // The range and gateway of the requested subnet do not apply to a different subnet.
     let is_wanted = options.subnet == Some(subnet);
     IpamConfig {
         subnet: Some(subnet.to_string()),
@@ -471,7 +470,7 @@ mod tests {
             internal: true,
             ..NetworkOptions::default()
         };
-        // The engine takes the first by name, so the internal one has to come last.
+        // The engine routes through the first network by name, so the internal network must sort last.
         let wanted = Wanted::from([
             ("shop/a".to_owned(), inner),
             ("shop/b".to_owned(), NetworkOptions::default()),
@@ -504,7 +503,7 @@ mod tests {
         );
     }
 
-    /// Needs the right to change routes; without it there is nothing to test.
+    /// Needs permission to change routes, and tests nothing without it.
     #[tokio::test]
     async fn a_seal_that_others_have_removed_is_put_back() {
         let device = "dltest00001";

@@ -1,7 +1,7 @@
-//! Replicas that see who connects to their published ports.
+//! Lets replicas see the addresses of the clients that connect to their published ports.
 //!
-//! The proxy connects to them from the client's own address, and a rule of this host brings back what they
-//! answer. Before a replica is connected to so, an answer has to have come back from it: firewalls differ.
+//! The proxy connects to such a replica from the client's address, and a routing rule on this host brings the replies
+//! back. Firewalls differ, so the proxy only does this after a test reply has come back from the replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,16 +17,16 @@ use tracing::debug;
 use super::create::port_name;
 use super::{Engine, Inner, marks, rules};
 
-/// Rules on one host at most: each costs every packet that is forwarded a few nanoseconds.
+/// Maximum number of rules on one host. Each rule adds a few nanoseconds to every forwarded packet.
 const MAX_RETURNS: usize = 256;
 
-/// Replicas whose replies are routed back to the proxy, by address.
+/// Replicas that have their replies routed back to the proxy, by address.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     /// The transparent proxy to notify; `None` if no proxy runs.
     transparent: Option<Transparent>,
     returns: Mutex<BTreeMap<Ipv4Addr, Return>>,
-    /// A sweep would take away rules that are just being tried.
+    /// Prevents a sweep from removing rules that are being tested.
     trials: RwLock<()>,
 }
 
@@ -34,13 +34,13 @@ pub(super) struct Clients {
 struct Return {
     container: String,
     ports: Ports,
-    /// Whether its answers by UDP are marked.
+    /// Whether the replica's UDP replies are marked.
     marked: bool,
 }
 
 type Ports = BTreeSet<(Protocol, u16)>;
 
-/// The rules for a replica: one for each port by TCP, and one for all by UDP.
+/// The number of rules for a replica: one per TCP port, and one for all UDP ports.
 fn number(ports: &Ports) -> usize {
     let tcp = ports
         .iter()
@@ -50,7 +50,7 @@ fn number(ports: &Ports) -> usize {
 }
 
 impl Clients {
-    /// Begins to look for the replicas of an earlier life of the daemon.
+    /// Notifies the proxy that the replicas from an earlier run of the daemon are still being adopted.
     pub(super) fn new(transparent: Option<Transparent>) -> Self {
         if let Some(transparent) = &transparent {
             transparent.set_adopting(true);
@@ -61,20 +61,20 @@ impl Clients {
         }
     }
 
-    /// All replicas of an earlier life are known.
+    /// Notifies the proxy that all replicas from an earlier run of the daemon are known.
     pub(super) fn set_adopted(&self) {
         if let Some(transparent) = &self.transparent {
             transparent.set_adopting(false);
         }
     }
 
-    /// The virtual addresses that containers reach on this host, if they do.
+    /// The range of virtual addresses that containers can reach on this host, if any.
     pub(super) fn range(&self) -> Option<Cidr> {
         let range = self.transparent.as_ref()?.virtual_addresses();
         Cidr::new(range.v4()?.into(), VipRange::V4_PREFIX)
     }
 
-    /// Forgets an ended container, whose address may be reused.
+    /// Forgets an ended container, because its address may be reused.
     pub(super) fn forget(&self, container: &str) {
         let Some(transparent) = &self.transparent else {
             return;
@@ -99,7 +99,7 @@ impl Clients {
         self.returns.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a replica whose replies are routed back; false if full.
+    /// Records that the replies of a replica are routed back. Returns `false` if the rule limit is reached.
     fn note(&self, container: &str, address: Ipv4Addr, ports: &Ports) -> bool {
         let mut returns = self.lock();
         let others = returns.iter().filter(|(other, _)| **other != address);
@@ -124,8 +124,8 @@ impl Clients {
 }
 
 impl Inner {
-    /// Lets a container that runs see the clients of these ports, which are published by the proxies, if this
-    /// host can do that.
+    /// Lets a running container see the client addresses on these ports, which the proxies publish, if this host
+    /// supports it.
     pub(super) async fn show_clients(
         &self,
         engine: &Engine,
@@ -162,7 +162,7 @@ impl Inner {
         }
     }
 
-    /// Removes the rules of containers that have ended, and restores those that others have removed.
+    /// Removes the rules of containers that have ended, and restores rules that other programs have removed.
     pub(super) async fn sweep_returns(&self) {
         if self.clients.transparent.is_none() {
             return;
@@ -177,8 +177,8 @@ impl Inner {
     }
 }
 
-/// Leaves the rules of these replicas and no others, and adds those that are gone: systemd-networkd removes rules
-/// that it does not know whenever it sets up a link.
+/// Keeps only the rules of these replicas, and adds any that are missing. systemd-networkd removes rules that it does
+/// not know whenever it sets up a link.
 async fn restore(returns: &BTreeMap<Ipv4Addr, Return>) -> io::Result<()> {
     rules::keep_returns(&returns.keys().copied().collect()).await?;
     for (container, known) in returns {
@@ -204,7 +204,7 @@ async fn leads_back_tcp(container: Ipv4Addr, port: u16) -> bool {
     false
 }
 
-/// The same for all that it answers by UDP.
+/// Installs the rules for a container's UDP replies, and tests whether the replies come back.
 async fn leads_back_udp(container: Ipv4Addr) -> bool {
     if !marks::add(container).await {
         debug!(%container, "the packet filter marks none of its answers to clients");
@@ -218,7 +218,7 @@ async fn leads_back_udp(container: Ipv4Addr) -> bool {
     false
 }
 
-/// What the engine publishes itself goes to its client without the proxies.
+/// The ports that go through the proxies. Replies on ports that the engine publishes go directly to the client.
 fn seen<'p>(found: &ContainerInspectResponse, ports: impl Iterator<Item = &'p PortSpec>) -> Ports {
     let host = found.host_config.as_ref();
     let bound = host.and_then(|host| host.port_bindings.as_ref());
@@ -227,7 +227,7 @@ fn seen<'p>(found: &ContainerInspectResponse, ports: impl Iterator<Item = &'p Po
     seen.map(|port| (port.protocol, port.target)).collect()
 }
 
-/// Where a container answers, and the subnet in which it answers its neighbours without this host.
+/// A container's address, and the subnet in which it replies to its neighbours directly, bypassing this host.
 fn place(found: &ContainerInspectResponse) -> Option<(Ipv4Addr, Cidr)> {
     let IpAddr::V4(address) = super::start::address(found)? else {
         return None;
@@ -278,7 +278,7 @@ mod tests {
         assert!(clients.note("b", Ipv4Addr::new(172, 30, 0, 5), &by_udp));
     }
 
-    /// Needs the right to change routes; without it there is nothing to test.
+    /// Needs permission to change routes, and tests nothing without it.
     #[tokio::test]
     async fn rules_that_others_have_removed_are_put_back() {
         let _alone = rules::tests::ALONE.lock().await;

@@ -12,22 +12,22 @@ use super::super::RuntimesConfig;
 use super::Engine;
 use super::kept::Kept;
 
-/// An engine that takes longer to say its version is not there when the daemon starts, which waits for it.
+/// Timeout for an engine's version request at startup. It is short because the daemon waits for it.
 pub(super) const AT_START: Duration = Duration::from_secs(3);
-/// The same later: a host that boots, or has too much to do, takes seconds to answer.
+/// The timeout after startup. A host that is booting or overloaded takes seconds to respond.
 pub(super) const LATER: Duration = Duration::from_secs(20);
-/// How long no other engine takes the place of the one that was used.
+/// How long the node waits for its previous engine before it accepts another.
 pub(super) const LOYALTY: Duration = Duration::from_secs(300);
-/// Has the socket of the engine that was used.
+/// The file that stores the socket of the previously used engine.
 const FILE: &str = "engine.json";
-/// Seconds after which a request is given up: creating a container on a busy host takes long.
+/// Request timeout in seconds. Creating a container on a busy host is slow.
 const REQUEST_TIMEOUT_S: u64 = 120;
 
 /// Sockets of a user's own engine, in the user's runtime directory.
 const ROOTLESS: [&str; 2] = ["docker.sock", "podman/podman.sock"];
 
-/// Sockets of engines that users of this host run for themselves. Only their own daemons can use them: files and
-/// volumes of other users are closed to them.
+/// Sockets of the rootless engines that users of this host run. Only a daemon of the same user can use such an engine,
+/// because it cannot access other users' files and volumes.
 pub fn engines_of_users() -> Vec<PathBuf> {
     let users = std::fs::read_dir("/run/user").into_iter().flatten();
     let users: Vec<PathBuf> = users.filter_map(|user| Some(user.ok()?.path())).collect();
@@ -37,7 +37,7 @@ pub fn engines_of_users() -> Vec<PathBuf> {
     sockets.filter(|socket| socket.exists()).collect()
 }
 
-/// Where engines are looked for, and which one this node has used.
+/// The places to look for an engine, and the engine that this node used before.
 #[derive(Debug)]
 pub(super) struct Places {
     named: Option<String>,
@@ -52,8 +52,8 @@ impl Places {
         }
     }
 
-    /// Connects to the first engine that answers. While one `may_change`, the one that was used is not the only
-    /// candidate.
+    /// Connects to the first engine that responds. If `may_change` is set, engines other than the previously used one
+    /// are candidates too.
     pub(super) async fn connect(&self, limit: Duration, may_change: bool) -> Option<Engine> {
         let used = self.used.get().clone().filter(|_| !may_change);
         for place in loyal(places(self.named.as_deref()), used) {
@@ -78,8 +78,9 @@ impl Places {
     }
 }
 
-/// The engine that was used alone, if it still is a candidate: it has the containers of this node, and is late after a
-/// boot or during its own upgrade. Another engine of the host answers at once, and has none of them.
+/// Returns only the previously used engine, if it is still a candidate. That engine has this node's containers, and may
+/// be slow to appear after a boot or during its upgrade. Another engine on the host might respond at once, but has none
+/// of the containers.
 fn loyal(places: Vec<String>, used: Option<String>) -> Vec<String> {
     match used.filter(|used| places.contains(used)) {
         Some(used) => vec![used],
@@ -95,8 +96,8 @@ fn places(socket: Option<&str>) -> Vec<String> {
     candidates(named, variable("XDG_RUNTIME_DIR").as_deref())
 }
 
-/// An engine that was named is the only candidate: where it is late, as after a boot, another
-/// engine of the host would neither have its images nor its containers.
+/// An explicitly configured engine is the only candidate. If it is slow to appear, as after a boot, another engine on
+/// the host would have neither its images nor its containers.
 fn candidates(named: Option<String>, user_directory: Option<&str>) -> Vec<String> {
     if let Some(named) = named {
         return vec![named];
@@ -130,8 +131,8 @@ async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
     })
 }
 
-/// Mends what the library for the engine's API gets wrong: it leaves out the version that was agreed on, and writes
-/// logins in another base 64 than that for URLs, which engines then ignore.
+/// Works around two bugs in the engine's API library: it omits the negotiated API version, and it encodes logins in
+/// standard instead of URL-safe base64, which engines then ignore.
 fn mend(mut request: BollardRequest, version: &str) -> BollardRequest {
     const LOGIN: &str = "x-registry-auth";
     let written = request.headers().get(LOGIN).and_then(|v| v.to_str().ok());
@@ -146,7 +147,7 @@ fn mend(mut request: BollardRequest, version: &str) -> BollardRequest {
     request
 }
 
-/// The same with the version before its path, if it lacks one.
+/// Prefixes the URI's path with the API version, if it has none.
 fn versioned(uri: &Uri, version: &str) -> Option<Uri> {
     let path = uri.path_and_query()?.as_str();
     if path.starts_with("/v1.") || path.starts_with("/_ping") {

@@ -1,4 +1,4 @@
-//! Files into containers and out of them. The engine does it, so that images need no `tar` and no shell.
+//! Copies files into and out of containers. The engine does the copying, so images need neither `tar` nor a shell.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use super::Engine;
 use super::execute::{INSPECT_LIMIT, SILENT};
 use super::start::{message, status};
 
-/// Seconds that an archive may take. Somebody waits for it, and can give up at any time.
+/// Timeout for transferring an archive. It is long because a user waits for the transfer and can cancel it at any time.
 const TRANSFER: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Bits of a mode as the engine writes it, which is Go's way.
+/// File mode bits as the engine reports them, in Go's format.
 const DIRECTORY: u32 = 1 << 31;
 const LINK: u32 = 1 << 27;
 
-/// Does what is wanted, until the wires are cut. `None` when there is no such container.
+/// Performs the file operation, until the stdio streams are cut. Returns `None` if the container does not exist.
 pub(super) async fn act(
     engine: &Engine,
     container: &str,
@@ -68,14 +68,14 @@ async fn look(
         Some((mode, _)) if mode & DIRECTORY != 0 => "directory\n",
         Some(_) => "file\n",
     };
-    // Nobody may be there to read it.
+    // The client may have disconnected.
     let _gone = output
         .send(ExecOutput::Out(Bytes::from_static(word.as_bytes())))
         .await;
     Ok(())
 }
 
-/// The mode, and where a link leads in the end; `None` when nothing is there.
+/// Returns the mode and, for a link, its final target. Returns `None` if the path does not exist.
 async fn stat(
     engine: &Engine,
     container: &str,
@@ -133,7 +133,7 @@ async fn write(
                 Some(ExecInput::Bytes(bytes)) => return Some((bytes, input)),
                 Some(ExecInput::End) => return None,
                 Some(ExecInput::Resize(..)) => {}
-                // A part of an archive must not pass for the whole: the wires are cut next.
+                // A partial archive must not look complete. The stdio streams are about to be cut.
                 None => std::future::pending().await,
             }
         }

@@ -1,4 +1,4 @@
-//! From a specification to what the engine is asked to create.
+//! Converts a specification into the engine's request to create a container.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -17,9 +17,9 @@ use super::naming::Owner;
 use super::options;
 use super::volumes::Opened;
 
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 const NANOS: i64 = 1_000_000;
-/// The least CPU limit that the engine accepts, a hundredth of a core.
+/// The smallest CPU limit that the engine accepts: a hundredth of a core.
 const MIN_CPU_MILLIS: u64 = 10;
 
 /// The container of an attempt. `publish_on` is set where containers have no address that the
@@ -88,8 +88,8 @@ pub(super) fn parse_port(name: &str) -> Option<PortSpec> {
     })
 }
 
-/// `PORT` is not among them, as for processes: here nobody chooses a port for the program, and many
-/// images say themselves what it is.
+/// The container's environment. Unlike a process, a container gets no `PORT`: Dunlin does not choose a port for it, and
+/// many images set the variable themselves.
 fn environment(workload: &Workload) -> Vec<String> {
     let mut environment = environment::of_replica(workload);
     let ports = &workload.spec.ports;
@@ -117,7 +117,7 @@ fn limits(limit: Resources) -> HostConfig {
     HostConfig {
         nano_cpus: cpu,
         memory,
-        // Memory and swap together: a replica that swaps is over its limit all the same.
+        // This limit covers memory and swap together, so a replica cannot exceed its limit by swapping.
         memory_swap: memory,
         ..HostConfig::default()
     }
@@ -161,8 +161,8 @@ fn bindings(ports: &[PortSpec], publish_on: Option<IpAddr>) -> PortMap {
     map
 }
 
-/// The mounts of a container: the volumes of its specification, whose directories are given, or whose names
-/// where the engine has made them, and its secrets and configs, and its file of outputs.
+/// The mounts of a container: the volumes of its specification, its secrets and configs, and its outputs file. The
+/// caller passes each volume's directory, or its name if the engine created it.
 pub(super) fn mounts(
     owner: &Owner,
     workload: &Workload,
@@ -194,7 +194,7 @@ fn bind_mount(mount: &VolumeMount) -> Mount {
         source: Some(mount.source.clone()),
         target: Some(mount.target.clone()),
         read_only: Some(mount.read_only),
-        // For engines on other hosts; on this one the daemon has made it.
+        // Needed for remote engines. On this host the daemon has already created the path.
         bind_options: (!mount.read_only).then(|| MountBindOptions {
             create_mountpoint: Some(true),
             ..MountBindOptions::default()

@@ -1,4 +1,4 @@
-//! Commands that people run inside a container.
+//! Runs users' commands inside a container.
 
 use std::pin::Pin;
 
@@ -35,7 +35,7 @@ impl Inner {
         let silent = || SILENT.to_owned();
         let command = match tokio::time::timeout(INSPECT_LIMIT, created).await {
             Ok(Ok(created)) => created.id,
-            // Another runtime's, or it has just ended.
+            // The replica belongs to another runtime, or has just ended.
             Ok(Err(error)) if matches!(status(&error), Some(404 | 409)) => return None,
             Ok(Err(error)) => return Some(Err(error.to_string())),
             Err(_elapsed) => return Some(Err(silent())),
@@ -86,9 +86,9 @@ fn options(order: &ExecOrder) -> CreateExecOptions<String> {
 }
 
 enum Attended {
-    /// It has ended and all it said was taken.
+    /// The command has exited and all its output was delivered.
     Ended,
-    /// Nobody waits for it any more.
+    /// The client has disconnected.
     Cut,
     /// The engine has failed.
     Broken(String),
@@ -177,7 +177,7 @@ async fn feed(
     }
 }
 
-/// Fails when the command has just ended, which is as well.
+/// Resizes the terminal. This fails harmlessly if the command has just exited.
 async fn resize(engine: &Engine, command: &str, (height, width): (u16, u16)) {
     let size = ResizeExecOptions { height, width };
     let resized = engine.client.resize_exec(command, size);

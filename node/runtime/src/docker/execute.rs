@@ -17,9 +17,9 @@ use super::start::status;
 use super::{Engine, Inner};
 use crate::supervisor::{proc, session};
 
-/// How long the engine may take to say how a command ended.
+/// Timeout for the engine to report a command's exit status.
 pub(super) const INSPECT_LIMIT: Duration = Duration::from_secs(5);
-/// Pause between questions for the process of a command that is just starting.
+/// Polling interval for the process of a command that is starting.
 const START_PAUSE: Duration = Duration::from_millis(10);
 pub(super) const SILENT: &str = "the container engine does not answer";
 
@@ -41,7 +41,7 @@ impl Inner {
         let created = engine.client.create_exec(&name, options);
         let command = match tokio::time::timeout(limit, created).await {
             Ok(Ok(created)) => created.id,
-            // Another runtime's, or it has just ended.
+            // The replica belongs to another runtime, or has just ended.
             Ok(Err(error)) if matches!(status(&error), Some(404 | 409)) => return None,
             Ok(Err(error)) => return Some(Err(error.to_string())),
             Err(_elapsed) => return Some(Err(SILENT.to_owned())),
@@ -87,7 +87,7 @@ pub(super) async fn ended(
     })
 }
 
-/// Exit code of a command whose output has ended.
+/// Exit code of a command, after its output has ended.
 pub(super) async fn exit_code(engine: &Engine, command: &str) -> Result<i64, String> {
     let inspected = engine.client.inspect_exec(command);
     let found = tokio::time::timeout(INSPECT_LIMIT, inspected)
@@ -98,9 +98,9 @@ pub(super) async fn exit_code(engine: &Engine, command: &str) -> Result<i64, Str
     found.exit_code.ok_or_else(silent)
 }
 
-/// The API cannot end a command, but the engine names its process, which on this host a daemon with
-/// root can kill, with all that is in its session. Elsewhere it goes on until the container ends,
-/// and is said to: behind the socket may be a virtual machine, whose numbers mean other processes here.
+/// Kills a command. The API cannot do that, but the engine reports the command's PID, and a root daemon on the same
+/// host can kill the process and its whole session. Otherwise the command runs until the container ends, which is
+/// logged. The engine may run in a virtual machine, and its PIDs then refer to unrelated processes on this host.
 pub(super) async fn kill(engine: &Engine, command: &str) {
     let killing = async {
         let Some(found) = process(engine, command).await? else {
@@ -110,7 +110,7 @@ pub(super) async fn kill(engine: &Engine, command: &str) {
         let handle = rustix::process::pidfd_open(pid, PidfdFlags::empty());
         let handle = handle.map_err(|error| error.to_string())?;
         let leader = proc::stamp(pid.as_raw_nonzero().get());
-        // Still running after the handle was taken: the number means this process.
+        // If the command is still running after the pidfd was opened, the PID has not been reused.
         if process(engine, command).await?.as_ref() != Some(&found) {
             return Ok(());
         }
@@ -120,7 +120,7 @@ pub(super) async fn kill(engine: &Engine, command: &str) {
         let sent = rustix::process::pidfd_send_signal(handle, Signal::KILL);
         // The engine makes every command the leader of a session.
         if let Some(leader) = leader {
-            // It reads all of `/proc`.
+            // This reads all of `/proc`.
             let _ = tokio::task::spawn_blocking(move || session::kill(leader)).await;
         }
         sent.map_err(|error| error.to_string())
@@ -131,7 +131,7 @@ pub(super) async fn kill(engine: &Engine, command: &str) {
     }
 }
 
-/// The process of a command, as the engine numbers it.
+/// The process of a command, with the PID that the engine reports.
 #[derive(PartialEq, Eq)]
 struct Process {
     pid: Pid,
@@ -139,16 +139,16 @@ struct Process {
 }
 
 impl Process {
-    /// Whether the process that has this number on this host belongs to the container: engines name its control
-    /// group by its id.
+    /// Whether the process with this PID on this host belongs to the container. Engines name the container's cgroup
+    /// after its id.
     fn is_here(&self) -> bool {
         let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", self.pid));
         !self.container.is_empty() && groups.is_ok_and(|groups| groups.contains(&self.container))
     }
 }
 
-/// The process of a command that was started; `None` when it has ended. The engine passes on what a
-/// command prints before it knows the number of its process, so this waits for that.
+/// The process of a started command, or `None` if it has exited. The engine forwards a command's output before it knows
+/// the PID, so this polls until the PID is known.
 async fn process(engine: &Engine, command: &str) -> Result<Option<Process>, String> {
     loop {
         let found = engine.client.inspect_exec(command).await;

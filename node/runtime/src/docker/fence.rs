@@ -1,5 +1,5 @@
-//! Containers that may run only until a time. The daemon kills them then, and should it be dead, a [process of its
-//! own](crate::supervisor::fence) does.
+//! Containers that may run only until a deadline. The daemon kills them at the deadline. If the daemon is dead, a
+//! [separate process](crate::supervisor::fence) does.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -24,7 +24,7 @@ use crate::supervisor::freezer::Target;
 pub(super) struct Fences {
     supervisor: Vec<OsString>,
     records: PathBuf,
-    /// Of each slot the last attempt, and where its record is.
+    /// The latest attempt of each slot, with its record and the record's path.
     guarded: Mutex<BTreeMap<SlotId, (WorkloadId, PathBuf, Record)>>,
 }
 
@@ -37,7 +37,7 @@ impl Fences {
         }
     }
 
-    /// Notes that an attempt may live longer, if it is guarded.
+    /// Extends an attempt's deadline, if the attempt is guarded.
     fn extend(&self, id: &WorkloadId, dead_by: Deadline) -> Option<io::Result<()>> {
         let mut guarded = self.guarded.lock().unwrap_or_else(PoisonError::into_inner);
         let (known, path, record) = guarded.get_mut(&id.slot)?;
@@ -45,7 +45,7 @@ impl Fences {
             return None;
         }
         record.extend(dead_by);
-        // Its guard has given up when it found the container dead.
+        // The record is gone if the guard has exited because it found the container dead.
         path.exists().then(|| record.write(path))
     }
 

@@ -1,4 +1,4 @@
-//! Following the engine: what ends, and the engine's own going and coming back.
+//! Follows the engine: container exits, and the engine's own outages and recoveries.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -19,38 +19,39 @@ use super::listening::process_handle;
 use super::start::status;
 use super::{Engine, Inner, connect};
 
-/// How often an engine is looked for where there is no trace of one.
+/// Interval between searches for an engine while no socket exists.
 const SEEK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval while the engine's socket exists: the engine is starting.
 const SEEK_INTERVAL_NEAR: Duration = Duration::from_millis(500);
-/// How often a silent engine is asked whether it is still there.
+/// Interval between pings to an engine that sends no events.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// An engine that answers no ping in this time is treated as gone. Long: a host that starts
-/// dozens of containers at once is slow, and being gone has consequences for placement.
+/// An engine that answers no ping within this time is treated as gone. The timeout is long because a host that starts
+/// dozens of containers at once is slow, and a missing engine affects placement.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same of one that has not reported an end: it may hang, and what it runs is missed.
+/// The ping timeout for an engine that has failed to report an exit. It may be hung, and its containers are needed.
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an engine may take to say how a container has ended whose program is gone. It does so in some
-/// 0.1 s, and its word is worth more: it knows the exit code.
+/// How long to wait for the engine to report the exit of a container after its program is gone. The engine usually
+/// takes about 0.1 s, and its report is preferred because it has the exit code.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// The same for one that answers pings: on a slow host that is short of memory, Docker took 8 s.
+/// The longer wait for an engine that answers pings. On a slow host that was short of memory, Docker took 8 s.
 const LONG_PATIENCE: Duration = Duration::from_secs(20);
 /// Exit code of a program that was ended by SIGKILL.
 const KILLED: i32 = 137;
-/// Pings between two comparisons of all containers, should an event have been lost.
+/// Number of pings between two full comparisons of the containers, in case an event was lost.
 const PINGS_PER_REVIEW: u32 = 12;
-/// The same where an event is likely to have been lost: the first ping comes at once, the second five
-/// seconds later.
+/// Number of pings until the next comparison when an event has probably been lost. The first ping is sent at once, the
+/// second five seconds later.
 const PINGS_UNTIL_SURE: u32 = 2;
-/// Time after a container's removal until a look at what else can go: others of its project follow.
+/// Delay between a container's removal and the cleanup that follows, because other containers of its project are
+/// usually removed too.
 const REMOVALS_PAUSE: Duration = Duration::from_millis(100);
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
-/// Seconds by which a new event stream reaches back, so that the list taken after it opens leaves
-/// no gap.
+/// Seconds of past events that a new event stream requests, so that there is no gap between the stream and the list
+/// taken after it opens.
 const OVERLAP_S: u64 = 2;
 
-/// Signals that ask a program to end, whatever its image says: SIGINT, SIGQUIT, SIGKILL, SIGTERM. Others
-/// may ask it to read its configuration.
+/// Signals that ask a program to exit, whatever its image's stop signal is: SIGINT, SIGQUIT, SIGKILL, SIGTERM. Other
+/// signals may only ask it to reload its configuration.
 const ENDING_SIGNALS: [i32; 4] = [2, 3, 9, 15];
 
 impl Inner {
@@ -72,7 +73,8 @@ impl Inner {
         }
     }
 
-    /// Returns when the engine should have reported an end that has just happened: soon if it does not answer.
+    /// Completes when the engine should have reported an exit that has just happened. That is sooner if the engine does
+    /// not answer pings.
     pub(super) async fn silence(&self) {
         let began = Instant::now();
         while began.elapsed() < LONG_PATIENCE {
@@ -88,7 +90,8 @@ impl Inner {
         }
     }
 
-    /// Whether the first program of a container runs. The engine may say so for a while after its end.
+    /// Whether a container's main process is running. The engine may still report it as running for a while after it
+    /// has exited.
     pub(super) async fn goes_on(&self, container: &str) -> bool {
         let Some(engine) = self.client() else {
             return false;
@@ -130,8 +133,8 @@ impl Inner {
         }
         self.networks.list(engine).await;
         let mut pings = tokio::time::interval(PING_INTERVAL);
-        // The stream opens when it is first read, and reaches back by this host's clock, which may not be
-        // the engine's. Right after an engine's start, when many containers end, that matters.
+        // The stream opens on the first read, and its start time comes from this host's clock, which may differ from
+        // the engine's. That matters right after an engine starts, when many containers exit.
         let mut until_review = PINGS_UNTIL_SURE;
         loop {
             tokio::select! {
@@ -173,7 +176,7 @@ impl Inner {
         let mut filters = self.owner.filter();
         let words = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect();
         filters.insert("type".to_owned(), words(&["container"]));
-        // Podman says `died` and `remove`.
+        // Podman calls these events `died` and `remove`.
         filters.insert(
             "event".to_owned(),
             words(&["kill", "die", "died", "destroy", "remove", "start", "oom"]),
@@ -194,7 +197,7 @@ impl Inner {
         match event.action.as_deref() {
             Some("start") => {
                 let name = attributes.get("name").map_or("", String::as_str);
-                // Old news of what has ended is none.
+                // Ignore stale events about containers that have already exited.
                 if self.waiters.is_stray(&container, name) && runs(engine, &container).await {
                     self.strays.notify_one();
                 }
@@ -226,8 +229,8 @@ impl Inner {
             .await;
     }
 
-    /// Looks at a container that may have ended, and notifies those that wait for it. `reported` is what the
-    /// event of its end said, if there was one: its exit code and its labels.
+    /// Inspects a container that may have exited, and notifies its waiters. `reported` holds the exit code and labels
+    /// from the exit event, if there was one.
     pub(super) async fn review(
         &self,
         engine: &Engine,
@@ -239,9 +242,9 @@ impl Inner {
             Ok(found) => {
                 let state = found.state.clone().unwrap_or_default();
                 let ending = match state.running {
-                    // What was reported is the end of an earlier life.
+                    // The event reported the exit of an earlier run of this container.
                     Some(true) if self.is_awaited_start(container, &state) => None,
-                    // Somebody has started it again, and it may have another address now: the next attempt
+                    // Another program has restarted the container, which may have a new address now. The next attempt
                     // takes it over.
                     Some(true) => code.or(Some(Ending::Lost)),
                     Some(false) | None => ending(&state).or(code),
@@ -250,8 +253,8 @@ impl Inner {
                 ending.map(|end| self.judged(container, &config, end, reported.is_some()))
             }
             Err(error) if status(&error) == Some(404) => Some(code.unwrap_or(Ending::Lost)),
-            // An engine that ends says goodbye to its containers and answers nobody. Without an event the next
-            // comparison will show it.
+            // An engine that is shutting down reports its containers' exits but answers no requests. Without an event,
+            // the next comparison finds the exit.
             Err(_) => reported.map(|(code, labels)| {
                 let config = ContainerConfig {
                     labels: Some(labels.clone()),
@@ -272,10 +275,9 @@ impl Inner {
         self.waiters.is_same_start(container, began)
     }
 
-    /// How a container has ended, for whoever decides whether it starts again. One that was stopped from
-    /// outside, and says with code 0 that it ended in order, has not done its work; nor has one that
-    /// ended with the engine or the host, which nobody has `seen`. Parts of jobs know themselves when they
-    /// are done.
+    /// Classifies a container's exit for the restart decision. Exit code 0 does not count as success if the container
+    /// was stopped from outside, or if it ended with the engine or the host, so that the exit was not `seen`. Job runs
+    /// keep their exit code, because they know when they are done.
     pub(super) fn judged(
         &self,
         container: &str,
@@ -307,7 +309,7 @@ impl Inner {
 
     /// Compares the running containers with the expected ones, to find missed events.
     async fn compare(&self, engine: &Engine) -> Result<(), bollard::errors::Error> {
-        // Before the list: what is created after it must not seem to be missing.
+        // Take the waiters before the list, so that a container created after the list does not appear to be missing.
         let waited = self.waiters.all();
         let filters = self.owner.filter();
         let list = engine.list(&filters).await?;
@@ -352,7 +354,7 @@ async fn ping(engine: &Engine, limit: Duration) -> bool {
     matches!(answer, Ok(Ok(_)))
 }
 
-/// Whether a listed container runs, or is to be treated so.
+/// Whether a listed container is running, or counts as running.
 pub(super) fn is_alive(state: bollard::models::ContainerSummaryStateEnum) -> bool {
     use bollard::models::ContainerSummaryStateEnum as State;
     matches!(
@@ -370,7 +372,7 @@ pub(super) fn ending(state: &ContainerState) -> Option<Ending> {
             let code = code.unwrap_or(255);
             Some(Ending::Exited {
                 code,
-                // Some engines say it also when another process than the first was killed, long ago.
+                // Some engines also set this flag if a process other than the main one was killed long ago.
                 oom: state.oom_killed == Some(true) && code == KILLED,
             })
         }

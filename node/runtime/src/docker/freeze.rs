@@ -1,4 +1,4 @@
-//! How containers are frozen: by their engine, which knows that it has paused them.
+//! Freezes containers through their engine, so that the engine knows that they are paused.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ impl Inner {
         if engine.remote {
             return Some(Err("its container engine may be on another host".to_owned()));
         }
-        // Its name changes when another attempt goes on with it.
+        // Use the container's id, because its name changes when another attempt reuses it.
         let place = engine
             .place
             .strip_prefix("unix://")

@@ -1,7 +1,7 @@
-//! Which GPUs a container gets that asks for a number of them.
+//! Chooses the GPUs for a container that requests a number of them.
 //!
-//! The driver of NVIDIA gives the first ones to everybody who asks for a number. Services that reserve some would
-//! share these, and the others would idle. So a container is given those that no other one of this node has.
+//! NVIDIA's driver gives the first GPUs to every container that requests a count. Services that reserve GPUs would
+//! share those while the others sit idle. So each container is assigned GPUs that no other container of this node has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,7 +15,7 @@ use super::naming::gpus_label;
 use super::{Engine, Inner};
 
 impl Inner {
-    /// Names the GPUs of a container that is about to be created. Until it is, nobody else chooses any.
+    /// Assigns GPUs to a container that is about to be created. The returned guard blocks other assignments until then.
     pub(super) async fn choose_gpus(
         &self,
         engine: &Engine,
@@ -33,7 +33,7 @@ impl Inner {
         let list = match engine.list(&self.owner.filter()).await {
             Ok(list) => list,
             Err(error) => {
-                // Then the driver chooses.
+                // Let the driver choose.
                 warn!(%error, "cannot see which GPUs other containers have");
                 return None;
             }
@@ -59,7 +59,7 @@ impl Inner {
     }
 }
 
-/// The cards of NVIDIA that have a node.
+/// Counts the NVIDIA GPUs that have a device node.
 fn count(dev: &Path) -> u32 {
     let entries = std::fs::read_dir(dev).into_iter().flatten().flatten();
     let cards = entries.filter(|entry| {
@@ -70,8 +70,8 @@ fn count(dev: &Path) -> u32 {
     u32::try_from(cards.count()).unwrap_or(u32::MAX)
 }
 
-/// Replaces numbers of GPUs by their names, and returns all that are named. `taken` says which ones other containers
-/// have, and whether any of these runs: one that does not may start again.
+/// Replaces GPU counts with device ids, and returns all ids in the requests. `taken` lists the GPUs of other
+/// containers, each with whether one of those containers is running. A stopped container may start again.
 fn assign(
     requests: &mut [DeviceRequest],
     total: u32,
@@ -125,7 +125,7 @@ mod tests {
     fn a_container_gets_gpus_that_no_other_one_has() {
         assert_eq!(chosen(1, &[]), [0]);
         assert_eq!(chosen(2, &[(0, true), (2, true)]), [1, 3]);
-        // One that is stopped may come back, but goes behind those that run.
+        // A stopped container may restart, but its GPU is reused before those of running containers.
         assert_eq!(chosen(3, &[(0, true), (1, false)]), [1, 2, 3]);
         assert!(chosen(-1, &[]).is_empty());
         assert!(chosen(5, &[]).is_empty());

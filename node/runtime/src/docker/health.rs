@@ -1,8 +1,7 @@
 //! The health check that an image defines.
 //!
-//! The engine is set to run none: all checks, also those of images, are run by this node's own
-//! monitor, so that one machine decides about readiness and restarts whatever the runtime is, and
-//! nothing is checked twice.
+//! The engine's own health checks are disabled. This node's monitor runs all checks, including those of images, so that
+//! a single component decides on readiness and restarts for every runtime, and nothing is checked twice.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -12,15 +11,15 @@ use dunlin_state::model::{HealthCheck, HealthTest, HealthTimes, ServiceSpec};
 
 use super::{Engine, Inner, images};
 
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 const NANOS: i64 = 1_000_000;
 
-/// Images whose checks are remembered: more than a host sensibly runs.
+/// Maximum number of cached image checks: more images than a host would reasonably run.
 const MAX_KNOWN: usize = 256;
 
-/// The checks of images, by the images' ids. An id is a hash of all that the image says, so what is
-/// known of one stays true; and asking once an image instead of once a container is a quarter less
-/// for the engine to answer while it starts many.
+/// A cache of image health checks, by image id. An id is a hash of the image's configuration, so entries never go
+/// stale. Asking once per image instead of once per container saves a quarter of the engine's requests while it starts
+/// many containers.
 #[derive(Debug, Default)]
 pub(super) struct ImageChecks {
     known: Mutex<BTreeMap<String, Option<HealthCheck>>>,
@@ -50,7 +49,7 @@ pub(super) fn none() -> HealthConfig {
 }
 
 impl Inner {
-    /// The check of a container's image; `None` as well when the engine does not say.
+    /// The health check of a container's image. Also `None` if the engine does not report it.
     pub(super) async fn image_health(
         &self,
         engine: &Engine,
@@ -79,11 +78,11 @@ impl Inner {
     }
 }
 
-/// The label with what a specification changes of its image's check.
+/// The label that holds a specification's overrides of its image's health check.
 const TIMES: &str = "io.dunlin.image_health";
 
-/// The label of a container whose specification changes something of its image's check: a later daemon knows
-/// its labels alone.
+/// The label for a container that overrides its image's health check. After a restart, the daemon knows only the
+/// container's labels.
 pub(super) fn label(spec: &ServiceSpec) -> Option<(String, String)> {
     let times = spec.container.as_ref()?.image_health.as_ref()?;
     Some((TIMES.to_owned(), serde_json::to_string(times).ok()?))

@@ -1,9 +1,7 @@
-//! Commands that a specification wants run in a container: once it has started, and before it is asked to
-//! stop.
+//! Lifecycle hooks: commands that run in a container after it has started, and before it is asked to stop.
 //!
-//! A replica whose command fails after the start has not started. One whose command fails before the end is
-//! stopped all the same. What comes before the end is kept as a label, since a daemon stops containers too
-//! that an earlier one has started.
+//! If a `post_start` hook fails, the start fails. If a `pre_stop` hook fails, the replica is stopped anyway. The
+//! `pre_stop` hooks are stored in a label, because the daemon also stops containers that an earlier run of it started.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,15 +18,15 @@ use super::execute::{INSPECT_LIMIT, SILENT, ended, follow, kill};
 use super::start::cut;
 use super::{Engine, Inner};
 
-/// How long the commands after a start may take in all.
+/// Total time limit for the `post_start` hooks.
 const START_LIMIT: Duration = Duration::from_secs(600);
 
-/// What is left of a stop's time for the program itself, however long the commands before it take.
+/// Minimum grace period left for the program itself, however long the `pre_stop` hooks take.
 const MIN_GRACE: Duration = Duration::from_secs(2);
 
 const PRE_STOP: &str = "io.dunlin.pre_stop";
 
-/// The labels that say what is to be run before the end.
+/// The label that stores the `pre_stop` hooks.
 pub(super) fn labels(spec: &ServiceSpec) -> Option<(String, String)> {
     let hooks = spec.container.as_ref().map(|options| &options.pre_stop)?;
     let text = serde_json::to_string(hooks).ok()?;
@@ -67,7 +65,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Runs what comes before the end of a container. Returns what is left of the time for its stop.
+    /// Runs a container's `pre_stop` hooks. Returns the remaining grace period.
     pub(super) async fn pre_stop(
         &self,
         engine: &Engine,

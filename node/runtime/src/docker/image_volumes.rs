@@ -1,10 +1,10 @@
-//! Volumes that nobody has named: an image says where it keeps data (`VOLUME`), and the specification
-//! mounts nothing there.
+//! Anonymous volumes from images: the image declares a data path (`VOLUME`), and the specification mounts nothing
+//! there.
 //!
-//! They belong to the slot, like those that a specification asks for without a name
-//! ([`VolumeMount::anonymous`]), and the next container finds them whatever its specification is. They are
-//! directories of ours, as all volumes. What the engine has made itself is kept in use: by an earlier
-//! release, or where its file system is not this one's.
+//! These volumes belong to the slot, like the anonymous volumes of a specification ([`VolumeMount::anonymous`]), so the
+//! next container gets them whatever its specification is. Like all volumes, they are directories that Dunlin manages.
+//! Volumes that the engine created itself stay in use. They come from an earlier release, or from an engine with a
+//! different file system.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +19,8 @@ use super::previous::PreviousContainer;
 use super::{Engine, Inner};
 
 impl Inner {
-    /// Adds the volumes of its image to what the engine is asked to create. `former` are the slot's
-    /// containers, the newest first.
+    /// Adds the image's volumes to the request that creates the container. `previous` lists the slot's containers,
+    /// newest first.
     pub(super) async fn add_image_volumes(
         &self,
         engine: &Engine,
@@ -34,7 +34,7 @@ impl Inner {
         let mut places = places.unwrap_or_default();
         let mounted = mounted(body);
         places.retain(|place| !mounted.contains(plain(place)));
-        // The engine makes them for a part of a job, and they go with it.
+        // For a job run, the engine creates the volumes and removes them with the container.
         if places.is_empty() || RunId::of_service(&workload.id.slot.service).is_some() {
             return Ok(());
         }
@@ -75,7 +75,7 @@ impl Inner {
         Ok(opened.0)
     }
 
-    /// The volumes that the engine has made itself for the newest container of the slot, by their places.
+    /// The volumes that the engine itself created for the slot's newest container, keyed by mount path.
     async fn engines_volumes(
         &self,
         engine: &Engine,
@@ -123,7 +123,7 @@ fn mounted(body: &ContainerCreateBody) -> BTreeSet<String> {
     all.map(|place| plain(place).to_owned()).collect()
 }
 
-/// A path without a slash at its end, which images have at will.
+/// Strips the trailing slash, which images use inconsistently.
 fn plain(path: &str) -> &str {
     match path.trim_end_matches('/') {
         "" => "/",

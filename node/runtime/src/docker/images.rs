@@ -1,12 +1,12 @@
-//! The images of containers: how they come to this node, and who may use them.
+//! Container images: how this node obtains them, and which namespaces may use them.
 //!
-//! An image is fetched with the login of the service's namespace, if it has one ([`registry`]). What was fetched
-//! with a login is in the engine for everybody who names it, so another namespace has to show once that its
-//! registry gives it to them too ([`permits`]). If the registry gives nothing, other nodes do ([`elsewhere`]).
+//! An image is pulled with the login of the service's namespace, if it has one ([`registry`]). The engine serves a
+//! pulled image to any container that names it, so another namespace must prove once that the registry grants it access
+//! too ([`permits`]). If the registry does not deliver an image, other nodes do ([`elsewhere`]).
 //!
-//! A deploy names the content beside the tag. Where the engine knows that content, no registry is asked, whatever
-//! the tag means there by now. An image that was built or loaded by hand has no digest that a registry knows: it
-//! is named by what it holds, and other nodes get it from those that have it ([`peers`]).
+//! A deploy pins the image's content in addition to its tag. If the engine has that content, no registry is contacted,
+//! whatever the tag points to by now. An image that was built or loaded locally has no registry digest. It is
+//! identified by a hash of its content, and other nodes fetch it from the nodes that have it ([`peers`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -58,11 +58,12 @@ pub use registry::Meaning;
 pub use sent::{SentImage, spared_files};
 pub use sweep::StoredImage;
 
-/// Time for a registry to begin its answer while other nodes may have the image, and when none has it.
+/// Timeouts for a registry to start responding: `QUICK` while other nodes may have the image, `PATIENT` when none has
+/// it.
 const QUICK: Duration = Duration::from_secs(4);
 const PATIENT: Duration = Duration::from_secs(60);
 
-/// The percentage of the disk up to which it takes copies for other nodes.
+/// Disk usage, in percent, up to which this node stores image copies for other nodes.
 const ROOM: u8 = 70;
 
 const NO_ENGINE: &str = "this node has no container engine that could ask";
@@ -99,12 +100,12 @@ impl Images {
     /// Lock that lets only one task fetch this image.
     fn turn(&self, image: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut images = self.fetching.lock().unwrap_or_else(PoisonError::into_inner);
-        // Those that nobody holds are done with.
+        // Drop the locks that no task holds.
         images.retain(|name, turn| name == image || Arc::strong_count(turn) > 1);
         images.entry(image.to_owned()).or_default().clone()
     }
 
-    /// Remembers that an image was brought which was not among those before.
+    /// Records that Dunlin fetched the image, if it was not among the images in `before`.
     async fn note(&self, before: Option<&BTreeSet<String>>, image: &Image, named: &str) {
         if before.is_some_and(|before| !before.contains(image.id())) {
             self.brought.note(image.id(), named).await;
@@ -132,7 +133,7 @@ impl DockerRuntime {
         }
     }
 
-    /// What the tag of an image means in its registry now.
+    /// Resolves an image's tag in its registry.
     pub(crate) async fn newest(&self, image: &str, namespace: &str) -> Result<Meaning, String> {
         let engine = self.inner.client().ok_or(NO_ENGINE)?;
         let images = &self.inner.images;
@@ -147,7 +148,7 @@ impl DockerRuntime {
         }
     }
 
-    /// Gets an image from another node, where a slot needs it, unless it is here or the disk is well filled.
+    /// Fetches a copy of a slot's image from another node, unless it is already here or the disk is too full.
     pub(crate) async fn keep_image(&self, image: &str, slot: &SlotId) -> Result<bool, String> {
         let engine = self.inner.client().ok_or(NO_ENGINE)?;
         let images = &self.inner.images;
@@ -194,7 +195,7 @@ impl DockerRuntime {
         loaded.map_err(|refusal| refusal.reason)
     }
 
-    /// How many layers of an image are here for services of a namespace, from the lowest on.
+    /// Counts an image's layers, from the lowest up, that are present and usable by services of a namespace.
     pub(crate) async fn count_layers(&self, layers: &[String], namespace: &str) -> usize {
         let Some(engine) = self.inner.client() else {
             return 0;
@@ -268,7 +269,7 @@ impl Inner {
             )));
         }
         prepares(workload, context).await;
-        // Should they be unknown, the image is taken for somebody else's.
+        // If the existing images cannot be listed, the image is treated as not fetched by Dunlin.
         let before = sweep::ids(engine).await;
         let slot = &workload.id.slot;
         let fetched = match ImageRef::new(image).local_id() {
@@ -280,7 +281,7 @@ impl Inner {
                 self.images.note(before.as_ref(), &fetched, image).await;
                 Ok(fetched)
             }
-            // A registry that does not answer keeps nothing from starting that has been here before.
+            // An unavailable registry must not prevent a start if the image is already here.
             (Err(refusal), Some(here)) => {
                 let reason = refusal.reason;
                 tracing::warn!(image, reason, "going on with the image that is here");
@@ -290,7 +291,7 @@ impl Inner {
         }
     }
 
-    /// Gets an image from its registry; from other nodes, if that does not give it.
+    /// Fetches an image from its registry, or from other nodes if the registry does not deliver it.
     async fn fetch_or_borrow(
         &self,
         engine: &Engine,
@@ -338,7 +339,7 @@ impl Inner {
             Some((version, login)) => {
                 let with = pull(Some(login)).await;
                 match with {
-                    // Registries refuse an expired login for public images too; without a login they give them.
+                    // Registries reject an expired login even for public images, but serve those without a login.
                     Err(refusal) if refusal.is_final => {
                         let without = pull(None).await;
                         (without.map_err(|_same| refusal), None)
@@ -364,7 +365,7 @@ impl Inner {
         Ok(image)
     }
 
-    /// Forgets what was noted of images that the engine does not have any more, once that is much.
+    /// Drops the records of images that the engine no longer has, once there are many records.
     async fn forget_gone(&self, engine: &Engine) {
         let Images { permits, names, .. } = &self.images;
         if !permits.are_many() && !names.are_many() {
@@ -388,7 +389,7 @@ impl Inner {
         workload: &Workload,
         image: &str,
     ) -> Result<Option<Image>, StartError> {
-        // Content that is named does not change.
+        // An image that is pinned by digest never changes.
         let is_named = ImageRef::new(image).digest.is_some();
         if !is_named && options::pull_policy(&workload.spec) == Some(PullPolicy::Always) {
             return Ok(None);
@@ -398,14 +399,14 @@ impl Inner {
     }
 }
 
-/// Reports that a start takes longer, because its image is on the way.
+/// Reports that a start is delayed because its image is being fetched.
 async fn prepares(workload: &Workload, context: &StartContext<'_>) {
     let preparing = RuntimeEvent::Preparing(workload.id.clone());
-    // Without a receiver the daemon is ending.
+    // If the receiver is gone, the daemon is shutting down.
     let _ending = context.events.send(preparing).await;
 }
 
-/// The engine fetches every tag of an image that is named without one.
+/// Adds `:latest` to an untagged name, because the engine would otherwise pull every tag.
 fn with_tag(image: &str) -> String {
     let parts = ImageRef::new(image);
     match parts.tag.or(parts.digest) {

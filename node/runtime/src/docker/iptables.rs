@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-/// How long the program may take, which waits up to 5 s for others that change rules.
+/// Timeout for `iptables`, which itself waits up to 5 s for other programs that change rules.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What the program prints; `None` when it fails or is not there.
+/// Runs `iptables` and returns its output, or `None` if it fails or is not installed.
 pub(super) async fn run(words: &[&str]) -> Option<String> {
     let mut command = Command::new("iptables");
     command.arg("-w").arg("5").args(words);
@@ -35,7 +35,7 @@ pub(super) async fn remove(table: &str, line: &str) {
     let _gone_already = run(&removal).await;
 }
 
-/// The words of a line, of which some are in quotes.
+/// Splits a line into words, some of which may be quoted.
 fn words(line: &str) -> Vec<String> {
     let parts = line.split('"').enumerate();
     let words = parts.flat_map(|(index, part)| match index % 2 {

@@ -1,8 +1,8 @@
-//! Containers that have their network, processes or memory from another one: `network_mode: service:vpn`.
+//! Containers that share another container's network, PID or IPC namespace: `network_mode: service:vpn`.
 //!
-//! Both run on one node, since the specification says so. The engine knows containers, not services, so
-//! the one to join is looked up when a replica starts. When that one ends, what joined it has lost its
-//! network for good, and is ended too; then it is started again like anything that has ended.
+//! The specification places both on one node. The engine knows containers, not services, so the container to join is
+//! looked up when a replica starts. When that container exits, the joined container has lost its network permanently
+//! and is stopped too. It is then restarted like any other replica that has exited.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,19 +21,19 @@ use super::naming::Labelled;
 use super::start::refused;
 use super::{Engine, Inner};
 
-/// What stands before the id of a container whose namespace is shared.
+/// Prefix of the id of a container that shares its namespace.
 const OF_CONTAINER: &str = "container:";
 
-/// Seconds that a container gets to end after it has lost its network.
+/// Grace period in seconds for a container that has lost its network.
 const GRACE_S: i32 = 10;
 
 /// Default network of containers.
 const OWN_BRIDGE: &str = "bridge";
 
-/// The containers to join, by the services that the specification names.
+/// The containers to join, keyed by the service names in the specification.
 pub(super) type Joined = BTreeMap<String, String>;
 
-/// Names them to the engine. The network of the container has been chosen before.
+/// Adds the containers to join to the create request. The container's network must already be chosen.
 pub(super) fn apply(joined: &Joined, spec: &ServiceSpec, body: &mut ContainerCreateBody) {
     let Some(options) = spec.container.as_deref() else {
         return;
@@ -68,7 +68,7 @@ pub(super) fn apply(joined: &Joined, spec: &ServiceSpec, body: &mut ContainerCre
 }
 
 impl Inner {
-    /// Finds the containers whose namespaces a replica shares.
+    /// Finds the containers that a replica shares namespaces with.
     pub(super) async fn joined(
         &self,
         engine: &Engine,
@@ -103,7 +103,7 @@ impl Inner {
         found.collect()
     }
 
-    /// The end of a container, which comes at the latest when one ends that it has joined.
+    /// Waits for a container to exit. If a container that it has joined exits first, stops this one too.
     pub(super) fn tied(
         &self,
         engine: &Engine,
@@ -133,15 +133,15 @@ impl Inner {
                 t: Some(GRACE_S),
                 ..StopContainerOptions::default()
             };
-            // If it cannot be stopped it goes on, and whoever asks it finds out.
+            // If the stop fails, the container keeps running, and its clients will notice the failure.
             let _stopped = client.stop_container(&container, Some(options)).await;
             ended.await
         }
         .boxed()
     }
 
-    /// Where a container answers that has no address of its own: at that of the one whose network it has,
-    /// or at the host's.
+    /// The address of a container that has none of its own: that of the container it shares a network with, or the
+    /// host's.
     pub(super) async fn address_of(
         &self,
         engine: &Engine,
@@ -162,7 +162,7 @@ impl Inner {
     }
 }
 
-/// Containers whose namespaces this container shares.
+/// The containers that this container shares namespaces with.
 fn joined_by(found: &ContainerInspectResponse) -> Vec<String> {
     let Some(host) = &found.host_config else {
         return Vec::new();

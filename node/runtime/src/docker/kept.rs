@@ -1,4 +1,4 @@
-//! Small things about containers and images that outlive the daemon and that the engine has no place for.
+//! Small records about containers and images that must survive a daemon restart and that the engine cannot store.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::durable::write_durably;
 
-/// A value that is in memory and in a file.
+/// A value that is held in memory and persisted to a file.
 #[derive(Debug, Clone)]
 pub(super) struct Kept<T> {
     path: PathBuf,
@@ -54,7 +54,7 @@ where
         }
         let kept = self.clone();
         let written = tokio::task::spawn_blocking(move || {
-            // Under the lock, so that the newest is what stays.
+            // Write under the lock, so that the newest value is written last.
             let value = kept.get();
             let text = serde_json::to_vec(&*value).map_err(io::Error::other)?;
             write_durably(&kept.path, &text).map_err(io::Error::other)

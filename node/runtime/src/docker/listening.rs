@@ -1,13 +1,13 @@
-//! Which ports a container listens on, whatever its specification declares.
+//! Detects the ports that a container listens on, regardless of what its specification declares.
 //!
-//! The kernel is asked, in the container's own network namespace ([`window`]): `EXPOSE` of an image
-//! says what might be open, and most Compose files say nothing. Looking costs two small reads while
-//! nothing has changed, and 0.1 ms otherwise. Ports on loopback alone are the container's own business, and so
-//! are those that UDP clients get from the system.
+//! The runtime queries the kernel in the container's network namespace ([`window`]), because an image's `EXPOSE` only
+//! says which ports might be open, and most Compose files declare none. A poll costs two small reads if nothing has
+//! changed, and 0.1 ms otherwise. Ports bound only to loopback are ignored, and so are the ephemeral ports of UDP
+//! clients.
 //!
-//! A daemon that may not enter the namespace (it needs `CAP_SYS_ADMIN`) goes by `EXPOSE`.
+//! A daemon that may not enter the namespace (which needs `CAP_SYS_ADMIN`) falls back to `EXPOSE`.
 //!
-//! The same look shows when a container has ended ([`life`]), should its engine not say so.
+//! The same poll detects that a container has exited ([`process_handle`]), in case its engine does not report that.
 
 mod changes;
 pub(super) mod process_handle;
@@ -30,31 +30,30 @@ use self::process_handle::ProcessHandle;
 use self::window::{Count, Socket, Window};
 use super::{DockerRuntime, Inner, create, sources};
 
-/// Time between two looks at a container that has just been started: who waits for it connects as soon
-/// as it can.
+/// Polling interval for a container that has just started, so that waiting clients can connect as soon as possible.
 const QUICK: Duration = Duration::from_millis(50);
 
 /// How long a container counts as just started.
 const YOUNG: Duration = Duration::from_secs(10);
 
-/// Time between two looks later. With the way to other nodes, a port is known everywhere within a second.
+/// Polling interval afterwards. Including propagation to other nodes, a port is known everywhere within a second.
 const STEADY: Duration = Duration::from_millis(300);
 
-/// Looks after a change of the counters that ask the kernel whatever the counters say: one socket may
+/// Number of polls after a counter change that query the kernel regardless of the counters, because one socket may
 /// close while another opens.
 const WARY_LOOKS: u32 = 8;
 
-/// The same without any change, should two have done so in one moment.
+/// Maximum time between kernel queries while the counters are unchanged, in case one socket closed just as another
+/// opened.
 const LONGEST_TRUST: Duration = Duration::from_secs(20);
 
-/// A container with so many sockets that a look takes long is looked at more seldom: looking takes at
-/// most one part in so many of the time.
+/// Polling takes at most `1 / SHARE` of the time, so a container with many sockets is polled less often.
 const SHARE: u32 = 50;
 
-/// Pause before an engine is asked again that did not answer.
+/// Retry delay after the engine has failed to respond.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// All containers are looked at in the same moments, so that a quiet daemon wakes up once for all.
+/// All containers are polled at the same instants, so that an idle daemon wakes up once for all of them.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 struct Listening {
@@ -66,7 +65,7 @@ struct Listening {
 }
 
 enum Sight {
-    /// Its namespace has not been entered yet.
+    /// The container's namespace has not been entered yet.
     Unopened,
     Open(Box<View>),
     /// No further port changes can be detected.
@@ -92,8 +91,8 @@ struct Addresses {
 }
 
 impl DockerRuntime {
-    /// News of what a container listens on, and at last that it is lost: its program has ended. The engine
-    /// knows more of that, if it answers.
+    /// Events for the ports that a container listens on, and a final `Lost` event when its program has exited. The
+    /// engine has more details about the exit, if it responds.
     pub(in super::super) fn listening(
         &self,
         running: &Running,
@@ -123,8 +122,8 @@ impl DockerRuntime {
 }
 
 impl Listening {
-    /// Returns the ports that it listens on besides when they are others than before, and nothing when it has
-    /// ended.
+    /// Waits until the container's undeclared ports change, and returns them. Returns `None` when the container has
+    /// exited.
     async fn changed(&mut self) -> Option<Vec<Endpoint>> {
         loop {
             let ports = match &mut self.sight {
@@ -172,13 +171,13 @@ impl Listening {
             .collect()
     }
 
-    /// Finds the way to look. `None` when the engine does not answer now. Where there is no way, comes with what
-    /// the image exposes.
+    /// Sets up polling. Returns `None` if the engine does not respond right now. If polling is impossible, also returns
+    /// the ports that the image exposes.
     async fn open(&mut self) -> Option<(Sight, Option<Ports>)> {
         let engine = self.docker.client()?;
         let found = engine.inspect(&self.running.workload).await.ok()?;
         let addresses = Addresses::of(&found);
-        // Its ports are those of the host, or cannot be reached from here.
+        // The container's ports are the host's, or are unreachable from here.
         let Some(address) = addresses.any().filter(|_| !engine.rootless) else {
             return Some((Sight::Blind, None));
         };
@@ -187,7 +186,7 @@ impl Listening {
         let opening = tokio::task::spawn_blocking(move || Window::open(pid, address));
         Some(match opening.await.ok()? {
             Ok(window) => {
-                // The number is that of this container: the namespace has its address.
+                // The PID belongs to this container, because the namespace has the container's address.
                 self.process_handle = ProcessHandle::of(pid);
                 (Sight::Open(Box::new(View::new(window, addresses))), None)
             }
@@ -214,7 +213,7 @@ impl View {
         }
     }
 
-    /// Looks, and returns the ports if they are to be reported.
+    /// Polls once, and returns the ports if they should be reported.
     fn look(&mut self, since: Instant) -> Option<Ports> {
         let now = Instant::now();
         let ports = self.ports(now);
@@ -227,7 +226,7 @@ impl View {
         changed
     }
 
-    /// What it listens on, if there is a reason to ask.
+    /// Queries the listening ports, unless the counters show that nothing has changed.
     fn ports(&mut self, now: Instant) -> Option<Ports> {
         let count = self.window.count().ok();
         if count.is_none() || count != self.count {
@@ -250,7 +249,7 @@ impl View {
     }
 }
 
-/// The first common moment that is at least nearly `pace` away.
+/// The first shared polling instant that is at least about `pace` away.
 fn next_look(now: Instant, pace: Duration) -> Instant {
     let pace = pace.max(QUICK);
     let gone = now.duration_since(*START).as_micros() / pace.as_micros();
@@ -259,7 +258,7 @@ fn next_look(now: Instant, pace: Duration) -> Instant {
 }
 
 impl Addresses {
-    /// The first of each family, by the names of its networks, as for the ports of its specification.
+    /// The first address of each family, ordered by network name, as for the ports of the specification.
     fn of(found: &ContainerInspectResponse) -> Self {
         let networks = found.network_settings.as_ref();
         let networks = networks.and_then(|settings| settings.networks.as_ref());
@@ -290,7 +289,7 @@ impl Addresses {
             };
             let key = (socket.protocol, socket.port);
             let address = SocketAddr::new(address, socket.port);
-            // One that listens everywhere goes before one that listens at one address.
+            // A socket bound to all addresses takes precedence over a socket bound to one address.
             if any {
                 ports.insert(key, address);
             } else {
@@ -366,7 +365,7 @@ mod tests {
             socket("::", 83, false),
             socket("::", 84, true),
             socket("172.19.0.2", 85, false),
-            // Behind one that listens everywhere.
+            // The socket bound to all addresses takes precedence over this one.
             socket("172.19.0.2", 80, false),
         ];
         let reached: Vec<String> = addresses

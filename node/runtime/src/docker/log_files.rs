@@ -1,7 +1,7 @@
-//! Reading the files in which an engine on this host keeps the logs of containers.
+//! Reads container logs directly from the files of an engine on this host.
 //!
-//! Asked for a log, Docker takes apart every line from the first one on, however little is wanted. In its files a few
-//! looks find where that begins, and a word is looked for in many lines at once.
+//! Docker's API parses every line from the start of the log, however few lines are requested. In the files, a few seeks
+//! find the first requested line, and a search can scan many lines at once.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -16,13 +16,13 @@ use super::super::logs::LogStream;
 use super::options::LOG_FILES;
 use super::read_log::{Piece, SECOND, Taking, line, parse_time};
 
-/// Bytes that are read at a time. Docker cuts lines at 16 KiB, and JSON makes them six times as long at most.
+/// Bytes read at a time. Docker splits lines at 16 KiB, and JSON escaping makes them at most six times as long.
 const BLOCK: u64 = 128 * 1024;
 
-/// Files of one log at most.
+/// Maximum number of files in one log.
 const MAX_FILES: usize = 100;
 
-/// Where the newest lines of a container are, if its engine writes such files.
+/// The path of a container's current log file, if its engine writes such files.
 pub(super) fn path(container: &ContainerInspectResponse) -> Option<PathBuf> {
     let config = container.host_config.as_ref()?.log_config.as_ref()?;
     let path = container.log_path.as_ref().filter(|path| !path.is_empty());
@@ -30,10 +30,10 @@ pub(super) fn path(container: &ContainerInspectResponse) -> Option<PathBuf> {
         .map(PathBuf::from)
 }
 
-/// Reads a piece; blocking.
+/// Reads a piece of the log. Blocks.
 ///
 /// # Errors
-/// When the files cannot be read, or some are compressed. The engine can read them.
+/// When the files cannot be read, or some are compressed. The log is then still available through the engine.
 pub(super) fn read(path: &Path, mut taking: Taking) -> io::Result<Piece> {
     let files = open(path)?;
     let wanted = taking.wanted.clone();
@@ -84,7 +84,7 @@ fn open(path: &Path) -> io::Result<Vec<File>> {
             }
             opened => opened?,
         };
-        // The one before may have got this name meanwhile.
+        // The previous file may have been rotated to this name in the meantime.
         let inode = file.metadata()?.ino();
         if !inodes.contains(&inode) {
             inodes.push(inode);
@@ -95,7 +95,8 @@ fn open(path: &Path) -> io::Result<Vec<File>> {
     Ok(files)
 }
 
-/// A file and the start of a line in it, before which all are older than this time, and some that follow too.
+/// Finds a file and a line offset in it, such that all earlier lines are older than `time`. Some later lines may be
+/// older too.
 fn not_before(files: &[File], time: u64) -> io::Result<(usize, u64)> {
     let is_older = |at: Option<(u64, u64)>| at.filter(|(_, at)| *at < time);
     let mut file = files.len().saturating_sub(1);
@@ -113,7 +114,7 @@ fn not_before(files: &[File], time: u64) -> io::Result<(usize, u64)> {
     Ok((file, low))
 }
 
-/// The first line that begins after this offset, or at the start of the file: where, and its time.
+/// The offset and time of the first line that begins after `offset`, or at the start of the file if `offset` is 0.
 fn first_after(file: &File, offset: u64) -> io::Result<Option<(u64, u64)>> {
     let block = whole_lines(file, offset)?;
     let begin = match offset {
@@ -127,7 +128,7 @@ fn first_after(file: &File, offset: u64) -> io::Result<Option<(u64, u64)>> {
     Ok(at.map(|at| (offset + begin as u64, at)))
 }
 
-/// A file and where the last lines begin in it.
+/// The file and offset at which the last `lines` lines begin.
 fn last_lines(files: &[File], lines: u32) -> io::Result<(usize, u64)> {
     let mut wanted = lines;
     for (index, file) in files.iter().enumerate().rev() {
@@ -138,7 +139,7 @@ fn last_lines(files: &[File], lines: u32) -> io::Result<(usize, u64)> {
             block.truncate(usize::try_from(end - begin).unwrap_or(usize::MAX));
             let ends = block.iter().enumerate().rev();
             for (at, _) in ends.filter(|(_, byte)| **byte == b'\n') {
-                // The end of the line before those that are wanted.
+                // This newline ends the line before the requested ones.
                 if wanted == 0 {
                     return Ok((index, begin + at as u64 + 1));
                 }
@@ -153,7 +154,7 @@ fn last_lines(files: &[File], lines: u32) -> io::Result<(usize, u64)> {
     Ok((0, 0))
 }
 
-/// Lines from this offset on, but for one that is being written.
+/// Reads lines from this offset, without a last line that is still being written.
 fn whole_lines(file: &File, offset: u64) -> io::Result<Vec<u8>> {
     let mut block = bytes(file, offset)?;
     let end = block.iter().rposition(|byte| *byte == b'\n');
@@ -179,7 +180,7 @@ struct Entry<'a> {
     time: Cow<'a, str>,
 }
 
-/// A line and its time in nanoseconds; `None` for a part of one, as a full disk leaves it.
+/// Parses a line and its time in nanoseconds. Returns `None` for a partial line, such as a full disk leaves behind.
 fn parse(line: &[u8]) -> Option<(u64, Entry<'_>)> {
     let entry: Entry<'_> = serde_json::from_slice(line).ok()?;
     Some((parse_time(&entry.time)?, entry))
@@ -210,7 +211,7 @@ mod tests {
 
     const DAY: u64 = 1_798_070_400;
 
-    /// Three lines a second over two files, the first of which is larger than what is read at a time.
+    /// Writes three lines per second across two files. The first file is larger than one read block.
     fn log(dir: &Path) -> PathBuf {
         let line = |n: u64| {
             let (second, part) = (n / 3, n % 3);

@@ -1,7 +1,7 @@
-//! Rules that other programs of the host have removed, as far as it is seen.
+//! Detects routing rules that other programs on the host have removed.
 //!
-//! They are put back by each sweep. Until then published ports hang for clients elsewhere, and containers of internal
-//! networks reach the internet, so that people should know which host needs another setting.
+//! Each sweep restores them. Until then, published ports hang for remote clients and containers in internal networks
+//! can reach the internet, so users should learn which host needs different settings.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -15,7 +15,7 @@ use super::bridges::device_of;
 use super::rules::Installed;
 use super::{Engine, Inner, rules};
 
-/// How long people are told.
+/// How long the loss of rules is reported to users.
 const MEMORY: Duration = Duration::from_secs(24 * 3_600);
 
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub(super) struct LostRules(Mutex<State>);
 
 #[derive(Debug, Clone, Default)]
 struct State {
-    /// The rules after the last sweep: not every host lets the daemon make them.
+    /// The rules that existed after the last sweep. Not every host lets the daemon create them.
     left: Installed,
     /// When rules were last found missing.
     lost: Option<Instant>,
@@ -35,17 +35,17 @@ impl LostRules {
     }
 }
 
-/// What [`Inner::rules`] has found.
+/// The result of [`Inner::rules`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RoutingRules {
-    /// What lacks its rule now, in words.
+    /// A description of each rule that is currently missing.
     pub missing: Vec<String>,
-    /// How long ago rules were found missing, which have been put back since.
+    /// How long ago rules were found missing that have since been restored.
     pub lost: Option<Duration>,
 }
 
 impl Inner {
-    /// Whether the routing rules stand that containers of this host need.
+    /// Checks whether the routing rules that this host's containers need are in place.
     pub(super) async fn rules(&self) -> RoutingRules {
         let Some(engine) = self.client().filter(|engine| !engine.remote) else {
             return RoutingRules::default();
@@ -57,7 +57,7 @@ impl Inner {
         }
     }
 
-    /// Notes whether rules are missing that are about to be put back.
+    /// Records whether rules are missing, just before they are restored.
     pub(super) async fn note_missing(&self, engine: &Engine) {
         let missing = self.missing(engine).await;
         if !missing.is_empty() {
@@ -70,7 +70,7 @@ impl Inner {
         }
     }
 
-    /// Notes which rules there are now that all have been put back.
+    /// Records which rules exist, after all have been restored.
     pub(super) async fn note_installed(&self, engine: &Engine) {
         if engine.remote {
             return;
@@ -97,7 +97,7 @@ impl Inner {
     }
 }
 
-/// What has lost its rule since the last sweep, of the containers and networks that need one.
+/// Describes the containers and networks that need a rule and have lost it since the last sweep.
 fn gone(
     (left, installed): (&Installed, &Installed),
     returning: &BTreeSet<Ipv4Addr>,

@@ -1,24 +1,24 @@
-//! Marks on what containers answer by UDP, by which it is brought back to the proxy ([`super::rules`]).
+//! Marks containers' UDP replies, so that they are routed back to the proxy ([`super::rules`]).
 //!
-//! A program may ask others from the port that it serves, as WireGuard and NTP do. So the port does not
-//! distinguish answers from questions, but the kernel does: it marks packets for which a socket with a
-//! client's address waits, and refusals (ICMP) of what such a socket has sent.
+//! A program may send its own requests from the port that it serves, as WireGuard and NTP do. The port therefore cannot
+//! distinguish replies from requests, but the kernel can: it marks packets that are destined for a socket with a
+//! client's address, and ICMP errors for packets that such a socket has sent.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::iptables;
 
-/// The mark, which is looked at for packets of the same containers only.
+/// The packet mark. It is only checked on packets from the same containers.
 pub(super) const MARK: u32 = 93;
 
-/// For people who look at the rules, and to recognize them.
+/// Identifies these rules, both to administrators and to the daemon.
 const COMMENT: &str = "dunlin: answers to clients";
 
 const TABLE: &str = "mangle";
 const CHAIN: &str = "PREROUTING";
 
-/// Has answers of a container marked, unless they are; false if this host cannot do that.
+/// Adds the rule that marks a container's replies, unless it exists. Returns `false` if this host cannot do that.
 pub(super) async fn add(container: Ipv4Addr) -> bool {
     let (source, mark) = (container.to_string(), MARK.to_string());
     let rule = rule(&source, &mark);
@@ -26,8 +26,8 @@ pub(super) async fn add(container: Ipv4Addr) -> bool {
     iptables::run(&with("-C")).await.is_some() || iptables::run(&with("-A")).await.is_some()
 }
 
-/// Removes the rules of all other containers, and restores those of these that are gone: some firewalls empty
-/// the whole packet filter when they start again.
+/// Removes the rules of all other containers, and restores missing rules for these. Some firewalls flush the whole
+/// packet filter when they restart.
 pub(super) async fn keep(containers: &BTreeSet<Ipv4Addr>) {
     let rules = iptables::list(TABLE, CHAIN, COMMENT).await;
     let is_of = |rule: &str, container: &Ipv4Addr| rule.contains(&format!("-s {container}/32 "));
@@ -65,7 +65,7 @@ fn rule<'a>(source: &'a str, mark: &'a str) -> [&'a str; 13] {
 mod tests {
     use super::*;
 
-    /// Needs `iptables` and the right to change its rules; without them there is nothing to test.
+    /// Needs `iptables` and permission to change its rules, and tests nothing without them.
     #[tokio::test]
     async fn marks_stay_as_long_as_their_container() {
         let (one, other) = (Ipv4Addr::new(192, 0, 2, 91), Ipv4Addr::new(192, 0, 2, 92));

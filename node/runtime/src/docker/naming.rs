@@ -1,7 +1,7 @@
 //! Names and labels of containers.
 //!
-//! A name shows the attempt that a container runs or has run last, for it can be changed. Labels cannot:
-//! they show what the container was made for.
+//! A container can be renamed, so its name shows the attempt that it runs or ran last. Labels are immutable, so they
+//! show the attempt that it was created for.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ use dunlin_state::model::{
 use super::create::port_name;
 
 const PREFIX: &str = "io.dunlin.";
-/// Characters of the node's id in container names, which may share one engine in tests and demos.
+/// Number of characters of the node id in container names. Several nodes may share one engine in tests and demos.
 const NODE_CHARS: usize = 6;
 
 /// The cluster and node that own a container.
@@ -31,14 +31,13 @@ pub(super) struct Labelled {
     /// The attempt that the container was created for.
     pub(super) made_for: WorkloadId,
     pub(super) revision: String,
-    /// What it was made with beyond its specification; nothing is known of those that earlier releases
-    /// have made.
+    /// A hash of the creation settings beyond the specification. `None` for containers created by earlier releases.
     pub(super) setting: Option<String>,
-    /// Its ports as the engine writes them, in the order of the specification.
+    /// The container's ports in the engine's notation, in the order of the specification.
     pub(super) ports: Vec<String>,
-    /// Those of them whose clients come through the proxies of all nodes.
+    /// The ports that are published through the proxies of all nodes.
     pub(super) published: Vec<String>,
-    /// The networks of its service when it was created, by their full names.
+    /// The full names of the service's networks when the container was created.
     pub(super) networks: Networks,
 }
 
@@ -50,8 +49,8 @@ impl Owner {
         }
     }
 
-    /// A name that no other attempt has, on this node or another of the same engine. Labels hold
-    /// no dots, so namespace and service cannot be mixed up.
+    /// A container name that is unique to the attempt, even among nodes that share an engine. DNS labels contain no
+    /// dots, so namespace and service cannot be confused.
     pub(super) fn name(&self, id: &WorkloadId) -> String {
         let (slot, node) = (name_of_slot(&id.slot), self.node_part());
         format!("{slot}{}-{}-{node}", id.epoch, id.attempt)
@@ -70,8 +69,8 @@ impl Owner {
         })
     }
 
-    /// The name of the engine's volume that stands for the directory of ours. No label has a dot, so
-    /// that no two volumes have one name.
+    /// The name of the engine volume that represents one of Dunlin's volume directories. DNS labels contain no dots, so
+    /// no two volumes get the same name.
     pub(super) fn volume_name(&self, volume: &VolumeId) -> String {
         let (node, namespace, name) = (self.node_part(), volume.namespace(), volume.name());
         match volume.replica() {
@@ -82,7 +81,7 @@ impl Owner {
         }
     }
 
-    /// The volume of a replica of this node that one of the engine's stands for.
+    /// Parses the name of an engine volume into the id of a replica's volume on this node.
     pub(super) fn volume_of(&self, name: &str) -> Option<VolumeId> {
         let rest = name.strip_prefix(&format!("dunlin-r-{}-", self.node_part()))?;
         let mut parts = rest.splitn(4, '.');
@@ -102,9 +101,8 @@ impl Owner {
             .into()
     }
 
-    /// The name of the bridge for a network. What is special about that is part of it, since a bridge cannot
-    /// be changed. A container leaves the host through the first of its bridges, so that internal ones
-    /// have names that come after all others.
+    /// The name of a network's bridge. It includes a hash of the network's options, because a bridge cannot be changed.
+    /// A container's outbound traffic uses its first bridge by name, so internal bridges get names that sort last.
     pub(super) fn network_name(&self, network: &str, options: &NetworkOptions) -> String {
         let (shared, node) = (options.shared(), self.node_part());
         let network = network.replacen('/', ".", 1).replacen('*', "_", 1);
@@ -134,7 +132,7 @@ impl Owner {
         node
     }
 
-    /// The labels of a container; ours win over those of the specification.
+    /// The labels of a container. Dunlin's labels override those of the specification.
     pub(super) fn labels(&self, workload: &Workload) -> HashMap<String, String> {
         let id = &workload.id;
         let ports: Vec<String> = workload.spec.ports.iter().map(port_name).collect();
@@ -164,7 +162,7 @@ impl Owner {
             .collect()
     }
 
-    /// A filter for lists and events that lets only our containers through.
+    /// A filter for lists and events that matches only this node's containers.
     pub(super) fn filter(&self) -> HashMap<String, Vec<String>> {
         let labels = vec![
             format!("{PREFIX}cluster={}", self.cluster),
@@ -189,7 +187,7 @@ impl Owner {
         filter
     }
 
-    /// Reads a container's labels and its name, where that is known; `None` when it is not ours.
+    /// Reads a container's labels, and its name if known. Returns `None` if this node does not own the container.
     pub(super) fn read(
         &self,
         labels: &HashMap<String, String>,
@@ -214,7 +212,7 @@ impl Owner {
             epoch: get("epoch")?.parse().ok()?,
             attempt: get("attempt")?.parse().ok()?,
         };
-        // One that people have renamed is still ours.
+        // A container that a user has renamed still belongs to this node.
         let named = name.and_then(|name| self.attempt(name, &made_for.slot));
         Some(Labelled {
             id: named.unwrap_or_else(|| made_for.clone()),
@@ -228,12 +226,12 @@ impl Owner {
     }
 }
 
-/// The label that says with what a container was made beyond its specification.
+/// The label that holds a container's creation settings beyond its specification.
 pub(super) fn setting_label() -> String {
     format!("{PREFIX}setting")
 }
 
-/// The label with the GPUs that a container has for itself.
+/// The label that lists the GPUs assigned exclusively to a container.
 pub(super) fn gpus_label() -> String {
     format!("{PREFIX}gpus")
 }

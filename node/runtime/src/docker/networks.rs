@@ -1,5 +1,5 @@
-//! Which addresses are containers' of this host: those of the engine's bridge networks. Other
-//! kinds of networks reach beyond the host, and addresses in them may be anyone's.
+//! Determines which addresses belong to containers on this host: those in the engine's bridge networks. Other kinds of
+//! networks extend beyond the host, so their addresses may belong to any machine.
 
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
@@ -12,10 +12,10 @@ use tracing::debug;
 
 use super::Engine;
 
-/// Networks are listed at most so often, however many strangers ask.
+/// Minimum interval between network listings, however many unknown peers send requests.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Most subnets that are remembered: more than a host has room for.
+/// Maximum number of cached subnets: more than a host has room for.
 const MAX_SUBNETS: usize = 4_096;
 
 /// Subnets of the engine's networks, as last listed.
@@ -33,8 +33,7 @@ struct Subnet {
 }
 
 impl Networks {
-    /// Whether an address is in one of the networks. When it is not, the list may be old, so that
-    /// a new one is asked for.
+    /// Whether an address is in one of the networks. A miss requests a refresh, because the list may be stale.
     pub(super) fn contain(&self, address: IpAddr) -> bool {
         let subnets = self.subnets.lock().unwrap_or_else(PoisonError::into_inner);
         let found = subnets.iter().any(|subnet| subnet.contains(address));
@@ -44,7 +43,7 @@ impl Networks {
         found
     }
 
-    /// Returns when somebody wants a new list and one may be asked for.
+    /// Completes when a refresh has been requested and the rate limit allows it.
     pub(super) async fn wanted(&self) {
         self.wanted.notified().await;
         let listed = *self.listed.lock().unwrap_or_else(PoisonError::into_inner);

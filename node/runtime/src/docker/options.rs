@@ -1,4 +1,4 @@
-//! What a specification says of its container alone: rights, devices, limits of the kernel.
+//! The container-only options of a specification: privileges, devices and kernel limits.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,21 +11,21 @@ use dunlin_state::model::{
     self, BlkioConfig, ContainerOptions, Logging, NetworkMode, PullPolicy, ServiceSpec,
 };
 
-/// The driver whose logs the engine keeps in files, and the one that is used unless another is named.
+/// The default log driver, with which the engine stores logs in files.
 pub(super) const LOG_FILES: &str = "json-file";
 
-/// Whether it is in a network other than those of the cluster.
+/// Whether the container uses a network other than the cluster's networks.
 pub(super) fn has_own_network(spec: &ServiceSpec) -> bool {
     let options = spec.container.as_ref();
     options.is_some_and(|options| options.network_mode.is_some())
 }
 
-/// When its image is fetched, unless only where it is missing.
+/// The pull policy. `None` means that the image is pulled only if it is missing.
 pub(super) fn pull_policy(spec: &ServiceSpec) -> Option<PullPolicy> {
     spec.container.as_ref()?.pull_policy
 }
 
-/// Adds these options to what the engine is asked to create.
+/// Adds these options to the request that creates the container.
 pub(super) fn apply(body: &mut ContainerCreateBody, spec: &ServiceSpec) {
     let Some(options) = spec.container.as_deref() else {
         return;
@@ -62,7 +62,7 @@ pub(super) fn apply(body: &mut ContainerCreateBody, spec: &ServiceSpec) {
     }
 }
 
-/// Sets what is special about mounts. Labels of SELinux are known to the engine's older form alone.
+/// Applies mount options. Only the engine's older bind syntax supports SELinux labels.
 fn bind(options: &ContainerOptions, host: &mut HostConfig) {
     let (mut mounts, mut binds) = (Vec::new(), Vec::new());
     for mut mount in host.mounts.take().unwrap_or_default() {
@@ -105,15 +105,15 @@ fn bind(options: &ContainerOptions, host: &mut HostConfig) {
     }
 }
 
-/// A container that is in none of our bridges publishes nothing through them.
+/// A container outside Dunlin's bridges cannot publish ports through them.
 fn leave_bridges(body: &mut ContainerCreateBody, mode: &str) {
     let host = body.host_config.get_or_insert_default();
     host.network_mode = Some(mode.to_owned());
     host.port_bindings = None;
 }
 
-/// What belongs to a network belongs to the container whose network it is, and the engine refuses it
-/// for another. Which container that is, is found out when it starts.
+/// Clears the network settings, which belong to the container that owns the network. The engine rejects them for a
+/// container that joins it. The owner is looked up at start.
 fn share_network(body: &mut ContainerCreateBody) {
     body.exposed_ports = None;
     body.hostname = None;
@@ -244,7 +244,7 @@ fn with_disks(config: &BlkioConfig, host: HostConfig) -> HostConfig {
     }
 }
 
-/// Names and servers of names: those of the cluster come first, so that services are found.
+/// Adds DNS settings and host entries. The cluster's DNS settings come first, so that services resolve.
 fn add_names(options: &ContainerOptions, host: &mut HostConfig) {
     let add = |known: &mut Option<Vec<String>>, more: &Vec<String>| {
         if !more.is_empty() {
@@ -254,7 +254,8 @@ fn add_names(options: &ContainerOptions, host: &mut HostConfig) {
     add(&mut host.dns, &options.dns);
     add(&mut host.dns_search, &options.dns_search);
     add(&mut host.dns_options, &options.dns_opt);
-    // The engine has a colon where an address of IPv6 has some too, so files say '='.
+    // The engine separates name and address with a colon. The stored form uses '=', because IPv6 addresses contain
+    // colons.
     let hosts = options.extra_hosts.iter().map(|h| h.replacen('=', ":", 1));
     add(&mut host.extra_hosts, &hosts.collect());
 }
@@ -263,7 +264,7 @@ fn device_request(request: &model::DeviceRequest) -> DeviceRequest {
     let some = |list: &Vec<String>| (!list.is_empty()).then(|| list.clone());
     DeviceRequest {
         capabilities: some(&request.capabilities).map(|list| vec![list]),
-        // All when neither a number nor names are given.
+        // Request all devices if neither a count nor ids are given.
         count: match request.device_ids.is_empty() {
             true => Some(request.count.unwrap_or(-1)),
             false => request.count,
@@ -274,7 +275,7 @@ fn device_request(request: &model::DeviceRequest) -> DeviceRequest {
     }
 }
 
-/// Whether it is a name of the Container Device Interface, as `vendor.com/class=name`.
+/// Whether this is a Container Device Interface name, such as `vendor.com/class=name`.
 fn is_qualified(device: &str) -> bool {
     !device.starts_with('/') && device.contains('/') && device.contains('=')
 }
@@ -293,7 +294,7 @@ fn tmpfs(volume: &model::TmpfsVolume) -> Mount {
     }
 }
 
-/// Logs in files are bounded where nothing else is said: nobody clears them away.
+/// Log files have a size limit by default, because nothing else cleans them up.
 fn log_config(logging: &Logging, usual: Option<HostConfigLogConfig>) -> HostConfigLogConfig {
     let is_usual = matches!(logging.driver.as_str(), "" | LOG_FILES);
     let mut config: BTreeMap<String, String> = match usual.filter(|_| is_usual) {

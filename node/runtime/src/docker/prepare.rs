@@ -1,7 +1,7 @@
-//! The image and the container of an update, made while the old container serves.
+//! Prepares the image and container of an update while the old container is still serving.
 //!
-//! A container that is there already, since only a restart was asked for, needs neither. One that was made and is
-//! not wanted any more goes with the next start of its slot.
+//! Nothing needs preparing if the container already exists because only a restart was requested. A prepared container
+//! that is no longer wanted is removed at the next start of its slot.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use super::super::{StartContext, StartError};
 use super::previous::PreviousContainer;
 use super::{Engine, Inner};
 
-/// Where the kernel lists the programs that run those of other machines.
+/// The directory in which the kernel lists emulators for other architectures.
 const EMULATORS: &str = "/proc/sys/fs/binfmt_misc";
 
 impl Inner {
@@ -76,7 +76,7 @@ impl Inner {
         entered
     }
 
-    /// Removes containers of the slot that were made for an update and do not fit any more. Returns the others.
+    /// Removes the slot's containers that were prepared for an update and no longer match. Returns the others.
     pub(super) async fn sort_out(
         &self,
         engine: &Engine,
@@ -86,7 +86,7 @@ impl Inner {
     ) -> Vec<PreviousContainer> {
         let is_useless = |previous: &PreviousContainer| {
             let id = &previous.labelled.id;
-            // Another attempt may be about to start what it has just made.
+            // Another attempt may be about to start the container that it has just created.
             let is_free = *id == workload.id || !self.waiters.is_starting(&self.owner.name(id));
             previous.is_new && is_free && !previous.fits(workload, setting)
         };
@@ -99,7 +99,7 @@ impl Inner {
     }
 }
 
-/// Checks that an image is for this machine, unless the kernel may run those of others.
+/// Checks that an image matches this machine's architecture, unless the kernel may emulate others.
 fn check_machine(image: &ImageInspect) -> Result<(), StartError> {
     let machine = image.architecture.as_deref().unwrap_or_default();
     if runs_here(std::env::consts::ARCH, machine) || may_emulate(Path::new(EMULATORS)) {
@@ -111,17 +111,17 @@ fn check_machine(image: &ImageInspect) -> Result<(), StartError> {
     )))
 }
 
-/// Whether a processor runs the programs of an image, as registries write its architecture.
+/// Whether this CPU can run an image's programs. `machine` is the architecture as registries name it.
 fn runs_here(own: &str, machine: &str) -> bool {
     match own {
         "x86_64" => matches!(machine, "" | "amd64" | "386"),
         "aarch64" => matches!(machine, "" | "arm64" | "arm"),
-        // Their names differ.
+        // Rust and registries name other architectures differently, so they are not compared.
         _ => true,
     }
 }
 
-/// Whether programs of other machines may run: an emulator is registered, or the kernel does not say.
+/// Whether programs for other architectures may run: an emulator is registered, or the kernel does not say.
 fn may_emulate(emulators: &Path) -> bool {
     let Ok(entries) = std::fs::read_dir(emulators) else {
         return true;
@@ -132,7 +132,7 @@ fn may_emulate(emulators: &Path) -> bool {
     !names.iter().any(is_general) || names.iter().any(|name| !is_general(name))
 }
 
-/// The engine looks for devices when it starts a container, and not when it makes it.
+/// Checks that the devices exist. The engine only checks when it starts a container, not when it creates one.
 fn check_devices(workload: &Workload) -> Result<(), StartError> {
     let options = workload.spec.container.as_deref();
     let mut devices = options.into_iter().flat_map(|options| &options.devices);

@@ -1,15 +1,14 @@
-//! The container of a slot outlives its attempts.
+//! Reuses a slot's container across attempts.
 //!
-//! As under Docker, what a program has written into its container is there when it starts again: after a
-//! crash, a stop, a restart of the engine or the host. So an attempt goes on with the container of the
-//! one before, which is given its name, as long as that was made for the same specification. A new
-//! specification gets a new container.
+//! As with Docker, the files that a program writes in its container survive a crash, a stop, and a restart of the
+//! engine or the host. An attempt therefore reuses the previous attempt's container and renames it, provided that it
+//! was created for the same specification. A new specification gets a new container.
 //!
-//! - Parts of jobs begin anew each time.
-//! - What must never run twice finds the epoch of its claim in its environment, to fence what it writes
-//!   to, so each claim has a container of its own. Others may find that of an earlier claim.
-//! - A container that runs when the next attempt starts was started by others, or had been given up
-//!   because its engine was away. It is taken over, or stopped: a slot never runs twice here.
+//! - Job runs always get a new container.
+//! - A strict singleton reads the epoch of its claim from its environment to fence its writes, so each claim gets its
+//!   own container. Other replicas may see the epoch of an earlier claim.
+//! - A container that is running when the next attempt starts was either started by another program, or written off
+//!   while its engine was unavailable. It is taken over or stopped, so a slot never runs twice on this node.
 
 use std::net::IpAddr;
 
@@ -30,7 +29,7 @@ use super::naming::Labelled;
 use super::start::{message, refused, status};
 use super::{Engine, Inner, restarted};
 
-/// Seconds that a stray container gets to end, at most: less than a request to the engine may take.
+/// Maximum grace period in seconds for a stray container. It is shorter than the engine's request timeout.
 const MAX_STRAY_GRACE_S: u64 = 60;
 
 /// An existing container of the slot.
@@ -39,9 +38,10 @@ pub(super) struct PreviousContainer {
     pub(super) container: String,
     pub(super) labelled: Labelled,
     pub(super) runs: bool,
-    /// Whether it was made ready and never started.
+    /// Whether the container was prepared but never started.
     pub(super) is_new: bool,
-    /// Whether the engine is removing it, or was when its host lost power: it never starts again.
+    /// Whether the engine is removing the container, or was doing so when the host lost power. It can never start
+    /// again.
     is_going: bool,
 }
 
@@ -63,7 +63,7 @@ impl PreviousContainer {
         self.is_like(workload) && made_with.is_none_or(|known| known == setting)
     }
 
-    /// The same as far as it depends on the specification alone.
+    /// Like `fits`, but compares only the specification.
     pub(super) fn is_like(&self, workload: &Workload) -> bool {
         let Labelled {
             made_for, revision, ..
@@ -86,8 +86,8 @@ fn is_kept(workload: &Workload) -> bool {
     !workload.reports_outputs && RunId::of_service(&workload.id.slot.service).is_none()
 }
 
-/// With what a container is made beyond its specification: what of it cannot be changed later, and would
-/// be wrong when it has changed.
+/// A hash of a container's creation settings beyond its specification. They cannot be changed later, so the container
+/// is unusable once they differ.
 pub(super) fn setting(
     workload: &Workload,
     resolver: Option<&Resolver>,
@@ -101,7 +101,7 @@ pub(super) fn setting(
 }
 
 impl Inner {
-    /// A container of ours, with the revision that it runs for.
+    /// Reads one of this node's containers, with the revision that it currently runs.
     pub(super) fn previous(&self, found: ContainerSummary) -> Option<PreviousContainer> {
         let mut previous = PreviousContainer::of(&self.owner, found)?;
         let labelled = std::mem::take(&mut previous.labelled.revision);
@@ -128,8 +128,8 @@ impl Inner {
         Ok(previous_containers)
     }
 
-    /// Goes on with a container of the slot, if one fits. What runs besides, and nobody waits for, is
-    /// stopped first.
+    /// Reuses one of the slot's containers, if one fits. First stops any other running container that no attempt is
+    /// watching.
     pub(super) async fn go_on(
         &self,
         engine: &Engine,
@@ -143,7 +143,7 @@ impl Inner {
                 .iter()
                 .filter(|f| f.fits(workload, setting))
         };
-        // A repeated start finds what it has started, whatever that is made with.
+        // A repeated start reuses the container that it has already started, whatever its settings are.
         let is_repeated = |previous: &&PreviousContainer| {
             previous.runs
                 && previous.labelled.id == workload.id
@@ -181,7 +181,7 @@ impl Inner {
         let live = self.start_again(engine, workload, previous, (context, attached));
         let live = live.await;
         if live.is_err() {
-            // What failed has left nothing, and what was there before is still called as before.
+            // A failed attempt must leave nothing behind, so the container gets its previous name back.
             let named = self.owner.name(&workload.id);
             self.rename_back(engine, &named, previous).await;
         }
@@ -225,7 +225,7 @@ impl Inner {
             .client
             .rename_container(&previous.container, RenameContainerOptions { name });
         if let Err(error) = renamed.await {
-            // The next attempt finds it by its labels.
+            // The next attempt finds the container by its labels.
             warn!(name = from, %error, "a container keeps the name of an attempt that failed");
         }
     }
@@ -245,7 +245,7 @@ impl Inner {
         self.watch(engine, workload, &previous.container).await
     }
 
-    /// Gives a container the name of an attempt. Whether it is still there.
+    /// Renames a container after an attempt. Returns whether the container still exists.
     async fn rename(
         &self,
         engine: &Engine,
@@ -266,18 +266,19 @@ impl Inner {
         }
     }
 
-    /// Its secrets and configs are mounted from where they were for the attempt that it was made for.
+    /// Moves the secrets and configs to the paths of the attempt that the container was created for, because its mounts
+    /// refer to those paths.
     async fn stand_in_files(&self, workload: &Workload, previous: &PreviousContainer) {
         let (files, made_for) = (self.files.clone(), previous.labelled.made_for.clone());
         let id = workload.id.clone();
         let moved = tokio::task::spawn_blocking(move || files.stand_in(&id, &made_for));
         if let Ok(Err(error)) | Err(error) = moved.await.map_err(std::io::Error::other) {
-            // The engine says that they are missing.
+            // The engine will report the missing files.
             warn!(slot = %workload.id.slot, %error, "its secrets and configs are not in their place");
         }
     }
 
-    /// Puts a dead container into the bridges anew: those that it was in were removed and made again.
+    /// Reattaches a stopped container to its bridges, which were removed and recreated.
     async fn enter_anew(
         &self,
         engine: &Engine,
@@ -289,7 +290,7 @@ impl Inner {
                 container: container.to_owned(),
                 force: Some(true),
             };
-            // It may not know of this one.
+            // The container may not be attached to this bridge.
             let _left = engine.client.disconnect_network(room, leave).await;
             let enter = attached.connect(container, room);
             let entered = engine.client.connect_network(room, enter).await;
@@ -298,7 +299,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Stops a container that runs beside what is about to start. Its files stay.
+    /// Stops a container that is running in the slot of an attempt that is about to start. Its files are kept.
     async fn end_stray(&self, engine: &Engine, stray: &PreviousContainer, spec: &ServiceSpec) {
         let slot = &stray.labelled.id.slot;
         warn!(%slot, "stopping a container of another specification that nobody watches");
@@ -332,7 +333,7 @@ impl Inner {
         })
     }
 
-    /// Which life of a container is waited for. It may have ended before anyone waited.
+    /// Records which run of a container is being watched. That run may have ended before the waiter was registered.
     pub(super) fn note_start(&self, container: &str, found: &ContainerInspectResponse) {
         let state = found.state.clone().unwrap_or_default();
         if let Some(ending) = super::follow::ending(&state) {
@@ -343,7 +344,7 @@ impl Inner {
     }
 }
 
-/// Whether a bridge that it was in is not there any more.
+/// Whether the error says that one of the container's bridges no longer exists.
 fn lacks_network(error: &Error) -> bool {
     let text = message(error);
     text.contains("network") && text.contains("not found")

@@ -1,14 +1,15 @@
-//! Whether containers reach this node: its DNS server, and the addresses of services, which are this host's.
+//! Ensures that containers can reach this node: its DNS server, and the service addresses, which are local to this
+//! host.
 //!
-//! What they send there comes in at the host's firewall. Many let nothing in that they do not know (`ufw`,
-//! with its usual settings), and containers would find no other service. Docker has rules of its own for what
-//! containers send through the host, and none for this. So where there are rules for what comes in, further ones
-//! let containers reach the range of virtual addresses; they go when the daemon ends. All of these addresses are
-//! this host's, so a program that listens on every address has them too. What containers send to such a program
-//! stays the business of the other rules.
+//! That traffic passes through the host's inbound firewall. Many firewalls drop unknown traffic (`ufw` does by
+//! default), and containers could then reach no other service. Docker adds rules for traffic that containers send
+//! through the host, but not to it. So if the host has inbound rules, the daemon adds rules that let containers reach
+//! the range of virtual addresses, and removes them when it exits. All these addresses are local, so a program that
+//! listens on every address is reachable on them too. Traffic from containers to such a program is still subject to the
+//! host's other rules.
 //!
-//! Whether it suffices is tried out from within a container. A host where it does not is none for services that
-//! need each other.
+//! The runtime tests the result from inside a container. A host that fails the test cannot run services that need each
+//! other.
 
 use std::fs::File;
 use std::io;
@@ -25,7 +26,7 @@ use tracing::{debug, info, warn};
 use super::super::StartError;
 use super::{Engine, Inner, iptables};
 
-/// How long the DNS server may take to accept a connection: longer than a lost packet takes to be sent again.
+/// Timeout for connecting to the DNS server. It is longer than the retransmission of a lost packet takes.
 const PATIENCE: Duration = Duration::from_millis(2_500);
 
 const DNS: u16 = 53;
@@ -33,13 +34,13 @@ const DNS: u16 = 53;
 /// How long a successful check stays valid.
 const LASTS: Duration = Duration::from_secs(60);
 
-/// The devices of containers: Docker's own bridge, those of its networks, internal ones, and Podman's.
+/// The network devices of containers: Docker's default bridge, its other bridges, internal bridges, and Podman's.
 const DEVICES: [&str; 4] = ["docker0", "br-+", "dl+", "podman+"];
 
 /// Marks Dunlin's firewall rules, to recognize and remove them.
 const COMMENT: &str = "dunlin: containers reach services";
 
-/// Decides about what containers send to virtual addresses.
+/// The chain that filters traffic from containers to virtual addresses.
 const CHAIN: &str = "DUNLIN-SERVICES";
 
 /// `dunlin doctor` looks for this comment.
@@ -63,7 +64,7 @@ impl Reach {
 }
 
 impl Inner {
-    /// Has the host's firewall let containers reach services, if it has rules for what comes in.
+    /// Lets containers reach services through the host's firewall, if it has inbound rules.
     pub(super) async fn open_firewall(&self, engine: &Engine) {
         let Some(range) = self.clients.range().filter(|_| !engine.remote) else {
             return;
@@ -74,7 +75,7 @@ impl Inner {
         };
         let range = range.to_string();
         if rules.lines().any(|line| is_outdated(line, &range)) {
-            // Of a daemon that was killed, and had other addresses, or of an earlier release.
+            // These rules are from a killed daemon that had other addresses, or from an earlier release.
             close_firewall().await;
             rules.clear();
         }
@@ -109,7 +110,7 @@ impl Inner {
             return Ok(());
         };
         let pid = found.state.as_ref().and_then(|state| state.pid);
-        // What has no address of its own has the network of another container, or the host's.
+        // A container without its own address uses another container's network, or the host's.
         let own = super::start::address(found);
         let (Some(pid), Some(own)) = (pid.filter(|pid| *pid > 0), own) else {
             return Ok(());
@@ -120,7 +121,7 @@ impl Inner {
         let server = SocketAddr::new(resolver.address, DNS);
         let mut tried = connect_inside(pid, own, server).await;
         if is_dropped(&tried) {
-            // The firewall may be younger than the rules that were added to it.
+            // The firewall may have been restarted since the rules were added.
             self.open_firewall(engine).await;
             tried = connect_inside(pid, own, server).await;
         }
@@ -132,7 +133,7 @@ impl Inner {
                     self.clients.range(),
                 )));
             }
-            // It has ended, or its namespace cannot be entered: nothing is known.
+            // The container has exited, or its namespace cannot be entered, so the result is unknown.
             Err(error) => debug!(%error, "it is not known whether containers reach services"),
         }
         Ok(())
@@ -154,7 +155,7 @@ fn unreachable(server: IpAddr, range: Option<Cidr>) -> String {
     )
 }
 
-/// Connects as a program in the container of this process would.
+/// Connects from inside the network namespace of this process.
 async fn connect_inside(pid: i64, own: IpAddr, server: SocketAddr) -> io::Result<()> {
     let tried = tokio::task::spawn_blocking(move || connect_in_thread(pid, own, server));
     tried
@@ -167,7 +168,7 @@ fn connect_in_thread(pid: i64, own: IpAddr, server: SocketAddr) -> io::Result<()
     let inside = std::thread::Builder::new().spawn(move || -> io::Result<()> {
         let kind = Some(LinkNameSpaceType::Network);
         move_into_link_name_space(namespace.as_fd(), kind)?;
-        // A process of that number may be another one, if the engine sees others than this daemon does.
+        // Check the address, because the PID may refer to another process if the engine uses a different PID namespace.
         std::net::UdpSocket::bind((own, 0))?;
         TcpStream::connect_timeout(&server, PATIENCE).map(drop)
     })?;
@@ -185,8 +186,8 @@ pub(super) async fn close_firewall() {
     }
 }
 
-/// Lets in what goes to sockets with an address of their own, as those of services have, and what goes to no
-/// socket at all, which the kernel refuses at once. The rest goes back to the rules that called the chain.
+/// Accepts packets for sockets bound to a specific address, as those of services are, and packets for no socket at all,
+/// which the kernel refuses at once. All other packets return to the calling chain.
 async fn fill_chain() {
     let _there_already = iptables::run(&["-N", CHAIN]).await;
     let _emptied = iptables::run(&["-F", CHAIN]).await;
@@ -196,7 +197,7 @@ async fn fill_chain() {
         let _added = iptables::run(&["-A", CHAIN, "-j", "ACCEPT"]).await;
         return;
     }
-    // Services that need each other are worth more than the other rules.
+    // Connectivity between services takes priority over the host's other rules.
     warn!(
         "the kernel has no packet match 'socket', so the firewall lets containers reach all programs of this \
          host that listen on every address"
@@ -205,7 +206,7 @@ async fn fill_chain() {
     let _added = iptables::run(&[&["-A", CHAIN][..], &wide].concat()).await;
 }
 
-/// Whether a rule is one of Dunlin's, but not as it would be written now.
+/// Whether a rule is Dunlin's, but differs from the rule that would be added now.
 fn is_outdated(line: &str, range: &str) -> bool {
     line.contains(COMMENT) && !(line.contains(range) && line.ends_with(CHAIN))
 }
@@ -264,7 +265,7 @@ mod tests {
         );
     }
 
-    /// Needs `iptables` and the right to change its rules; without them there is nothing to test.
+    /// Needs `iptables` and permission to change its rules, and tests nothing without them.
     // docs/security.md: the host's programs open to containers
     #[test]
     fn containers_reach_services_and_no_other_program_of_the_host() {

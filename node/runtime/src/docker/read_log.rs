@@ -1,14 +1,14 @@
-//! Reading a container's log through the engine.
+//! Reads a container's log through the engine.
 //!
-//! The engine has no positions, only times: Docker's are in nanoseconds, Podman's in whole seconds,
-//! and what is asked for starts at a whole second. A line's position is its time, or one more than
-//! the position before it where that is greater. Counted from the start of a second, it comes out
-//! the same at every reading, so a cursor can stand between two lines of the same time.
+//! The engine has no log positions, only timestamps: Docker's are in nanoseconds, Podman's in whole seconds, and a
+//! request can only start at a whole second. A line's position is its timestamp, or the previous position plus one if
+//! that is greater. Counted from the start of a second, positions are the same on every read, so a cursor can point
+//! between two lines with the same timestamp.
 //!
-//! A container serves several attempts ([`super::previous`]), whose lines follow each other in one log. Who
-//! asks for none of them gets all, as from `docker logs`; an attempt's own lines begin with its start.
+//! A container serves several attempts ([`super::previous`]), and their lines follow each other in one log. A query
+//! that names no attempt gets all lines, as from `docker logs`. An attempt's own lines begin at its start time.
 //!
-//! Docker's files are read without it where that is possible ([`super::log_files`]).
+//! Where possible, Docker's log files are read directly ([`super::log_files`]).
 
 use std::io;
 use std::path::PathBuf;
@@ -28,16 +28,16 @@ use super::naming::Labelled;
 use super::previous::PreviousContainer;
 use super::{Engine, Inner, log_files};
 
-/// Nanoseconds of a second.
+/// Nanoseconds per second.
 pub(super) const SECOND: u64 = 1_000_000_000;
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 const MILLI: u64 = 1_000_000;
-/// An engine notes the start a little later than the first line. Between the end of an attempt and the start of the
-/// next is more time.
+/// An engine records the start time slightly later than the first line. The gap between two attempts is longer than
+/// this slack.
 const START_SLACK: u64 = 250 * MILLI;
 
 impl Inner {
-    /// Reads a piece; `None` when this slot has no such container here.
+    /// Reads a piece of the log. Returns `None` if the slot has no such container on this node.
     pub(super) async fn read_log(
         self: Arc<Self>,
         query: &LogQuery,
@@ -79,7 +79,7 @@ impl Inner {
         }))
     }
 
-    /// All attempts of a service with a container of their own but the newest of each slot.
+    /// All attempts of a service that have their own container, except the newest of each slot.
     pub(super) async fn replaced(&self, service: &ServiceKey) -> Vec<WorkloadId> {
         let Some(engine) = self.client() else {
             return Vec::new();
@@ -97,8 +97,8 @@ impl Inner {
         replaced.map(|(id, _)| id).collect()
     }
 
-    /// The container that runs the attempt, or has gone on from there: who reads one attempt after the other
-    /// goes on reading at the same place.
+    /// Finds the container that runs the attempt, or that a later attempt has reused. A reader that follows consecutive
+    /// attempts thus continues at the same position.
     async fn find(
         &self,
         engine: &Engine,
@@ -114,7 +114,7 @@ impl Inner {
             let Labelled { id, made_for, .. } = &previous.labelled;
             let (first, last) = (key(made_for).min(key(id)), key(id));
             let wanted = query.attempt;
-            // What was only made ready for an update has said nothing.
+            // A container that was only prepared for an update has no log.
             !previous.is_new && wanted.is_none_or(|wanted| (first..=last).contains(&wanted))
         };
         Ok(all
@@ -123,14 +123,14 @@ impl Inner {
     }
 }
 
-/// When the present or last life of a container began, as a position.
+/// The start time of the container's current or last run, as a log position.
 fn begun(container: &ContainerInspectResponse) -> u64 {
     let state = container.state.as_ref();
     let begun = state.and_then(|state| parse_time(state.started_at.as_deref()?));
     begun.unwrap_or(0).saturating_sub(START_SLACK)
 }
 
-/// `None` when only the engine can read them.
+/// Reads directly from the log files. Returns `None` if only the engine can read them.
 async fn in_files(files: Option<PathBuf>, query: &LogQuery, begun: u64) -> Option<Piece> {
     let (path, query) = (files?, query.clone());
     let read = move || {
@@ -171,7 +171,7 @@ pub(super) struct Piece {
     pub(super) at_end: bool,
 }
 
-/// Collects a piece from the lines of a log in their order.
+/// Collects a piece from the lines of a log, in order.
 pub(super) struct Taking {
     pub(super) reading: Reading,
     pub(super) wanted: Option<Arc<LogFilter>>,
@@ -180,7 +180,7 @@ pub(super) struct Taking {
     position: u64,
     seen: usize,
     budget: usize,
-    /// When the first line came that belongs to this piece: an engine may take long to get there.
+    /// When the first line of this piece arrived. An engine may take a long time to reach it.
     begun: Option<Instant>,
 }
 
@@ -198,7 +198,7 @@ impl Taking {
         }
     }
 
-    /// Takes a line that was written then, in nanoseconds. `false` if it belongs to the next piece.
+    /// Takes a line written at `at`, in nanoseconds. Returns `false` if it belongs to the next piece.
     pub(super) fn take(&mut self, at: u64, line: LogLine) -> bool {
         let position = at.max(self.position + 1);
         self.position = position;
@@ -220,13 +220,13 @@ impl Taking {
         true
     }
 
-    /// Passes lines of which none is wanted, the last one written then.
+    /// Skips lines that do not match. `at` is the time of the last one.
     pub(super) fn pass(&mut self, at: u64) {
         self.position = self.position.max(at);
         self.next = self.next.max(at);
     }
 
-    /// Whether the time of a search is over: it then returns the lines that it has found.
+    /// Whether a search has used up its time. It then returns the lines found so far.
     pub(super) fn is_late(&mut self) -> bool {
         let begun = self.begun.get_or_insert_with(Instant::now);
         self.wanted.is_some() && begun.elapsed() > SEARCH
@@ -241,7 +241,7 @@ impl Taking {
     }
 }
 
-/// Where to begin.
+/// The starting point of a read.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reading {
     /// Start time for the engine, in seconds.
@@ -249,12 +249,12 @@ pub(super) struct Reading {
     /// Return only lines after this position.
     after: u64,
     skip: usize,
-    /// Only so many lines, where the engine is to count them.
+    /// Number of last lines to return, if the engine should count them.
     pub(super) tail: Option<u32>,
 }
 
 impl Reading {
-    /// For an engine that gives nanoseconds.
+    /// For an engine with nanosecond timestamps.
     pub(super) fn of(query: &LogQuery, begun: u64) -> Self {
         match (query.cursor, query.tail) {
             (Some(cursor), _) => Self::after(cursor),
@@ -272,7 +272,7 @@ impl Reading {
         }
     }
 
-    /// Who wants none needs one all the same, to go on after it.
+    /// A query for zero lines still needs one line, to get a position to continue from.
     fn last(lines: u32) -> Self {
         Self {
             skip: usize::from(lines == 0),
@@ -302,9 +302,9 @@ impl Reading {
     }
 }
 
-/// Where the last lines begin. An engine that gives nanoseconds may count them itself, since two
-/// lines seldom have the same time. With whole seconds, the lines before them in their second have
-/// to be counted too, for the sake of the positions.
+/// Finds where the last lines begin. An engine with nanosecond timestamps can count them itself, because two lines
+/// rarely have the same time. With whole seconds, the earlier lines of the same second must be counted too, to get the
+/// positions right.
 async fn tail(
     engine: &Engine,
     container: &str,
@@ -349,7 +349,7 @@ fn parse(frame: &LogOutput) -> Option<(u64, LogLine)> {
     Some((at, line(at, stream, &message[space + 1..])))
 }
 
-/// A line from its text with the line end, without which it is a part of one.
+/// Builds a line from its text. Text without a line ending is a partial line.
 pub(super) fn line(at: u64, stream: LogStream, text: &[u8]) -> LogLine {
     let (text, partial) = match text.strip_suffix(b"\n") {
         Some(text) => (text.strip_suffix(b"\r").unwrap_or(text), false),
@@ -363,7 +363,7 @@ pub(super) fn line(at: u64, stream: LogStream, text: &[u8]) -> LogLine {
     }
 }
 
-/// Nanoseconds since the Unix epoch of a time as in RFC 3339.
+/// Parses an RFC 3339 time into nanoseconds since the Unix epoch.
 pub(super) fn parse_time(text: &str) -> Option<u64> {
     let (date, time) = text.split_once('T')?;
     let mut date = date.splitn(3, '-').map(|part| part.parse::<i64>().ok());

@@ -1,9 +1,9 @@
-//! Where containers look for names: at this node's own server, and not at the engine's.
+//! Makes containers query this node's DNS server directly, instead of the engine's.
 //!
-//! On networks that people have made, an engine writes itself into a container's `/etc/resolv.conf` and passes
-//! questions on. While it hangs or is being restarted nobody answers there, and every program that asks for its
-//! database by name stands still. So its line is replaced by that of the server behind it. The engine writes the
-//! file anew at each start of the container; who reads it in between is answered all the same.
+//! On user-defined networks, an engine puts its own address into a container's `/etc/resolv.conf` and forwards queries.
+//! While the engine hangs or restarts, those queries get no answer, and every program that resolves its database by
+//! name blocks. So the engine's line is replaced with the server that it forwards to. The engine rewrites the file at
+//! each container start. A program that reads the file before the replacement still gets answers.
 
 use std::fs;
 use std::net::IpAddr;
@@ -16,11 +16,11 @@ use super::{Engine, Inner};
 /// Line in `resolv.conf` for the engine's built-in DNS server.
 const OF_ENGINE: &str = "nameserver 127.0.0.11";
 
-/// Bytes of such a file; a longer one is none of an engine's.
+/// Size limit in bytes. A longer file was not written by an engine.
 const MAX_BYTES: u64 = 64 * 1024;
 
 impl Inner {
-    /// Has a container that was started ask this node's server alone, if that is all that its engine would do.
+    /// Points a started container directly at this node's DNS server, if its engine would only forward to that server.
     pub(super) async fn ask_directly(&self, engine: &Engine, found: &ContainerInspectResponse) {
         let Some(server) = self.resolver.as_ref().map(|resolver| resolver.address) else {
             return;
@@ -38,7 +38,7 @@ impl Inner {
                 return Ok(());
             }
             match lead(&fs::read_to_string(&path)?, server) {
-                // In place: the container's mount follows the file and not its name.
+                // Overwrite in place, because the container's mount follows the inode, not the name.
                 Some(text) => fs::write(&path, text),
                 None => Ok(()),
             }
@@ -50,7 +50,7 @@ impl Inner {
     }
 }
 
-/// The file with the server in the place of the engine; nothing if that is not in it.
+/// Returns the file with `server` in place of the engine, or `None` if it does not name the engine.
 fn lead(text: &str, server: IpAddr) -> Option<String> {
     let is_engine = |line: &str| line.trim() == OF_ENGINE;
     let lines = text.lines().map(|line| match is_engine(line) {

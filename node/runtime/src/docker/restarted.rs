@@ -1,9 +1,9 @@
-//! Containers that go on after a restart that people have asked for.
+//! Tracks containers that are reused after a user-requested restart.
 //!
-//! Such a restart gives the service another revision, so that its replicas follow one after the other. Their containers
-//! are made for the one before, and their labels cannot be changed; but nothing else is different, and their files must
-//! stay. So a container goes on, and what it runs for is remembered here. Should that be lost, then the replica is
-//! restarted once more.
+//! Such a restart gives the service a new revision, so that its replicas restart one after another. Their containers
+//! were created for the previous revision, and labels cannot be changed. Nothing else differs, however, and the
+//! containers' files must be kept. So the container is reused, and its current revision is recorded here. If the record
+//! is lost, the replica is restarted once more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,10 +15,11 @@ use super::kept::Kept;
 
 const FILE: &str = "restarted.json";
 
-/// Restarts back from now for which a container may have been made: people ask again before the first one is over.
+/// Number of past restarts to check for a matching container. Users may request another restart before the first has
+/// finished.
 const MOST_BACK: u32 = 8;
 
-/// The revision that a container runs for, by its id, where that is not the one of its labels.
+/// The current revision of each container, by container id, if it differs from the revision in its labels.
 #[derive(Debug)]
 pub(super) struct Restarted(Kept<BTreeMap<String, String>>);
 
@@ -27,12 +28,12 @@ impl Restarted {
         Self(Kept::read(data_dir, FILE))
     }
 
-    /// The revision that a container runs for. `labelled` is the one that it was made for.
+    /// The current revision of a container. `labelled` is the revision that it was created for.
     pub(super) fn revision(&self, container: &str, labelled: String) -> String {
         self.0.get().get(container).cloned().unwrap_or(labelled)
     }
 
-    /// Records the revision that a container now runs for.
+    /// Records the current revision of a container.
     pub(super) async fn note(&self, container: &str, revision: &str) {
         let (container, revision) = (container.to_owned(), revision.to_owned());
         self.0
@@ -48,8 +49,7 @@ impl Restarted {
     }
 }
 
-/// Whether a container of this revision is what a replica of another one needs: but for restarts, it was made for
-/// the same.
+/// Whether a container of `revision` can serve a replica of `wanted`: the two may differ only in the restart count.
 pub(super) fn is_same(revision: &str, wanted: &str, spec: &ServiceSpec) -> bool {
     let asked = spec.restarts;
     let mut before = (asked.saturating_sub(MOST_BACK)..asked).rev();

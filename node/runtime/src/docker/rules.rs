@@ -1,14 +1,14 @@
-//! Rules for the choice of routes on this host (`ip rule`), of two kinds. Both are for packets that come from
-//! containers, and stand after the one for the host's own addresses.
+//! Routing policy rules on this host (`ip rule`), of two kinds. Both match packets from containers, and come after the
+//! rule for the host's own addresses.
 //!
-//! **Seals** keep the containers of a bridge from the outside. Docker has internal networks too, but their
-//! containers have no route at all, also none to the addresses of services, which are this host's. So they
-//! have the usual route, and the host forwards nothing of what comes from their bridge. A seal stays when
-//! the daemon ends, since the containers do, and goes with its bridge.
+//! **Seals** isolate the containers of a bridge from the outside. Docker has internal networks too, but their
+//! containers have no route at all, not even to the service addresses, which are local to this host. So sealed
+//! containers keep the usual route, and the host forwards nothing from their bridge. A seal stays when the daemon
+//! exits, because the containers do, and is removed with its bridge.
 //!
-//! **Returns** bring what a replica answers to its clients back to the proxy, which has connected to it from
-//! the client's address ([`dunlin_clients::Transparent`]): by TCP what comes from the replica's port, by UDP what has
-//! a mark ([`marks`]). They go when the daemon ends.
+//! **Returns** route a replica's replies back to the proxy, which connected to the replica from the client's address
+//! ([`dunlin_clients::Transparent`]). They match TCP packets from the replica's port, and UDP packets with a mark
+//! ([`marks`]). They are removed when the daemon exits.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,25 +24,25 @@ use tracing::warn;
 
 use super::marks;
 
-/// Where the rules stand: a container in an internal network answers its clients too.
+/// Rule priorities. Returns come first, because a container in an internal network must reply to its clients too.
 const RETURNS: u32 = 93;
 const SEALS: u32 = 94;
 
-/// Marks our rules and routes, for people who look at them (`ip rule show`).
+/// Marks Dunlin's rules and routes, so that administrators can recognise them (`ip rule show`).
 const PROTOCOL: u8 = 93;
 
 /// Routing table in which every address is local to this host.
 const TABLE: u32 = 93;
 
-/// Lets nothing of what comes from this device, which need not be there yet, go anywhere but to this host.
-/// `has_ipv6` says whether its containers have addresses of IPv6.
+/// Restricts traffic from this device, which need not exist yet, to this host. `has_ipv6` says whether its containers
+/// have IPv6 addresses.
 pub(super) async fn seal(device: &str, has_ipv6: bool) -> io::Result<()> {
     let rules = Rules::open()?;
     let new = || {
         let rule = rules.new_rule(SEALS, RuleAction::Unreachable);
         rule.input_interface(device.to_owned())
     };
-    // A host without IPv6 leads nothing of it anywhere.
+    // A host without IPv6 forwards no IPv6 traffic anyway.
     match added(new().v6().execute().await) {
         Err(error) if has_ipv6 && super::subnets::has_ipv6() => return Err(error),
         Err(error) => tracing::debug!(%error, device, "no rule for IPv6"),
@@ -63,7 +63,7 @@ pub(super) async fn unseal(device: &str) {
     }
 }
 
-/// Brings back what a container sends from this port by TCP.
+/// Routes a container's TCP packets from this port back to the proxy.
 pub(super) async fn bring_back(container: Ipv4Addr, port: u16) -> io::Result<()> {
     let rules = Rules::open()?;
     rules.add_table().await?;
@@ -78,7 +78,7 @@ pub(super) async fn bring_back(container: Ipv4Addr, port: u16) -> io::Result<()>
     added(rule.v4().source_prefix(container, 32).execute().await)
 }
 
-/// Brings back what a container sends that has the mark of an answer by UDP.
+/// Routes a container's packets that are marked as UDP replies back to the proxy.
 pub(super) async fn bring_back_marked(container: Ipv4Addr) -> io::Result<()> {
     let rules = Rules::open()?;
     rules.add_table().await?;
@@ -100,10 +100,10 @@ pub(super) async fn keep_returns(containers: &BTreeSet<Ipv4Addr>) -> io::Result<
     rules.remove(RETURNS, |rule| !is_kept(rule)).await
 }
 
-/// What the rules that stand are for.
+/// The containers and bridges that currently have rules.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Installed {
-    /// Containers whose answers come back.
+    /// Containers that have their replies routed back.
     pub(super) returns: BTreeSet<Ipv4Addr>,
     /// Devices of sealed bridges.
     pub(super) seals: BTreeSet<String>,
@@ -175,7 +175,7 @@ impl Rules {
         added.execute().await.map_err(to_io)
     }
 
-    /// Removes those rules of ours with this priority that are chosen.
+    /// Removes Dunlin's rules with this priority for which `chosen` returns true.
     async fn remove(&self, priority: u32, chosen: impl Fn(&RuleMessage) -> bool) -> io::Result<()> {
         let ours = [
             RuleAttribute::Priority(priority),
@@ -221,15 +221,15 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// Held by tests of returns, since each removes those of others.
+    /// Held by tests of return rules, because each test removes the others' rules.
     pub(crate) static ALONE: Mutex<()> = Mutex::const_new(());
 
-    /// How many rules bring back what a container answers.
+    /// Counts the return rules of a container.
     pub(crate) async fn returns(container: Ipv4Addr) -> usize {
         count(RETURNS, RuleAttribute::Source(container.into())).await
     }
 
-    /// How many rules keep the containers of this bridge from the outside.
+    /// Counts the seal rules of a bridge.
     pub(crate) async fn seals(device: &str) -> usize {
         count(SEALS, RuleAttribute::Iifname(device.to_owned())).await
     }
@@ -243,7 +243,7 @@ pub(super) mod tests {
         found.iter().filter(has_all).count()
     }
 
-    /// Needs the right to change routes; without it there is nothing to test.
+    /// Needs permission to change routes, and tests nothing without it.
     #[tokio::test]
     async fn a_bridge_is_sealed_once_and_unsealed() {
         let device = "dltest00000";

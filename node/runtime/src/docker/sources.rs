@@ -1,8 +1,8 @@
-//! Which container an address belongs to, and in which networks its service is.
+//! Maps an address to its container and to the networks of the container's service.
 //!
-//! What this daemon has started or adopted is noted. A connection may be quicker than the note, so
-//! an address of a container that is not known is looked for at the engine, once for all who wait.
-//! Containers of others are remembered for a moment, so that they do not keep the engine busy.
+//! The daemon records the containers that it starts or adopts. A connection may arrive before the record, so an unknown
+//! container address is looked up in the engine, once for all waiting connections. Foreign containers are cached
+//! briefly, so that they do not keep the engine busy.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,11 +15,11 @@ use tracing::debug;
 
 use super::Inner;
 
-/// How long an address counts as that of somebody else's container: addresses are given out in
-/// turn, so it is not likely to be ours by then.
+/// How long an address is cached as belonging to a foreign container. Addresses are assigned in sequence, so it is
+/// unlikely to be reassigned to a replica within this time.
 const STRANGE: Duration = Duration::from_secs(2);
 
-/// Maximum remembered addresses of containers that are not ours.
+/// Maximum number of cached addresses of foreign containers.
 const MAX_UNKNOWN: usize = 1_024;
 
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl Sources {
         }
     }
 
-    /// Forgets an ended container, whose addresses may be reused.
+    /// Forgets an ended container, because its addresses may be reused.
     pub(super) fn forget(&self, container: &str) {
         lock(&self.known).retain(|_address, source| source.container != container);
     }
@@ -79,8 +79,7 @@ impl Sources {
 }
 
 impl Inner {
-    /// The networks of the container of ours that has this address; asks the engine when nobody
-    /// has noted it.
+    /// The networks of this node's container with this address. Asks the engine if the address is not recorded.
     pub(super) async fn source(&self, address: IpAddr) -> Option<Arc<Networks>> {
         let sources = &self.sources;
         if let Some(networks) = sources.get(address) {
@@ -91,7 +90,7 @@ impl Inner {
         }
         let begun = Instant::now();
         let _one = sources.asking.lock().await;
-        // Another may have asked since this one began to wait.
+        // Another task may have asked the engine while this one was waiting.
         if let Some(networks) = sources.get(address) {
             return Some(networks);
         }
@@ -147,7 +146,7 @@ mod tests {
         let front = Networks::from(["shop/front".to_owned()]);
         sources.note("a", [one, two], &back);
         assert_eq!(sources.get(two).as_deref(), Some(&back));
-        // The engine has given one of them to another before the end of the first was seen.
+        // The engine has reassigned one address before the first container's exit was seen.
         sources.note("b", [one], &front);
         sources.forget("a");
         assert_eq!(sources.get(one).as_deref(), Some(&front));

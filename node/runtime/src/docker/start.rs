@@ -21,21 +21,21 @@ use super::{Engine, Inner, create, health, hooks, join, sources};
 
 const MAX_MESSAGE: usize = 300;
 
-/// Ports of an image that are looked at: few serve, and a long list is a mistake.
+/// Maximum number of an image's exposed ports that are considered. Few of them serve, and a long list is a mistake.
 const MAX_EXPOSED: usize = 32;
 
-/// What a container is made with beyond its specification.
+/// A container's creation settings beyond its specification.
 pub(super) struct Surroundings<'a> {
     pub(super) attached: Option<AttachedBridges>,
     joined: Joined,
-    /// A hash of it all.
+    /// A hash of all these settings.
     pub(super) setting: String,
-    /// Keeps the bridges from being removed before the container is in them.
+    /// Prevents the bridges from being removed before the container is attached.
     _in_use: RwLockReadGuard<'a, ()>,
 }
 
 impl Inner {
-    /// Starts the container of an attempt: the one of the attempt before, or a new one.
+    /// Starts the container of an attempt: the previous attempt's container, or a new one.
     pub(super) async fn start(
         self: Arc<Self>,
         workload: &Workload,
@@ -82,7 +82,7 @@ impl Inner {
         self.client().ok_or_else(gone)
     }
 
-    /// Finds out with what a container of an attempt is made beyond its specification.
+    /// Determines the creation settings of an attempt's container beyond its specification.
     pub(super) async fn surroundings(
         &self,
         engine: &Engine,
@@ -160,7 +160,7 @@ impl Inner {
             .await?;
         let _choosing = self.choose_gpus(engine, workload, &mut body).await;
         let name = self.owner.name(&workload.id);
-        // Twice: the second time after a container in the way has been removed.
+        // Try twice: the second time after removing a container with the same name.
         for last in [false, true] {
             let options = CreateContainerOptions {
                 name: Some(name.clone()),
@@ -183,9 +183,9 @@ impl Inner {
         Err(StartError::transient("its container's name is taken"))
     }
 
-    /// Removes a container that has this attempt's name, if it is ours. A service that is removed and
-    /// deployed anew counts its epochs from one again: what is left of the one before, because its engine was
-    /// away then, has the same name and is another program.
+    /// Removes a container that has this attempt's name, if this node owns it. A service that is removed and deployed
+    /// again restarts its epochs at one. If the engine was unavailable during the removal, a leftover container has the
+    /// same name but runs a different program.
     async fn clear_the_way(
         &self,
         engine: &Engine,
@@ -219,7 +219,7 @@ impl Inner {
         }
     }
 
-    /// Removes a container, dead or alive, of which nothing is needed. Its volumes stay.
+    /// Removes an unneeded container, running or not. Its volumes stay.
     pub(super) async fn discard(&self, engine: &Engine, container: &str) {
         self.sources.forget(container);
         self.clients.forget(container);
@@ -270,7 +270,7 @@ impl Inner {
         self.sources.note(container, addresses, networks);
     }
 
-    /// Where a container answers at its own ports, if this host can reach it there.
+    /// The address at which a container's own ports are reachable from this host, if any.
     async fn own_address(
         &self,
         engine: &Engine,
@@ -322,7 +322,7 @@ impl Inner {
         }
     }
 
-    /// The same for a container of which only the labels are known.
+    /// Like `running`, for a container of which only the labels are known.
     pub(super) async fn running_labelled(
         &self,
         engine: &Engine,
@@ -349,7 +349,7 @@ impl Inner {
         }
     }
 
-    /// Where a port is published on the host.
+    /// The host address at which a port is published.
     fn bound(&self, port: &PortSpec, found: &ContainerInspectResponse) -> Option<SocketAddr> {
         let map = found.network_settings.as_ref()?.ports.as_ref()?;
         let binding = map.get(&create::port_name(port))?.as_ref()?.first()?;
@@ -362,7 +362,7 @@ impl Inner {
     }
 }
 
-/// Where the TCP ports would answer that a container's image says it serves.
+/// The endpoints of the TCP ports that a container's image exposes.
 fn exposes(found: &ContainerInspectResponse, own: Option<IpAddr>) -> Vec<Endpoint> {
     let config = found.config.as_ref().filter(|_| own.is_some());
     let names = config.and_then(|config| config.exposed_ports.as_ref());
@@ -393,8 +393,8 @@ pub(super) fn address(found: &ContainerInspectResponse) -> Option<IpAddr> {
 
 pub(super) fn refused(what: &str, error: &Error) -> StartError {
     let text = message(error);
-    // The engine has understood and will answer the same again. What is in use may become free,
-    // but not through waiting here: another node is the better place.
+    // The engine understood the request and will refuse it again. A resource that is in use may become free, but
+    // another node is a better choice than waiting here.
     let permanent = matches!(status(error), Some(400 | 403 | 404))
         || [
             "already allocated",

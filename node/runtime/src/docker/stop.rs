@@ -11,23 +11,22 @@ use tracing::warn;
 use super::Inner;
 use super::start::status;
 
-/// Pause between attempts to kill a container that does not die or an engine that does not
-/// answer.
+/// Retry interval for killing a container that does not die, or when the engine does not respond.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 impl Inner {
-    /// Sends the signal, waits, kills; then kills again until the caller has seen the end. Without a
-    /// signal, the image's own is sent (`STOPSIGNAL`).
+    /// Sends the signal, waits, and then kills repeatedly until the caller has seen the exit. Without a signal, sends
+    /// the image's own (`STOPSIGNAL`).
     ///
-    /// The engine's own stop operation is not used: its grace would count against the time limit
-    /// of the request, and before API 1.42 it takes no signal.
+    /// The engine's stop operation is not used, because its grace period would count against the request timeout, and
+    /// before API 1.42 it takes no signal.
     pub(super) async fn stop(
         self: Arc<Self>,
         id: &WorkloadId,
         signal: Option<String>,
         grace_ms: u64,
     ) {
-        // Before an engine answers nobody hears the signal, and a kill would be all that comes.
+        // Wait for an engine first. Otherwise the signal would be lost and the container would only get the kill.
         let Some(engine) = self.any_engine().await else {
             return;
         };
@@ -50,7 +49,7 @@ impl Inner {
         }
     }
 
-    /// Sends a signal to a container that is not asked to end.
+    /// Sends a signal to a container without stopping it.
     pub(super) async fn notify(&self, id: &WorkloadId, signal: &str) {
         self.kill(&self.owner.name(id), signal).await;
     }
@@ -66,7 +65,7 @@ impl Inner {
             return;
         };
         match status(&error) {
-            // Not there, or not running: its end is known, or this look makes it so.
+            // The container is missing or not running. Its exit is already known, or this review reports it.
             Some(404 | 409 | 500) => self.review_named(&engine, name).await,
             _ => warn!(name, %error, "cannot signal a container"),
         }
@@ -86,8 +85,8 @@ impl Inner {
         }
     }
 
-    /// Removes a dead container; a living one stays. Volumes stay as well, but for those that parts of
-    /// jobs leave behind: nobody comes back for them.
+    /// Removes a stopped container. A running container stays. Volumes stay too, except those of job runs, which are
+    /// never used again.
     pub(super) async fn remove(self: Arc<Self>, id: &WorkloadId) {
         let name = self.owner.name(id);
         if let Some(engine) = self.client() {

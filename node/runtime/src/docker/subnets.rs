@@ -1,8 +1,8 @@
-//! Small subnets for bridges. The engine gives each of its own some 65,000 addresses, and has none left
-//! after thirty.
+//! Allocates small subnets for bridges. The engine gives each of its bridges about 65,000 addresses, and runs out after
+//! thirty.
 //!
-//! They are cut from the range that Docker takes its own from, the last first, which it comes to last. An
-//! engine that is configured where to take subnets from is left to do so.
+//! The subnets come from Docker's own default range, starting at the end, which Docker reaches last. An engine with
+//! configured address pools chooses the subnets itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,20 +14,19 @@ use futures::future::BoxFuture;
 
 use super::Engine;
 
-/// The second byte of the ranges: `172.18.0.0/16` to `172.30.0.0/16`. Docker's own bridge has the one
-/// before, and a cloud's hosts often have the one after.
+/// The second byte of the ranges: `172.18.0.0/16` to `172.30.0.0/16`. Docker's default bridge uses the preceding range,
+/// and cloud hosts often use the following one.
 const RANGES: std::ops::RangeInclusive<u8> = 18..=30;
 
-/// Bits that the addresses of a subnet share: 510 containers of one network on one host, and 1,664
-/// networks.
+/// Prefix length of a subnet. It allows 510 containers per network on one host, and 1,664 networks.
 const BITS: u8 = 23;
 
-/// Says at which addresses the members of the cluster are reached.
+/// Provides the addresses of the cluster's members.
 pub trait MemberAddresses: fmt::Debug + Send + Sync {
     fn addresses(&self) -> BoxFuture<'_, Vec<IpAddr>>;
 }
 
-/// Addresses that a new bridge must not have, and who has them.
+/// Addresses that a new bridge must not use, each with its holder.
 #[derive(Debug, Default)]
 pub(super) struct UsedSubnets {
     subnets: BTreeMap<Cidr, Holder>,
@@ -66,7 +65,7 @@ impl UsedSubnets {
             taken.subnets.extend(servers(&read("/etc/resolv.conf")));
         }
         if let Some(members) = members {
-            // A bridge with their addresses would cut them off from this host.
+            // A bridge that overlaps the members' addresses would make them unreachable from this host.
             taken.leave(members.addresses().await);
         }
         let networks = engine.client.list_networks(None::<ListNetworksOptions>);
@@ -83,14 +82,14 @@ impl UsedSubnets {
         taken
     }
 
-    /// Leaves these addresses to members of the cluster.
+    /// Reserves these addresses for cluster members.
     fn leave(&mut self, members: Vec<IpAddr>) {
         let hosts = members.into_iter().filter_map(host);
         let hosts = hosts.map(|host| (host, Holder::Member));
         self.subnets.extend(hosts);
     }
 
-    /// What already uses addresses in this subnet, if anything.
+    /// The holder of any addresses that overlap this subnet.
     pub(super) fn by(&self, subnet: Cidr) -> Option<&Holder> {
         let mut taken = self.subnets.iter();
         taken.find_map(|(other, holder)| other.overlaps(&subnet).then_some(holder))
@@ -113,7 +112,7 @@ impl UsedSubnets {
             let bases = (0..1u32 << (BITS - 16)).map(move |n| range.to_bits() + n * step);
             bases.filter_map(|base| Cidr::new(Ipv4Addr::from_bits(base).into(), BITS))
         });
-        // Most that are taken are of this size, and only equal ones of them overlap.
+        // Most used subnets have this size, and subnets of equal size overlap only if they are equal.
         let is_same = |subnet: &&Cidr| subnet.prefix() == BITS;
         let same: BTreeSet<&Cidr> = self.subnets.keys().filter(is_same).collect();
         let others: Vec<&Cidr> = self.subnets.keys().filter(|s| !is_same(s)).collect();
@@ -130,7 +129,7 @@ pub(super) fn unique_local(bridge: &str) -> Option<Cidr> {
     Cidr::new(octets.into(), 64)
 }
 
-/// Whether devices of this host get addresses of IPv6.
+/// Whether this host's network devices get IPv6 addresses.
 pub(super) fn has_ipv6() -> bool {
     let disabled = std::fs::read_to_string("/proc/sys/net/ipv6/conf/default/disable_ipv6");
     disabled.is_ok_and(|text| text.trim() == "0")
@@ -138,21 +137,21 @@ pub(super) fn has_ipv6() -> bool {
 
 /// Whether the engine refuses a subnet because another network has it.
 pub(super) fn is_taken(message: &str) -> bool {
-    // Docker's words, and those of Podman.
+    // The error texts of Docker and Podman.
     ["Pool overlaps", "is already used", "already being used"]
         .iter()
         .any(|words| message.contains(words))
 }
 
-/// What this host reaches by a device of its own, from `/proc/net/route`. The default route is for all that
-/// is not named, and a route as wide as a whole range of private addresses leaves room for narrower ones.
+/// The subnets that this host routes through one of its devices, from `/proc/net/route`. The default route is skipped,
+/// and so is a route that covers a whole private range, because it leaves room for narrower ones.
 fn routes(table: &str) -> Vec<(Cidr, Holder)> {
     let route = |line: &str| {
         let mut fields = line.split_whitespace();
         let device = fields.next()?.to_owned();
         let address = u32::from_str_radix(fields.next()?, 16).ok()?;
         let mask = u32::from_str_radix(fields.nth(5)?, 16).ok()?;
-        // Both are in the byte order of the network, read as the host's.
+        // Both are in network byte order, but printed as host-order numbers.
         let address = Ipv4Addr::from(address.to_ne_bytes());
         let prefix = u32::from_be_bytes(mask.to_ne_bytes()).leading_ones();
         let subnet = Cidr::new(address.into(), u8::try_from(prefix).ok()?)?;

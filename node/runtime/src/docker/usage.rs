@@ -1,4 +1,4 @@
-//! What a container uses, as the engine counts it.
+//! A container's resource usage, as the engine reports it.
 
 use bollard::models::ContainerStatsResponse;
 use bollard::query_parameters::StatsOptions;
@@ -21,7 +21,7 @@ impl Inner {
         let mut answers = Box::pin(engine.client.stats(&name, Some(options)));
         match tokio::time::timeout(INSPECT_LIMIT, answers.next()).await {
             Ok(Some(Ok(counted))) => Some(Ok(usage(counted))),
-            // Another runtime's, or it has just ended.
+            // The replica belongs to another runtime, or has just ended.
             Ok(Some(Err(error))) if matches!(status(&error), Some(404 | 409)) => None,
             Ok(Some(Err(error))) => Some(Err(error.to_string())),
             Ok(None) | Err(_) => Some(Err(SILENT.to_owned())),
@@ -42,7 +42,7 @@ fn usage(counted: ContainerStatsResponse) -> Usage {
     });
     let memory = counted.memory_stats.and_then(|memory| {
         let parts = memory.stats.unwrap_or_default();
-        // By the names of the two versions of cgroups.
+        // The counter has different names in cgroup v1 and v2.
         let inactive = parts
             .get("total_inactive_file")
             .or(parts.get("inactive_file"));

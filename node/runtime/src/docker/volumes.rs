@@ -1,7 +1,7 @@
-//! Volumes of the engine that stand for our directories.
+//! Engine volumes that are backed by Dunlin's directories.
 //!
-//! A plain bind mount would hide what the image has at its place; into a volume that is empty the
-//! engine copies that, with its owner.
+//! A plain bind mount would hide the image's files at the mount path. The engine copies those files, with their owner,
+//! into an empty volume.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ use super::{Engine, Inner};
 pub(super) type Opened = (VolumeId, PathBuf);
 
 impl Inner {
-    /// The volumes of a replica, in the order of the specification, known to the engine; `None` for
-    /// bind mounts.
+    /// Opens a replica's volumes and declares them to the engine. The result is in the order of the specification, with
+    /// `None` for bind mounts.
     pub(super) async fn open_volumes(
         &self,
         engine: &Engine,
@@ -37,7 +37,7 @@ impl Inner {
             mounts
                 .inspect(|mount| make_bound(&wanted.spec, mount))
                 .map(|mount| match driver(&wanted.spec, mount) {
-                    // It is none of our directories.
+                    // A volume driver manages this volume, so it has no Dunlin directory.
                     Some(_) => Ok(None),
                     None => root.open(&wanted, mount),
                 })
@@ -52,8 +52,8 @@ impl Inner {
         Ok(opened)
     }
 
-    /// Has the engine make the volumes of a replica that its drivers make. Returns their names, by those that
-    /// the specification has for them.
+    /// Makes the engine create a replica's driver-managed volumes. Returns their engine names, keyed by their names in
+    /// the specification.
     pub(super) async fn open_driven(
         &self,
         engine: &Engine,
@@ -75,7 +75,7 @@ impl Inner {
         Ok(names)
     }
 
-    /// Makes the engine's volume that stands for a directory; one that is there already is answered with.
+    /// Creates the engine volume for a directory. If it already exists, the engine returns it.
     pub(super) async fn declare_volume(
         &self,
         engine: &Engine,
@@ -86,7 +86,7 @@ impl Inner {
             let made = engine.client.create_volume(request.clone()).await;
             made.map_err(|error| refused("make a volume for", &error))
         };
-        // One that is there is answered with as it was made: for a data directory that has moved since, it may be.
+        // The engine returns an existing volume unchanged, so its path may be stale if the data directory has moved.
         let device = |made: &Volume| made.options.get("device").map(PathBuf::from);
         let made = make().await?;
         if device(&made).is_none_or(|known| known == *path) {
@@ -103,8 +103,8 @@ impl Inner {
         make().await.map(drop)
     }
 
-    /// Removes the engine's volume that stands for a directory which is gone, if it is ours. One
-    /// that a dead container still names stays: the engine refuses.
+    /// Removes the engine volume of a deleted directory, if this node owns it. The engine refuses while a stopped
+    /// container still refers to the volume.
     pub(super) async fn forget_volume(&self, volume: &VolumeId) {
         let Some(engine) = self.client() else {
             return;
@@ -127,8 +127,8 @@ impl Inner {
     }
 }
 
-/// Makes the folder of a writable bind mount, as `docker run -v` does. What cannot be made the engine
-/// will refuse, and say why.
+/// Creates the directory of a writable bind mount, as `docker run -v` does. If that fails, the engine refuses the mount
+/// and reports why.
 fn make_bound(spec: &ServiceSpec, mount: &VolumeMount) {
     let options = spec.container.as_ref();
     let special = options.and_then(|options| options.mounts.get(&mount.target));
@@ -138,13 +138,13 @@ fn make_bound(spec: &ServiceSpec, mount: &VolumeMount) {
     }
 }
 
-/// How the engine makes a volume, if that is left to it.
+/// The driver settings of a volume, if the engine creates it.
 fn driver<'s>(spec: &'s ServiceSpec, mount: &VolumeMount) -> Option<&'s VolumeDriver> {
     let options = spec.container.as_ref()?;
     options.volume_drivers.get(&mount.source)
 }
 
-/// The engine never changes a volume that is there, so that how it is made is part of its name.
+/// The engine never changes an existing volume, so a hash of the driver settings is part of the name.
 fn driven_request(owner: &Owner, volume: &VolumeId, driver: &VolumeDriver) -> VolumeCreateRequest {
     let text = serde_json::to_string(driver).unwrap_or_default();
     let hash = blake3::hash(text.as_bytes()).to_hex();

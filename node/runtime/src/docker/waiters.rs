@@ -1,7 +1,7 @@
-//! Who waits for which container's end, and which of its lives that is.
+//! Tracks the tasks that wait for each container's exit, and the run of the container that they wait for.
 //!
-//! A container is started again and again ([`super::previous`]), so an end that is reported late, or twice
-//! after the engine was away, may be that of an earlier life.
+//! A container is started many times ([`super::previous`]), so an exit that is reported late, or twice after an engine
+//! outage, may belong to an earlier run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::super::Ending;
 
-/// Who waits for each container that runs, and the names of those that are being made.
+/// The waiters of each running container, and the names of containers that are being created.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     state: Mutex<State>,
@@ -19,21 +19,21 @@ pub(super) struct Waiters {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By the engine's id of the container. Some may have gone away meanwhile.
+    /// Keyed by the engine's container id. Some waiters may have been dropped.
     waiting: BTreeMap<String, Waiting>,
     starting: BTreeSet<String>,
-    /// The names of dead ones that are about to be removed.
+    /// Names of stopped containers that are about to be removed.
     doomed: BTreeSet<String>,
-    /// Whether what ran from an earlier life of the daemon has been taken over.
+    /// Whether the containers from an earlier run of the daemon have been adopted.
     adopted: bool,
-    /// Whether the takeover was requested while no engine answered.
+    /// Whether adoption was requested while no engine responded.
     is_owed: bool,
 }
 
 #[derive(Debug, Default)]
 struct Waiting {
     senders: Vec<oneshot::Sender<Ending>>,
-    /// When this life began, as the engine writes it; not known in the first moment.
+    /// The start time of this run, in the engine's format. Not known immediately after the start.
     began: Option<String>,
     /// Whether this daemon asked the container to stop.
     is_stopping: bool,
@@ -42,8 +42,8 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Whoever gave up, because the engine went away during a start, waits no longer: what it left
-    /// running is nobody's.
+    /// Whether any task still waits. A task that gave up because the engine went away during a start no longer waits,
+    /// and the container that it left running has no owner.
     fn is_awaited(&self) -> bool {
         self.senders.iter().any(|sender| !sender.is_closed())
     }
@@ -51,13 +51,12 @@ impl Waiting {
 
 impl Waiters {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it is held; its content is whole in any case.
+        // No code panics while holding the lock, and the state is consistent in any case.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the end of a container that runs, or may do so in a moment. All waiters are notified: the
-    /// runtimes may be asked a second time what runs, while what the first answer has brought is watched
-    /// already.
+    /// Waits for the exit of a container that is running or about to run. All waiters are notified, because adoption
+    /// may be requested a second time while the containers from the first are already being watched.
     pub(super) fn wait(&self, container: &str) -> BoxFuture<'static, Ending> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state();
@@ -80,7 +79,7 @@ impl Waiters {
     pub(super) fn settle(&self, container: &str, ending: Ending) {
         let waiting = self.state().waiting.remove(container);
         for waiter in waiting.into_iter().flat_map(|waiting| waiting.senders) {
-            // Its task may be gone.
+            // The waiting task may be gone.
             let _ = waiter.send(ending);
         }
     }
@@ -91,7 +90,7 @@ impl Waiters {
         waiting.is_some_and(Waiting::is_awaited)
     }
 
-    /// Whether the life that is waited for may be the one that began then.
+    /// Whether the awaited run may be the one that started at `began`.
     pub(super) fn is_same_start(&self, container: &str, began: Option<&str>) -> bool {
         let state = self.state();
         let known = state.waiting.get(container).map(|w| w.began.as_deref());
@@ -113,7 +112,7 @@ impl Waiters {
         }
     }
 
-    /// Whether this daemon has asked it to end, and the signal by which others have.
+    /// Returns whether this daemon asked the container to stop, and the signal that another program sent, if any.
     pub(super) fn asked(&self, container: &str) -> (bool, Option<i32>) {
         let state = self.state();
         let waiting = state.waiting.get(container);
@@ -128,8 +127,8 @@ impl Waiters {
         state.waiting.keys().cloned().collect()
     }
 
-    /// Marks a name as being started, until the returned value is dropped: such a container is
-    /// no stray though nobody waits for it yet.
+    /// Marks a name as being started until the returned value is dropped. Such a container is not a stray, although it
+    /// has no waiter yet.
     pub(super) fn starting(&self, name: &str) -> Starting<'_> {
         self.state().starting.insert(name.to_owned());
         Starting {
@@ -142,7 +141,8 @@ impl Waiters {
         self.state().starting.contains(name)
     }
 
-    /// A dead container of this name is about to be removed, or has been: nothing goes on with it.
+    /// Marks a stopped container as about to be removed, so that no attempt reuses it, or clears the mark after the
+    /// removal.
     pub(super) fn set_doomed(&self, name: &str, doomed: bool) {
         let mut state = self.state();
         match doomed {
@@ -156,15 +156,15 @@ impl Waiters {
         self.state().doomed.contains(name)
     }
 
-    /// The engine has said what there is from an earlier life of the daemon, or was not there to say it.
-    /// Once it has, a running container that nobody waits for is a stray.
+    /// Records whether the engine has listed the containers from an earlier run of the daemon, or was unavailable. Once
+    /// it has, a running container without a waiter is a stray.
     pub(super) fn set_adopted(&self, adopted: bool) {
         let mut state = self.state();
         state.adopted |= adopted;
         state.is_owed = !adopted;
     }
 
-    /// Returns whether a takeover is still due, and clears that.
+    /// Returns whether adoption is still pending, and clears the flag.
     pub(super) fn take_owed(&self) -> bool {
         std::mem::take(&mut self.state().is_owed)
     }

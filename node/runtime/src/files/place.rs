@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use dunlin_state::model::NodeId;
 
-/// What `statfs` says of a tmpfs, and of a ramfs (Linux, `magic.h`).
+/// The `statfs` magic numbers of tmpfs and ramfs (Linux, `magic.h`).
 const IN_MEMORY: [i128; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// How often making it is tried while other daemons tidy up.
+/// Number of tries to create the directory while other daemons are removing its parent.
 const TRIES: usize = 8;
 
 /// Directory for secrets and configs, or why there is none.
@@ -21,7 +21,7 @@ pub(super) struct Base {
 }
 
 impl Base {
-    /// Looks for a tmpfs; makes nothing yet.
+    /// Looks for a tmpfs, without creating anything yet.
     pub(super) fn new(node: NodeId) -> Self {
         let user = rustix::process::geteuid();
         let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
@@ -51,7 +51,7 @@ impl Base {
         Ok(self.root.clone()?.join(&self.node))
     }
 
-    /// Makes it, and checks that nobody else has a hand in it.
+    /// Creates the directory, and checks that no other user can modify it.
     pub(super) fn make(&self) -> Result<PathBuf, String> {
         let (root, path) = (self.root.clone()?, self.path()?);
         let mut last = None;
@@ -62,7 +62,7 @@ impl Base {
                     check(&path)?;
                     return Ok(path);
                 }
-                // Another daemon has just tidied up.
+                // Another daemon has just removed the parent.
                 Err(error) if error.kind() == ErrorKind::NotFound => last = Some(error),
                 Err(error) => return Err(format!("cannot create {}: {error}", path.display())),
             }
@@ -71,17 +71,17 @@ impl Base {
         Err(format!("cannot create {}: {error}", path.display()))
     }
 
-    /// Removes it, and what all daemons of this user share, if nothing is in there.
+    /// Removes the directory, and the parent that all daemons of this user share, if they are empty.
     pub(super) fn tidy(&self) {
         if let (Ok(root), Ok(path)) = (&self.root, self.path()) {
-            // What is not empty stays.
+            // A directory that is not empty stays.
             let _in_use = fs::remove_dir(path).and_then(|()| fs::remove_dir(root));
         }
     }
 }
 
-/// Makes a directory, unless it is there. Others may pass, and read no names: a replica with another
-/// user enters its own.
+/// Creates a directory unless it exists. Other users may traverse it but not list it, so that a replica running as
+/// another user can reach its own directory.
 fn create(directory: &Path) -> std::io::Result<()> {
     match DirBuilder::new().mode(0o711).create(directory) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
@@ -89,7 +89,7 @@ fn create(directory: &Path) -> std::io::Result<()> {
     }
 }
 
-/// `/dev/shm` is everybody's: a directory that somebody else put there is not used.
+/// `/dev/shm` is world-writable, so a directory that another user created there is rejected.
 fn check(directory: &Path) -> Result<(), String> {
     let found = fs::symlink_metadata(directory)
         .map_err(|error| format!("cannot look at {}: {error}", directory.display()))?;

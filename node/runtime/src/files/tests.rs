@@ -175,7 +175,7 @@ fn a_container_sees_a_directory_or_single_files() {
         targets,
         ["/run/secrets", "/etc/db/password", "/cfg", "/etc/x.toml"]
     );
-    // Any user of the container may read it, and of this host nobody comes so far.
+    // Any user in the container may read the file, but other users of this host cannot reach it.
     assert_eq!(mode(&binds[0].source), 0o755);
     assert_eq!(mode(&lab.directory()), 0o700);
     assert_eq!(mode(&binds[0].source.join("pw")), 0o444);
@@ -186,7 +186,7 @@ fn a_container_sees_a_directory_or_single_files() {
     let alone = fs::metadata(&binds[1].source).unwrap().ino();
     lab.set("second", "config 2");
     assert!(lab.files.refresh(&id(), &work.spec, Choice::Docker));
-    // A mount of one file follows the file, not its name.
+    // A single-file mount follows the inode, not the name.
     assert_eq!(fs::metadata(&binds[1].source).unwrap().ino(), alone);
     for (bind, content) in binds[1..].iter().zip(["second", "config 2", "config 2"]) {
         assert_eq!(fs::read(&bind.source).unwrap(), content.as_bytes());

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::super::select::Choice;
 
-/// Whom a file or directory belongs to; the daemon's own user and group where absent.
+/// The owner of a file or directory. Defaults to the daemon's own user and group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ownership {
     uid: Option<u32>,
@@ -36,9 +36,9 @@ impl Ownership {
         }
     }
 
-    /// Of directories. They stay the daemon's: a workload that could put a link into one would have
-    /// the daemon write through it. A process's user comes in by its group. What a container's user
-    /// may read is said by the files: the directory above keeps others of this host out.
+    /// The ownership of directories. The daemon remains their owner, because a workload that could put a link into one
+    /// could make the daemon write through it. A process's user gets access through its group. For a container, the
+    /// files' modes control access, and the parent directory keeps other users of this host out.
     pub(super) fn of_directories(self, choice: Choice) -> Self {
         let mode = match (choice, self.gid) {
             (Choice::Docker, _) => 0o755,
@@ -49,8 +49,8 @@ impl Ownership {
         Self { uid, mode, ..self }
     }
 
-    /// Of the directory of an attempt, which keeps others of this host out. A container sees only what
-    /// is mounted from below, and whoever mounts it is root or the daemon's own user.
+    /// The ownership of an attempt's directory, which keeps other users of this host out. A container sees only the
+    /// paths mounted from below it, and the engine that mounts them runs as root or as the daemon's user.
     pub(super) fn of_attempt(self, choice: Choice) -> Self {
         let inner = self.of_directories(choice);
         match choice {
@@ -95,8 +95,8 @@ pub(super) fn directory(path: &Path, owner: Ownership) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(owner.mode))
 }
 
-/// Writes a file unless it has this content already; whether it had not. `whole` replaces it in one
-/// step, otherwise it is overwritten in place.
+/// Writes a file unless it already has this content. Returns whether it was written. If `whole` is set, the file is
+/// replaced atomically, otherwise it is overwritten in place.
 pub(super) fn put(
     path: &Path,
     bytes: &[u8],
@@ -130,7 +130,7 @@ pub(super) fn put(
 fn holds(path: &Path, bytes: &[u8]) -> bool {
     let read = File::open(path).and_then(|file| {
         let mut found = Vec::with_capacity(bytes.len() + 1);
-        // One byte more than wanted shows that it is longer.
+        // Read one extra byte to detect a longer file.
         let most = u64::try_from(bytes.len())
             .unwrap_or(u64::MAX)
             .saturating_add(1);

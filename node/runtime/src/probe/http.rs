@@ -10,7 +10,7 @@ use hyper::client::conn::http1;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 
-/// Bytes of an answer's head: what a replica sends beyond is an error. Its body is not read.
+/// Size limit in bytes for the response head. A longer head is an error. The body is not read.
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 
 const MAX_HEADERS: usize = 128;
@@ -37,8 +37,8 @@ pub(super) async fn get(address: SocketAddr, test: &HttpTest) -> Result<(), Stri
         .map_err(|error| format!("no HTTP with {address}: {error}"))?;
     let mut answer = pin!(sender.send_request(request));
     let mut connection = pin!(connection);
-    // The connection is driven here, so that it ends with the probe. It may have ended, and left an
-    // answer, before that was looked for.
+    // The connection is driven here, so that it ends with the probe. It may finish and deliver the response before the
+    // response future is polled.
     let answer = tokio::select! {
         biased;
         answer = &mut answer => answer,
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers one request with these bytes; returns the verdict and what was asked.
+    /// Answers one request with these bytes. Returns the probe's result and the request.
     async fn ask(answer: &'static [u8], test: &HttpTest) -> (Result<(), String>, String) {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -76,7 +76,7 @@ mod tests {
             let mut asked = vec![0; 4_096];
             let count = stream.read(&mut asked).await.unwrap();
             asked.truncate(count);
-            // The prober may have seen enough already.
+            // The prober may already have closed the connection.
             let _ = stream.write_all(answer).await;
             String::from_utf8(asked).unwrap()
         };

@@ -1,4 +1,4 @@
-//! Finding what an earlier life of the daemon started.
+//! Finds the attempts that an earlier run of the daemon started.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use super::watch::{Watched, conclude};
 use super::{Inner, blocking, directory, take_lock};
 use crate::supervisor::{ExitRecord, LaunchSpec, Paths, RunRecord, boot_id, read_json};
 
-/// A supervisor that was just being started needs a moment to say what it runs.
+/// How long to wait for a supervisor that was just starting to write its run record.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 const RECORD_PAUSE: Duration = Duration::from_millis(20);
 
@@ -26,7 +26,7 @@ enum State {
 }
 
 impl Inner {
-    /// Finds all attempts, living and dead.
+    /// Finds all attempts, running or ended.
     pub(super) async fn adopt(self: Arc<Self>) -> Vec<Found> {
         let inner = self.clone();
         let all = blocking(move || inner.survey()).await.unwrap_or_default();
@@ -83,7 +83,7 @@ impl Inner {
                     ended: Some(self.ended(watched, paths)),
                 })
             }
-            // It ended between the two looks.
+            // The attempt ended between the two checks.
             Err(_) => match blocking(move || conclude(&paths)).await? {
                 Ending::Exited { code, oom } => Some(ended(code, oom)),
                 Ending::Lost => Some(ended(KILLED.0, KILLED.1)),
@@ -115,7 +115,7 @@ impl Inner {
         let spec = match read_json::<LaunchSpec>(&paths.spec()) {
             Ok(spec) => spec,
             Err(error) => {
-                // A power loss may leave anything. Without a lock held there is nothing to lose.
+                // A power loss may corrupt the record. If no supervisor holds the lock, deleting it loses nothing.
                 warn!(path = %path.display(), %error, "an attempt's record is damaged");
                 if lock.is_some() {
                     directory::delete(path);
@@ -138,7 +138,7 @@ impl Inner {
     }
 }
 
-/// Ending reported for an attempt whose end went unobserved.
+/// The ending that is reported for an attempt if its exit was not observed.
 const KILLED: (i32, bool) = (128 + 9, false);
 
 fn children(path: &Path) -> Vec<PathBuf> {

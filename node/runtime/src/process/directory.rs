@@ -1,7 +1,7 @@
-//! Which directory belongs to which attempt.
+//! Maps attempts to directories.
 //!
-//! Service and namespace are DNS labels and the rest are numbers or a node's id, so no part of a
-//! path is text that somebody else chose freely.
+//! Service and namespace are DNS labels, and the other parts are numbers or a node id, so no part of a path is
+//! arbitrary user input.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use super::{Inner, is_held};
 use crate::kept_logs::slot_of;
 use crate::supervisor::Paths;
 
-/// Dead attempts of a slot whose logs are kept, should the engine not remove them.
+/// Number of ended attempts per slot that keep their logs, in case the engine does not remove them.
 const KEEP_DEAD: usize = 3;
 
 impl Inner {
@@ -32,7 +32,7 @@ impl Inner {
     /// A plain file name that no other attempt on this node has.
     pub(super) fn leaf(id: &WorkloadId) -> String {
         let service = &id.slot.service;
-        // Labels hold no dots, so different services never share a name.
+        // DNS labels contain no dots, so different services never share a name.
         format!("{}.{}.{}", service.namespace(), service.name(), name(id))
     }
 
@@ -80,7 +80,7 @@ impl Inner {
         replaced.collect()
     }
 
-    /// Deletes what a dead attempt left behind.
+    /// Deletes the remains of an attempt that has ended.
     pub(super) fn remove(&self, id: &WorkloadId) {
         let directory = self.directory(id);
         if !directory.exists() {
@@ -121,7 +121,7 @@ impl Inner {
         }
     }
 
-    /// Removes the directories of a service and a namespace that have nothing left.
+    /// Removes the directories of a service and a namespace if they are empty.
     fn tidy(&self, slot: &SlotId) {
         let service = self.service_directory(slot);
         let _ = fs::remove_dir(&service);
@@ -140,7 +140,8 @@ pub(super) fn delete(directory: &Path) {
 fn slot_name(slot: &Slot) -> String {
     match slot {
         Slot::Replica(index) => index.to_string(),
-        // In full: two nodes with one data directory would be wrong, but never mixed up.
+        // Use the full id. Two nodes must not share a data directory, but if they did, their attempts would still be
+        // distinct.
         Slot::Node(node) => node.to_string(),
     }
 }

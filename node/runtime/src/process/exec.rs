@@ -1,8 +1,8 @@
-//! Commands that people run beside a process: in its environment, directory and cgroup, as its
-//! user, in a session of their own.
+//! Commands that users run beside a process: in its environment, directory and cgroup, as its user, and in a new
+//! session.
 //!
-//! When the command has ended, or nobody waits for it, everything that is left of its session is
-//! killed. What has begun a session of its own by then ends with the replica, by the cgroup.
+//! When the command exits or the client disconnects, all remaining processes of the session are killed. Processes that
+//! have started their own session by then are killed with the replica, through the cgroup.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -24,14 +24,14 @@ use super::{Inner, blocking, is_held, sys};
 use crate::supervisor::cgroup::CgroupPlan;
 use crate::supervisor::{Beside, Difference, ProcessStamp, beside, proc, session};
 
-/// Exit code of a program that is not there or cannot be executed, as shells have it.
+/// The exit code that shells use for a program that is missing or cannot be executed.
 const NOT_FOUND: i32 = 127;
 
-/// Silence on its pipes after which a command that has ended is taken to have said everything: only
-/// what escaped from its session can still hold them.
+/// After a command exits, its output is considered complete once its pipes have been silent for this long. Only
+/// processes that escaped its session can still hold them open.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
-/// The character that ends input on a terminal (`VEOF`, as every terminal starts).
+/// The character that ends input on a terminal: the default `VEOF`.
 const END_OF_INPUT: &[u8] = &[4];
 
 impl Inner {
@@ -69,16 +69,16 @@ impl Inner {
 
 /// Why a command has no exit code.
 enum Stopped {
-    /// It could not be executed.
+    /// The command could not be executed.
     NoStart(String),
     /// Anything else.
     Other(String),
 }
 
-/// What shells do: the reason goes to standard error, and the code says the rest.
+/// Reports a missing program as shells do: the reason on standard error, and the exit code `NOT_FOUND`.
 async fn not_found(reason: &str, stdio: &ExecStdio) -> Result<i32, String> {
     let text = Bytes::from(format!("dunlin: {reason}\n"));
-    // Nobody may be there to read it.
+    // The client may have disconnected.
     let _gone = stdio.output.send(ExecOutput::Err(text)).await;
     Ok(NOT_FOUND)
 }
@@ -129,7 +129,7 @@ async fn on_terminal(
     attend(child, session, (&ended, &stdio.cut), printing, feeding).await
 }
 
-/// Stays with the command until it has ended and all it said was taken, or nobody waits for it.
+/// Drives the command until it has exited and all its output was delivered, or until the client disconnects.
 async fn attend(
     mut child: Child,
     session: Session,
@@ -150,7 +150,7 @@ async fn attend(
     };
     let status = status
         .map_err(|error| Stopped::Other(format!("the command cannot be waited for: {error}")))?;
-    // Closes the pipes, unless something has left the session.
+    // Killing the session closes the pipes, unless a process has left the session.
     drop(session);
     ended.cancel();
     if !printed {
@@ -196,7 +196,7 @@ impl Drop for Session {
     }
 }
 
-/// Passes on what a command prints, until its end or until nobody reads any more.
+/// Forwards a command's output until it ends or the receiver is dropped.
 async fn print(
     pipe: Option<impl AsyncRead + Unpin>,
     to: &mpsc::Sender<ExecOutput>,
@@ -212,7 +212,7 @@ async fn print(
             () = silence_after(ended) => return,
         };
         match read {
-            // A terminal whose other side is closed fails instead of ending.
+            // Reading from a terminal fails instead of returning EOF when its other side is closed.
             Ok(0) | Err(_) => return,
             Ok(count) => {
                 let bytes = Bytes::copy_from_slice(&buffer[..count]);
@@ -236,7 +236,7 @@ async fn feed_pipe(stdin: Option<ChildStdin>, input: &mut mpsc::Receiver<ExecInp
             ExecInput::Bytes(bytes) => {
                 let Some(pipe) = &mut stdin else { continue };
                 if pipe.write_all(&bytes).await.is_err() {
-                    // It reads no more; what comes is thrown away, as a shell's pipe does.
+                    // The command no longer reads. Further input is discarded, as in a shell pipeline.
                     stdin = None;
                 }
             }

@@ -1,4 +1,4 @@
-//! Reading the log of an attempt. See [`crate::supervisor`] for who writes it, and how.
+//! Reads the log of an attempt. See [`crate::supervisor`] for how it is written.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -12,11 +12,11 @@ use super::Inner;
 use super::adopt::has_ended;
 use crate::supervisor::log_files;
 
-/// Bytes of a log that are searched at a time: few, since many logs are searched at once.
+/// Bytes of a log that are searched at a time. The value is small because many logs are searched concurrently.
 const SEARCHED_AT_ONCE: usize = 256 * 1024;
 
 impl Inner {
-    /// Reads a piece; `None` when this slot has no such attempt here.
+    /// Reads a piece of the log. Returns `None` if the slot has no such attempt on this node.
     pub(super) fn read_log(&self, query: &LogQuery) -> io::Result<Option<LogChunk>> {
         let attempts = self.attempts(&query.slot);
         let newest = match query.attempt {
@@ -32,7 +32,7 @@ impl Inner {
             attempt,
         };
         let paths = self.paths(&id);
-        // Asked first: what is written after this look is then read by the next query.
+        // Check this before reading, so that anything written after the check is read by the next query.
         let ended = has_ended(&paths);
         let piece = read_piece(paths.directory(), query)?;
         Ok(Some(LogChunk {
@@ -81,7 +81,7 @@ fn read_piece(directory: &Path, query: &LogQuery) -> io::Result<Piece> {
     }
 }
 
-/// Whole records, and where those after them begin.
+/// Complete records, and the position after them.
 struct Block {
     records: Vec<u8>,
     next: u64,
@@ -132,8 +132,8 @@ impl Block {
     }
 }
 
-/// At most `budget` bytes of a file from this position. A file that has just been deleted, since
-/// newer ones came, is empty.
+/// Reads at most `budget` bytes of a file from this position. A file that log rotation has just deleted counts as
+/// empty.
 fn read_from(path: &PathBuf, position: u64, budget: usize) -> io::Result<Vec<u8>> {
     let mut file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -147,7 +147,7 @@ fn read_from(path: &PathBuf, position: u64, budget: usize) -> io::Result<Vec<u8>
     Ok(bytes)
 }
 
-/// Where the last `lines` records begin. Reads whole files, which are bounded.
+/// The position at which the last `lines` records begin. Reads whole files, which have a size limit.
 fn tail_start(files: &[(u64, PathBuf)], lines: u32) -> io::Result<u64> {
     let mut wanted = lines as usize;
     let mut start = 0;
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(numbers(&rest), [4, 5, 6, 7, 8, 9]);
         let nothing = read_piece(dir.path(), &query(Some(210), None)).unwrap();
         assert_eq!((nothing.lines.len(), nothing.next), (0, 210));
-        // That part is gone: go on with what is left.
+        // That part was deleted, so reading continues with the oldest remaining record.
         let gone = read_piece(dir.path(), &query(Some(3), None)).unwrap();
         assert_eq!(numbers(&gone), (0..10).collect::<Vec<_>>());
     }

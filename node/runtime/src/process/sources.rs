@@ -1,10 +1,9 @@
-//! Which replica of this node a connection of this host comes from.
+//! Determines which process replica of this node opened a local connection.
 //!
-//! Processes share the host's addresses, so the kernel is asked for the client's socket
-//! (`sock_diag(7)`), and `/proc` for the process that has it open. That costs a walk over the
-//! replicas' processes, and is done only where a replica of this node may not connect to what is
-//! asked for. A supervisor adopts what its workload leaves behind, so its descendants are all of
-//! the replica.
+//! Processes share the host's addresses, so the runtime asks the kernel for the client's socket (`sock_diag(7)`) and
+//! searches `/proc` for the process that has it open. That requires a walk over the replicas' processes, so it is only
+//! done if some replica of this node may not connect to the target. A supervisor adopts its workload's orphans, so its
+//! descendants make up the whole replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,22 +22,20 @@ use crate::supervisor::proc;
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
-/// Bytes of the request, and of the head of an answer.
+/// Sizes in bytes of the request and of a response header.
 const REQUEST: usize = 72;
 const HEADER: usize = 16;
-/// Where an answer has the socket's number: after the header, four bytes of state, the addresses
-/// and four numbers.
+/// Offset of the socket's inode in a response: after the header, four bytes of state, the addresses and four numbers.
 const INODE: usize = HEADER + 4 + 48 + 16;
 
-/// How long a supervisor may take to be executed, while connections that may be its workload's
-/// wait.
+/// How long connections wait for a starting supervisor, in case they come from its workload.
 const SPAWNING: Duration = Duration::from_secs(5);
 
 /// The replicas of this node that run as processes, by their directories.
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     all: Mutex<BTreeMap<PathBuf, Source>>,
-    /// Notified when one that was announced has a supervisor, or will have none.
+    /// Notified when an announced attempt has got a supervisor, or will not get one.
     settled: Condvar,
 }
 
@@ -56,8 +53,8 @@ impl Source {
 }
 
 impl Sources {
-    /// Announces an attempt whose supervisor is about to be executed: its workload may be quicker
-    /// than what notes it.
+    /// Announces an attempt before its supervisor is executed, because the workload may connect before the supervisor
+    /// is recorded.
     pub(super) fn announce(&self, directory: &Path, networks: &Networks) {
         self.put(directory, None, networks);
     }
@@ -103,8 +100,8 @@ impl Sources {
             .collect()
     }
 
-    /// The networks of the replica that has opened a connection, if it is one of those that may
-    /// not connect to services in `target`. Reads many files.
+    /// The networks of the replica that opened a connection, if it is one that may not connect to services in `target`.
+    /// Reads many files.
     pub(super) fn find(
         &self,
         protocol: Protocol,
@@ -153,12 +150,12 @@ fn has_open(pid: i32, name: &str) -> bool {
         .any(|target| target.as_os_str() == name)
 }
 
-/// The number of the socket on this host that is at `from` and talks to `to`.
+/// The inode of the local socket that is bound to `from` and connected to `to`.
 fn inode(protocol: Protocol, from: SocketAddr, to: SocketAddr) -> Option<u32> {
     let flags = SocketFlags::CLOEXEC;
     let kind = Some(netlink::SOCK_DIAG);
     let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, kind).ok()?;
-    // The kernel answers before this returns.
+    // The kernel has answered by the time `send` returns.
     send(&kernel, &request(protocol, from, to)?, SendFlags::empty()).ok()?;
     let mut answer = [0; 512];
     let (length, _) = recv(&kernel, &mut answer[..], RecvFlags::DONTWAIT).ok()?;
@@ -169,7 +166,7 @@ fn inode(protocol: Protocol, from: SocketAddr, to: SocketAddr) -> Option<u32> {
 fn request(protocol: Protocol, from: SocketAddr, to: SocketAddr) -> Option<[u8; REQUEST]> {
     let (number, local, remote) = match protocol {
         Protocol::Tcp => (6, from, to),
-        // For UDP the kernel takes them the other way round.
+        // For UDP the kernel expects the addresses in reverse order.
         Protocol::Udp => (17, to, from),
     };
     let family = match (from.ip().to_canonical(), to.ip().to_canonical()) {
@@ -251,7 +248,7 @@ mod tests {
             let from = client.local_addr().unwrap();
             let found = inode(Protocol::Tcp, from, to).unwrap();
             assert_eq!(format!("socket:[{found}]"), number(client.as_raw_fd()));
-            // What talks to nobody's address is nobody's.
+            // No socket is connected to an unused address.
             let unused = SocketAddr::new(to.ip(), 1);
             assert_eq!(inode(Protocol::Tcp, from, unused), None);
         }
@@ -274,12 +271,12 @@ mod tests {
         let sources = Sources::default();
         let (_connected, pair) = connected();
         assert_eq!(sources.find(Protocol::Tcp, pair, &back), None);
-        // This process stands for the supervisor.
+        // This process stands in for the supervisor.
         sources.note(Path::new("/a"), own(), &front);
         assert!(sources.has_others(&back) && !sources.has_others(&front));
         let found = sources.find(Protocol::Tcp, pair, &back);
         assert_eq!(found.as_deref(), Some(&front));
-        // Of those that may connect, nobody needs to know which it is.
+        // A replica that may connect need not be identified.
         assert_eq!(sources.find(Protocol::Tcp, pair, &front), None);
         let strange = ProcessStamp { start: 0, ..own() };
         sources.note(Path::new("/a"), strange, &front);

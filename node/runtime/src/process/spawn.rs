@@ -27,7 +27,7 @@ use crate::supervisor::{
     user_ids, write_json,
 };
 
-/// A supervisor that has not answered by then is given up.
+/// Timeout for a supervisor's handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of a supervisor's answer: enough for a few hundred ports.
 const MAX_HANDSHAKE_BYTES: u64 = 64 * 1024;
@@ -117,7 +117,7 @@ impl Inner {
                     .map(Prepared::Running)
                     .map_err(|e| disk(&paths.run(), &e));
             }
-            // An earlier life of this daemon counted its attempts from zero as well.
+            // The directory is from an earlier run of the daemon, which also counted attempts from zero.
             directory::delete(paths.directory());
         }
         self.prune(&id.slot);
@@ -161,7 +161,7 @@ impl Inner {
         })
     }
 
-    /// Opens the replica's volumes, and says in its environment where they are.
+    /// Opens the replica's volumes, and adds their paths to its environment.
     fn open_volumes(
         &self,
         workload: &Workload,
@@ -180,7 +180,7 @@ impl Inner {
                 volumes.push(path);
             }
         }
-        // The name of another volume goes before it.
+        // If a short name collides with another volume's full name, the full name wins.
         for (name, path) in short {
             environment.entry(name).or_insert(path);
         }
@@ -245,14 +245,14 @@ fn volume_variable(name: &str) -> String {
     format!("DUNLIN_VOLUME_{}", variable_part(name))
 }
 
-/// The name that the project's file gives to a volume: on nodes the project's own name stands before it.
+/// A volume's name in the project's file. On nodes, the name is prefixed with the project name.
 fn own_name<'a>(name: &'a str, project: Option<&str>) -> Option<&'a str> {
     name.strip_prefix(project?)?.strip_prefix('_')
 }
 
 impl Inner {
-    /// The address at which a replica shall listen. Ports of the host's own are for everybody; to all
-    /// others the daemon leads.
+    /// The address on which a replica should listen. Host-mode ports are open to all clients. All other ports are
+    /// reached through the daemon.
     fn listens_at(&self, workload: &Workload) -> IpAddr {
         let mut ports = workload.spec.ports.iter();
         match ports.any(|port| port.publish_mode == PublishMode::Host) {
@@ -279,7 +279,7 @@ fn wanted_port(port: &PortSpec) -> WantedPort {
     }
 }
 
-/// On a disk that takes no writes the next attempt fails too, and another node's may take some.
+/// A disk that rejects writes is a permanent error: the next attempt would fail too, and another node's disk may work.
 fn disk(path: &Path, error: &io::Error) -> StartError {
     let reason = format!("cannot use {}: {error}", path.display());
     match error.kind() {

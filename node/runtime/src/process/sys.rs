@@ -22,19 +22,19 @@ pub(super) fn register_both(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 }
 
 fn watch(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an `OwnedFd` keeps one and the same descriptor open until it is dropped, and nobody
-    // but the returned value has it.
+    // SAFETY: an `OwnedFd` keeps one and the same descriptor open until it is dropped, and only the returned value owns
+    // it.
     let registered = unsafe { AsyncFd::register_with_interest(fd, interest) };
     registered.map_err(io::Error::from)
 }
 
-/// Makes the child enter the cgroups behind `procs` (open `cgroup.procs` files), begin a session,
-/// take its standard input for the terminal of that session if it is one, and die with the thread
-/// that starts it, before it executes the program. The daemon's threads live as long as it does.
+/// Before it executes the program, the child joins the cgroups behind `procs` (open `cgroup.procs` files), starts a
+/// session, makes its standard input the controlling terminal if it is a terminal, and arranges to die with the thread
+/// that spawned it. The daemon's threads live as long as the daemon.
 pub(super) fn begin_session(command: &mut Command, procs: Vec<File>, terminal: bool) {
     let before_exec = move || -> io::Result<()> {
         for file in &procs {
-            // Which cgroup it is in limits it and does not decide whether it runs.
+            // The cgroup only applies limits, so the command runs even if joining fails.
             let _ = rustix::io::write(file.as_fd(), b"0");
         }
         rustix::process::setsid()?;

@@ -1,5 +1,6 @@
-//! What a process and its children use: by their cgroup, or without one by adding up the processes
-//! of the supervisor's session; of those that have ended, only what their parents have waited for.
+//! Resource usage of a process and its children. It is read from their cgroup or, without one, summed over the
+//! processes of the supervisor's session. In the sum, exited processes count only if their parents have waited for
+//! them.
 
 use std::fs;
 use std::path::Path;
@@ -65,7 +66,7 @@ fn of_group(group: &Group) -> Option<Usage> {
     usage.processes.is_some().then_some(usage)
 }
 
-/// Pages of files that nobody uses are dropped when memory is short; they are not counted.
+/// Subtracts inactive file pages, which the kernel drops when memory is short.
 fn resident(all: Option<u64>, inactive: Option<u64>) -> Option<u64> {
     all.map(|all| all.saturating_sub(inactive.unwrap_or(0)))
 }

@@ -1,4 +1,4 @@
-//! Watching supervisors and stopping what they run.
+//! Watches supervisors and stops their workloads.
 
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
@@ -19,19 +19,18 @@ use crate::supervisor::{
     write_json,
 };
 
-/// How much longer than the grace a supervisor may take to stop its workload, before the daemon
-/// does it in its place.
+/// Extra time beyond the grace period for a supervisor to stop its workload, before the daemon does it instead.
 const SUPERVISOR_PATIENCE: Duration = Duration::from_secs(3);
 /// Rounds of killing a session; each reads all of `/proc`.
 const KILL_ROUNDS: u32 = 100;
 const KILL_PAUSE: Duration = Duration::from_millis(5);
-/// Exit code of a workload that died unseen: with its supervisor, or with the host's power.
-/// `SIGKILL` is what the kernel sends it in the first case.
+/// Exit code of a workload that died unobserved, with its supervisor or in a power loss. In the first case the kernel
+/// sends it `SIGKILL`.
 const KILLED: i32 = 128 + 9;
 
 pub(super) struct Watched {
     pidfd: AsyncFd<OwnedFd>,
-    /// Present when it is a child of this life of the daemon and must be reaped.
+    /// Present if this daemon process spawned the supervisor and must reap it.
     child: Option<Child>,
 }
 
@@ -44,13 +43,13 @@ impl Watched {
         })
     }
 
-    /// Watches a supervisor from an earlier life, if it still is the same process.
+    /// Watches a supervisor from an earlier run of the daemon, if its PID still refers to the same process.
     pub(super) fn adopt(record: &RunRecord) -> io::Result<Self> {
         let pidfd = open_same(record.supervisor)?;
         Self::new(pidfd, None)
     }
 
-    /// Completes when the attempt has ended, with what is known of it.
+    /// Completes when the attempt has ended, and returns how it ended.
     pub(super) async fn ended(self, paths: Paths) -> Ending {
         self.gone().await;
         let ended = blocking(move || conclude(&paths)).await;
@@ -62,7 +61,7 @@ impl Watched {
         let _ = rustix::process::pidfd_send_signal(self.pidfd.get_ref(), Signal::KILL);
         self.gone().await;
         blocking(move || {
-            // It may have come further than it could report.
+            // The supervisor may have started the workload without reporting it.
             if let Ok(record) = read_json::<RunRecord>(&paths.run()) {
                 kill_leftovers(&paths, &record);
             }
@@ -82,19 +81,19 @@ impl Watched {
     }
 }
 
-/// Opens a process if its number still means the one that was recorded.
+/// Opens a pidfd, if the PID still refers to the recorded process.
 fn open_same(process: ProcessStamp) -> io::Result<OwnedFd> {
     let gone = || io::Error::new(io::ErrorKind::NotFound, "the process is gone");
     let pid = Pid::from_raw(process.pid).ok_or_else(gone)?;
     let pidfd = rustix::process::pidfd_open(pid, PidfdFlags::empty())?;
-    // In this order: what is open now cannot be replaced by another one any more.
+    // Check after opening, because an open pidfd cannot switch to another process.
     match proc::is_same(process) {
         true => Ok(pidfd),
         false => Err(gone()),
     }
 }
 
-/// How an attempt ended whose supervisor is gone. Kills what that one could not.
+/// Determines how an attempt ended after its supervisor is gone, and kills any processes that the supervisor could not.
 pub(super) fn conclude(paths: &Paths) -> Ending {
     if let Ok(exit) = read_json::<ExitRecord>(&paths.exit()) {
         return Ending::Exited {
@@ -113,14 +112,14 @@ pub(super) fn conclude(paths: &Paths) -> Ending {
         oom: false,
         at,
     };
-    // So that later lives of the daemon find the matter closed.
+    // Record the exit, so that later runs of the daemon do not repeat this.
     if let Err(error) = write_json(&paths.exit(), &exit) {
         warn!(path = %paths.exit().display(), %error, "cannot record the end of an attempt");
     }
     Ending::Lost
 }
 
-/// Kills everything that an attempt may have left without its supervisor.
+/// Kills all processes that an attempt may have left behind without its supervisor.
 fn kill_leftovers(paths: &Paths, record: &RunRecord) {
     if record.boot == boot_id() {
         kill_session(record.supervisor);
@@ -144,7 +143,7 @@ fn kill_session(leader: ProcessStamp) {
     }
 }
 
-/// Sends a signal to the workload, if it lives.
+/// Sends a signal to the workload, if it is running.
 pub(super) fn notify(paths: &Paths, name: &str) {
     let Some(signal) = signal::parse(name) else {
         warn!(
@@ -182,7 +181,7 @@ async fn order(paths: &Paths, order: String) {
     }
 }
 
-/// Asks the supervisor to stop its workload; does it in its place should that one be stuck.
+/// Asks the supervisor to stop its workload, and stops it directly if the supervisor is stuck.
 pub(super) async fn stop(paths: Paths, signal: Option<Signal>, grace_ms: u64) {
     let signal = signal.unwrap_or(Signal::TERM).as_raw();
     order(&paths, format!("stop {signal} {grace_ms}\n")).await;

@@ -73,7 +73,7 @@ impl KeyFile {
             version: VERSION,
             keys: keys.collect(),
         };
-        // Texts and numbers always serialise.
+        // Strings and numbers always serialise.
         serde_json::to_vec(&stored).unwrap_or_default()
     }
 
@@ -97,8 +97,8 @@ impl KeyFile {
     }
 }
 
-/// Writes the file whenever it should hold something else: beside the engine, which waits for no
-/// disk. A write that is lost costs a question to another node after a restart.
+/// Writes the key file whenever its content changes. It runs separately from the engine, which never waits for the
+/// disk. A lost write only costs a request to another node after a restart.
 #[derive(Debug)]
 pub struct KeyWriter {
     path: PathBuf,
@@ -111,7 +111,7 @@ impl KeyWriter {
         Self { path, changes }
     }
 
-    /// Runs until `stop` is cancelled; what has changed by then is written.
+    /// Runs until `stop` is cancelled, and writes any pending change before it returns.
     pub async fn run(mut self, stop: CancellationToken) {
         loop {
             let ended = tokio::select! {

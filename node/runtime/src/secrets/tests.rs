@@ -133,7 +133,7 @@ async fn keys_come_back_after_a_restart_and_lie_sealed_on_disk() {
     assert!(!text.windows(MARK.len()).any(|w| w == MARK));
     let mode = std::os::unix::fs::MetadataExt::mode(&std::fs::metadata(&path).unwrap());
     assert_eq!(mode & 0o777, 0o600);
-    // The box is not beside the secret any more: only the file has it.
+    // The sealed key is no longer stored with the secret, so only the file has it.
     let bare = Arc::new(Item {
         boxes: BTreeMap::new(),
         ..(*item).clone()

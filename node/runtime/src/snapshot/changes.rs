@@ -1,9 +1,10 @@
-//! Whether a file may have changed since it was read.
+//! Detects whether a file may have changed since it was read.
 //!
-//! Its times say so, by the nanosecond, but for three gaps. Two writes within a tick of the clock leave the same
-//! time, and a large write sets it before the data arrives; so what changed shortly before it was read counts as
-//! changed. A program that writes through memory sets the time only with its first write to a clean page; so all
-//! pages are written out before a file is read. And some file systems do not tell at all.
+//! Its nanosecond timestamps show that, with three exceptions. First, two writes within one clock tick leave the same
+//! time, and a large write sets the time before the data arrives, so a file that changed shortly before it was read
+//! counts as changed. Second, a write through a memory mapping sets the time only on the first write to a clean page,
+//! so all pages are flushed before a file is read. Third, some file systems do not update the time for such writes at
+//! all.
 
 use std::fs::File;
 use std::io;
@@ -12,18 +13,18 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::{Statx, fstatfs, syncfs};
 
-/// A file that changed so shortly before it was read is read again. More than a tick of any file system's clock, and
-/// than a write takes on a busy disk.
+/// A file that changed within this time before it was read is read again. This exceeds a tick of any file system's
+/// clock, and the duration of a write on a busy disk.
 const UNSETTLED: Duration = Duration::from_secs(2);
 
-/// When the times of a file tell that a program has written through memory.
+/// When a file's timestamps reflect a write through a memory mapping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// With the first write after the page was last written out.
+    /// On the first write after the page was last flushed.
     AtOnce,
-    /// When the page is written out.
+    /// When the page is flushed.
     WhenSynced,
-    /// Not for sure: all content has to be compared.
+    /// Not reliably, so all content must be compared.
     Never,
 }
 
@@ -39,7 +40,7 @@ impl Evidence {
     }
 }
 
-/// Whether the times of files tell of all changes, once their file system is synced.
+/// Whether file timestamps reflect all changes, once the file system is synced.
 ///
 /// # Errors
 /// When the directory cannot be opened.
@@ -47,7 +48,7 @@ pub fn times_are_reliable(directory: &Path) -> io::Result<bool> {
     Ok(Evidence::of(&File::open(directory)?)? != Evidence::Never)
 }
 
-/// What tells one state of a file from another.
+/// The metadata that distinguishes one state of a file from another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) inode: u64,
@@ -68,16 +69,16 @@ impl Stamp {
     }
 }
 
-/// One look at all files.
+/// One scan of all files.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Look {
-    /// What has changed before can be told from what changes after.
+    /// Changes before this time can be distinguished from later changes.
     settled: i64,
     compares_all: bool,
 }
 
 impl Look {
-    /// Begins one, of files that are written to or of `frozen` ones.
+    /// Begins a scan. `frozen` says whether the programs that write the files are frozen.
     pub(crate) fn begin(directory: &File, evidence: Evidence, frozen: bool) -> io::Result<Self> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let before = now.unwrap_or_default().saturating_sub(UNSETTLED);
@@ -90,12 +91,12 @@ impl Look {
         })
     }
 
-    /// Whether a file that is read now, with these times, is known to have changed when they do.
+    /// Whether any later change to a file with these timestamps is certain to change them.
     pub(crate) fn is_settled(&self, stamp: &Stamp) -> bool {
         stamp.modified.0.max(stamp.changed.0) < self.settled
     }
 
-    /// Whether a file has the content with which it was read.
+    /// Whether a file is unchanged since it was read.
     pub(crate) fn is_same(&self, known: Option<(Stamp, bool)>, now: &Stamp) -> bool {
         !self.compares_all && known.is_some_and(|(stamp, settled)| settled && stamp == *now)
     }

@@ -1,7 +1,7 @@
-//! A copy of a directory that is brought up to date again and again, each time by what has changed since.
+//! A copy of a directory that is updated incrementally, in rounds.
 //!
-//! Programs may write to the directory at that moment, and may be hostile: nothing on the way is followed.
-//! Only this module writes to the copy.
+//! Programs may write to the directory at the same time, and may be hostile, so symbolic links are never followed. Only
+//! this module writes to the copy.
 
 use std::collections::HashMap;
 use std::ffi::{CString, OsStr};
@@ -26,17 +26,17 @@ use super::changes::{Evidence, Look, Stamp};
 use super::room::{FreeSpace, RESERVE, no_room};
 use crate::archive::{Attributes, MAX_DEPTH, names};
 
-/// What changes in a file is found and copied by blocks of so many bytes.
+/// Block size in bytes for detecting and copying changes in a file.
 const BLOCK: usize = 64 * 1024;
 /// Bytes that are read at once.
 const PIECE: usize = 16 * BLOCK;
-/// Bytes after which the room on the disk is looked at again.
+/// Number of bytes written between checks of the free disk space.
 const LOOK_EVERY: u64 = 64 << 20;
 
-/// The sum of a block that has no other bytes than zeros, and no place on the disk.
+/// The checksum of an all-zero block, which takes no disk space.
 const HOLE: u64 = 0;
 
-/// When to give up.
+/// The deadline and cancellation tokens that abort a round.
 #[derive(Debug, Clone)]
 pub(crate) struct Limit {
     pub(crate) until: Option<Instant>,
@@ -55,12 +55,12 @@ impl Limit {
     }
 }
 
-/// A file as it was copied last.
+/// The state of a file when it was last copied.
 #[derive(Debug)]
 struct Known {
     stamp: Stamp,
     is_settled: bool,
-    /// Sums of the copy's blocks.
+    /// Checksums of the copy's blocks.
     sums: Vec<u64>,
 }
 
@@ -68,13 +68,13 @@ pub(super) struct LiveCopy {
     from: PathBuf,
     to: PathBuf,
     evidence: Evidence,
-    /// By the hashes of their paths: there may be millions.
+    /// Keyed by a hash of the path, because there may be millions of files.
     known: HashMap<u64, Known>,
     hashes: RandomState,
     /// Whether the file system can share blocks between files.
     shares: bool,
     buffer: Vec<u8>,
-    /// Bytes that may be written before the room is looked at again.
+    /// Bytes that may be written before the free space is checked again.
     unwatched: u64,
 }
 
@@ -92,11 +92,11 @@ impl Follows for LiveCopy {
     }
 }
 
-/// What one round needs to know.
+/// The parameters of one round.
 struct Round<'a> {
     look: Look,
     limit: &'a Limit,
-    /// Whether files may come and go meanwhile.
+    /// Whether files may be created and deleted during the round.
     is_live: bool,
 }
 
@@ -114,7 +114,7 @@ impl LiveCopy {
         })
     }
 
-    /// Copies a directory at this depth, of which nothing is there if it `is_new`.
+    /// Copies a directory at this depth. `is_new` means that the copy has none of its entries yet.
     fn directory(
         &mut self,
         from: &OwnedFd,
@@ -142,17 +142,17 @@ impl LiveCopy {
             round.limit.check()?;
             let below = path.join(OsStr::from_bytes(name.to_bytes()));
             if is_new {
-                // Its directory was away for a while.
+                // The file's directory was missing for a while, so its record is stale.
                 self.known.remove(&self.hashes.hash_one(&*below));
             }
             match self.entry(from, &name, &below, depth, round) {
-                // It was deleted or replaced meanwhile, which the next round sees.
+                // The entry was deleted or replaced in the meantime. The next round handles that.
                 Err(error) if round.is_live && is_gone(&error) => {}
                 copied => copied?,
             }
         }
         if round.is_live {
-            // Into a directory that may not be written to no further round could copy.
+            // Do not apply the attributes yet, because later rounds could not copy into a read-only directory.
             return Ok(());
         }
         Attributes::of(&File::from(from.try_clone()?))?.put_on(&File::open(&to)?)
@@ -206,7 +206,7 @@ impl LiveCopy {
                     false => Ok(()),
                 }
             }
-            // Sockets, pipes and devices belong to what runs.
+            // Sockets, pipes and devices are runtime state and are not copied.
             _ => self.remove(path),
         }
     }
@@ -214,7 +214,7 @@ impl LiveCopy {
     fn file(&mut self, file: &File, key: u64, path: &Path, round: &Round<'_>) -> io::Result<()> {
         let stat = statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS)?;
         let stamp = Stamp::new(&stat);
-        // What has another inode is another file, also under the same name.
+        // A different inode means a different file, even under the same name.
         let known = self.known.remove(&key);
         let sums = match known.filter(|known| known.stamp.inode == stamp.inode) {
             Some(known) => known.sums,
@@ -256,7 +256,7 @@ impl LiveCopy {
         }
     }
 
-    /// Copies the blocks that differ from those of the copy, whose sums are known. Returns the new sums.
+    /// Copies the blocks that differ from the copy's known checksums. Returns the new checksums.
     fn blocks(
         &mut self,
         file: &File,
@@ -318,7 +318,7 @@ fn offset(block: usize) -> u64 {
 }
 
 fn sum(block: &[u8]) -> u64 {
-    /// Comparing with it is faster than looking at each byte.
+    /// Comparing with this block is faster than checking each byte.
     static ZEROS: [u8; BLOCK] = [0; BLOCK];
     if block == &ZEROS[..block.len()] {
         return HOLE;
@@ -328,18 +328,18 @@ fn sum(block: &[u8]) -> u64 {
     u64::from_le_bytes(first).max(HOLE + 1)
 }
 
-/// Where data follows; `None` when only a hole is left, or nothing.
+/// The offset of the next data. `None` if only a hole remains, or nothing.
 pub(crate) fn next_data(file: &File, at: u64) -> io::Result<Option<u64>> {
     match seek(file, SeekFrom::Data(at)) {
         Ok(found) => Ok(Some(found)),
         Err(Errno::NXIO) => Ok(None),
-        // This file system does not tell.
+        // This file system does not report holes.
         Err(Errno::INVAL) => Ok(Some(at)),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Makes a hole of so many bytes.
+/// Punches a hole of `len` bytes.
 pub(crate) fn clear(copy: &File, at: u64, len: usize) -> io::Result<()> {
     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     match fallocate(copy, flags, at, len as u64) {
@@ -349,7 +349,7 @@ pub(crate) fn clear(copy: &File, at: u64, len: usize) -> io::Result<()> {
     }
 }
 
-/// Fills the buffer, but for the end of the file.
+/// Fills the buffer, unless the file ends first.
 pub(crate) fn read_at(file: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {

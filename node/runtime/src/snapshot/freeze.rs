@@ -1,4 +1,4 @@
-//! Which replicas stand still now, and the [process](crate::supervisor::freezer) that keeps them so.
+//! Tracks which replicas are frozen, and runs the [process](crate::supervisor::freezer) that freezes them.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -25,13 +25,13 @@ const PATIENCE: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Cancelled when it has to go on at once.
+    /// Each token is cancelled when its replica must be thawed at once.
     frozen: BTreeMap<WorkloadId, CancellationToken>,
-    /// How often any replica was frozen.
+    /// Total number of freezes.
     times: u64,
 }
 
-/// The replicas that stand still now. They are alive: no check may find them dead, and none is stopped so.
+/// Tracks the frozen replicas. They are alive, so no check may report them as dead, and none is stopped while frozen.
 #[derive(Debug)]
 pub(crate) struct Freezer {
     state: watch::Sender<State>,
@@ -48,17 +48,17 @@ impl Freezer {
         }
     }
 
-    /// Thaws what an earlier daemon has left frozen, should its freezer have been killed as well.
+    /// Thaws replicas that an earlier daemon left frozen, in case its freezer process was killed too.
     pub(crate) fn recover(&self) {
         let records = std::fs::read_dir(&self.records).into_iter().flatten();
         records.flatten().for_each(|record| recover(&record.path()));
     }
 
-    /// Returns when a replica does not stand still, with how often any has so far.
+    /// Waits until a replica is not frozen, and returns the total number of freezes so far.
     pub(crate) async fn runs(&self, id: &WorkloadId) -> u64 {
         let mut state = self.state.subscribe();
         let there = state.wait_for(|state| !state.frozen.contains_key(id));
-        // The sender lives as long as this.
+        // The sender lives as long as `self`.
         there.await.map_or(0, |state| state.times)
     }
 
@@ -66,7 +66,7 @@ impl Freezer {
         self.state.borrow().times
     }
 
-    /// Lets a replica go on that is to be stopped: it needs its time for that.
+    /// Thaws a replica that is about to be stopped, so that it can use its grace period.
     pub(crate) async fn release(&self, id: &WorkloadId) {
         if let Some(cut) = self.state.borrow().frozen.get(id) {
             cut.cancel();
@@ -99,8 +99,7 @@ impl Freezer {
         }
     }
 
-    /// Freezes replicas, for so long at most. They go on when the result is dropped, and when this
-    /// process dies.
+    /// Freezes replicas for at most `limit`. They are thawed when the result is dropped or this process dies.
     pub(crate) async fn freeze(
         self: &Arc<Self>,
         ids: &[WorkloadId],
@@ -166,7 +165,7 @@ impl Drop for Pause {
     }
 }
 
-/// Replicas that stand still.
+/// A set of frozen replicas.
 pub(crate) struct Frozen {
     /// The freezer thaws when this closes.
     input: Option<ChildStdin>,
@@ -176,12 +175,12 @@ pub(crate) struct Frozen {
 }
 
 impl Frozen {
-    /// Cancelled when one of them has to go on at once.
+    /// Cancelled when one of the replicas must be thawed at once.
     pub(crate) fn cut(&self) -> &CancellationToken {
         &self.held.cut
     }
 
-    /// Lets them go on. Returns how long they stood still.
+    /// Thaws the replicas. Returns how long they were frozen.
     pub(crate) async fn thaw(mut self) -> io::Result<Duration> {
         drop(self.input.take());
         match self.answer(Duration::ZERO).await {
@@ -241,7 +240,7 @@ mod tests {
         assert!(held.cut.is_cancelled(), "a stop ends the pause");
         drop(held);
         stop.await;
-        // An answer from before this number is taken again.
+        // A failed probe is repeated if the number of freezes has changed since this value.
         assert_eq!(check.await, 1);
         let held = copy.await;
         assert_eq!(freezer.times(), 2);

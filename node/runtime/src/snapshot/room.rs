@@ -1,4 +1,4 @@
-//! Whether there is room for a copy beside a directory, which programs go on writing to.
+//! Checks for disk space to copy a directory that programs keep writing to.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,18 +7,18 @@ use std::path::Path;
 
 use rustix::fs::{fstatvfs, ioctl_ficlone};
 
-/// Bytes that stay free for all that writes to this disk.
+/// Bytes that are kept free for other writers to this disk.
 pub(crate) const RESERVE: u64 = 256 << 20;
 
 const MIB: u64 = 1 << 20;
 
 pub(super) struct FreeSpace {
-    /// Whether files can share their blocks, so that a copy takes no room.
+    /// Whether files can share blocks (reflinks), so that a copy takes no space.
     pub(super) shares: bool,
 }
 
 impl FreeSpace {
-    /// Looks for room in the directory `to`, which is empty and stays so.
+    /// Checks for space in the directory `to`, which is empty and is left empty.
     pub(super) fn find(from: &Path, to: &Path) -> io::Result<Self> {
         let shares = shares(to)?;
         let found = fstatvfs(File::open(to)?)?;
@@ -38,10 +38,10 @@ pub(crate) fn no_room() -> io::Error {
     io::Error::new(io::ErrorKind::StorageFull, text)
 }
 
-/// Bytes after which the room on the disk is looked at again.
+/// Number of bytes written between checks of the free disk space.
 const LOOK_EVERY: u64 = 64 * MIB;
 
-/// A file that is written to as long as there is room for what else writes to the disk.
+/// A file that accepts writes only while enough disk space remains for other writers.
 pub(crate) struct Guarded<'a> {
     file: &'a File,
     unwatched: u64,
@@ -73,7 +73,7 @@ impl Write for Guarded<'_> {
     }
 }
 
-/// Whether this file system can: Btrfs, XFS and some others.
+/// Whether this file system supports reflinks, as Btrfs, XFS and some others do.
 fn shares(directory: &Path) -> io::Result<bool> {
     let paths = ["one", "two"].map(|name| directory.join(name));
     let create = |path: &Path| {
@@ -92,7 +92,8 @@ fn shares(directory: &Path) -> io::Result<bool> {
     Ok(shares)
 }
 
-/// Bytes that a directory takes on the disk. What cannot be read, or goes meanwhile, is left out: copying shows it.
+/// The disk usage of a directory in bytes. Entries that are unreadable or disappear are skipped, and the copy reports
+/// any errors.
 fn used(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let sizes = entries.map(|entry| match entry.metadata() {

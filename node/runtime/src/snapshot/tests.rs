@@ -38,7 +38,7 @@ impl Lab {
         Self { from, to, copy }
     }
 
-    /// Brings the copy up to date as when all that writes stands still, and compares it.
+    /// Updates the copy as if all writers were frozen, and compares it with the original.
     fn check(&mut self, what: &str) {
         self.copy.update(true, &limit()).unwrap();
         let (from, to) = (archive(self.from.path()), archive(self.to.path()));
@@ -72,7 +72,7 @@ fn a_copy_follows_every_kind_of_change() {
     fs::write(at("new"), "two").unwrap();
     fs::rename(at("new"), at("small")).unwrap();
     lab.check("another file of that name");
-    // What comes back is the same file as before, with the same times.
+    // The files that come back are the same as before, with the same timestamps.
     fs::rename(at("d"), root.with_extension("away")).unwrap();
     lab.check("a directory that goes");
     fs::rename(root.with_extension("away"), at("d")).unwrap();

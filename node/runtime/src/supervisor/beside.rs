@@ -28,11 +28,11 @@ pub(crate) struct Beside {
     pub(crate) command: Command,
     /// The workload's cgroup, if it has one.
     pub(crate) cgroup: Option<super::cgroup::CgroupPlan>,
-    /// Whose it will be; this process's own when absent.
+    /// The user and group to run as. Defaults to this process's own.
     pub(crate) user: Option<(u32, u32)>,
 }
 
-/// The command for these words. The error says why it cannot be.
+/// Builds the command for these words, or returns the reason why that is impossible.
 pub(crate) fn beside(
     paths: &Paths,
     words: &[String],
@@ -57,7 +57,7 @@ pub(crate) fn beside(
     set_environment(&mut command, &spec, &record.ports, user.as_ref());
     let user = user.filter(|user| !user.is_self());
     let user = user.map(|user| (user.uid, user.gid));
-    // It has mounts of its own for its resolv.conf.
+    // The workload has its own mount namespace for its `resolv.conf`.
     let mounts = spec.resolv_conf.as_ref().and_then(|_| {
         let path = format!("/proc/{}/ns/mnt", record.workload.pid);
         File::open(path).ok()

@@ -1,8 +1,8 @@
-//! Control groups of workloads: limits, whole kills, and word of who died for its memory.
+//! Control groups of workloads: applying limits, killing all processes, and detecting OOM kills.
 //!
-//! Version 2 is used where it has the `cpu` and `memory` controllers, else the two controllers of
-//! version 1. Where the daemon may write neither, workloads run without limits and the node says
-//! so: placement still counts reservations, nothing enforces them.
+//! Version 2 is used if it has the `cpu` and `memory` controllers, otherwise the two controllers of version 1. If the
+//! daemon may write to neither, workloads run without limits and the node reports that. Placement still counts
+//! reservations, but nothing enforces them.
 
 use std::fs;
 use std::io;
@@ -51,8 +51,8 @@ pub(crate) enum Group {
 }
 
 impl Hierarchy {
-    /// Finds where groups may be made and proves it by making one. `name` distinguishes the daemons
-    /// of one host. The error says what is missing, for a person.
+    /// Finds where groups can be created, and verifies it by creating one. `name` distinguishes the daemons of one
+    /// host. The error is a message for the user that says what is missing.
     pub(crate) fn detect(name: &str) -> Result<Self, String> {
         let mounts = fs::read_to_string("/proc/self/mountinfo").map_err(|e| e.to_string())?;
         let own = fs::read_to_string("/proc/self/cgroup").map_err(|e| e.to_string())?;
@@ -74,7 +74,7 @@ impl Hierarchy {
         Ok(())
     }
 
-    /// Below the topmost group that this user has been given, as systemd does for its users' own units.
+    /// Uses the topmost group that is delegated to this user, as systemd does for user units.
     fn delegated(mounts: &str, own: &str, name: &str) -> Option<Self> {
         let root = mount_point(mounts, "cgroup2", None)?;
         let own = own.lines().find_map(|line| line.strip_prefix("0::/"))?;
@@ -94,15 +94,15 @@ impl Hierarchy {
                 .iter()
                 .all(|c| controllers.split_ascii_whitespace().any(|has| has == *c))
         {
-            // Not below the daemon's own group: one that holds processes cannot pass controllers
-            // on, and a service manager that stops the daemon kills all that is in it.
+            // Not below the daemon's own group: a group that contains processes cannot delegate controllers, and a
+            // service manager that stops the daemon kills everything in its group.
             return Some(Self::V2 {
                 base: root.join(format!("dunlin-{name}")),
             });
         }
         let place = |controller: &str| {
             let root = mount_point(mounts, "cgroup", Some(controller))?;
-            // Below the daemon's own group, so that a limit on all of it also covers its work.
+            // Below the daemon's own group, so that a limit on that group also covers the workloads.
             let inside = own_group(own, controller)
                 .map(|path| root.join(path.trim_start_matches('/')))
                 .filter(|path| path.is_dir());
@@ -147,7 +147,7 @@ impl CgroupPlan {
         Ok(())
     }
 
-    /// Sets the limits; returns in words those that the kernel did not take.
+    /// Sets the limits. Returns a message for each limit that the kernel rejected.
     pub(crate) fn apply_limits(&self) -> Vec<String> {
         let mut failed = Vec::new();
         if self.memory > 0
@@ -168,7 +168,7 @@ impl CgroupPlan {
         match &self.group {
             Group::V2(directory) => {
                 fs::write(directory.join("memory.max"), &bytes)?;
-                // Absent without swap. A replica that swaps is over its limit all the same.
+                // The file is missing on hosts without swap. A replica must not exceed its limit by swapping.
                 let _ = fs::write(directory.join("memory.swap.max"), "0");
                 let _ = fs::write(directory.join("memory.oom.group"), "1");
             }
@@ -208,7 +208,7 @@ impl CgroupPlan {
             .collect()
     }
 
-    /// Whether the kernel has killed a process of the group for its memory.
+    /// Whether the kernel has OOM-killed a process of the group.
     pub(crate) fn oom_killed(&self) -> bool {
         self.oom_kills() > 0
     }
@@ -222,7 +222,7 @@ impl CgroupPlan {
         counter(&text, "oom_kill").unwrap_or(0)
     }
 
-    /// Begins to freeze all of the group. Returns whether the kernel can: version 2, since Linux 5.2.
+    /// Starts freezing the whole group. Returns whether the kernel supports that: cgroup v2, since Linux 5.2.
     pub(crate) fn freeze(&self) -> bool {
         self.set_frozen("1")
     }
@@ -261,7 +261,7 @@ impl CgroupPlan {
     /// Kills every process of the group, and waits a little for them to be gone.
     pub(crate) fn kill_all(&self) {
         if let Group::V2(directory) = &self.group {
-            // Linux 5.14; older kernels take the loop.
+            // Needs Linux 5.14. Older kernels use the loop below.
             let _ = fs::write(directory.join("cgroup.kill"), "1");
         }
         for _ in 0..KILL_ROUNDS {
@@ -282,7 +282,7 @@ impl CgroupPlan {
         for directory in self.directories() {
             for _ in 0..KILL_ROUNDS {
                 match fs::remove_dir(directory) {
-                    // The kernel takes a moment to let go of members that have died.
+                    // The kernel takes a moment to release members that have died.
                     Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
                         std::thread::sleep(KILL_PAUSE);
                     }
@@ -296,7 +296,7 @@ impl CgroupPlan {
     }
 }
 
-/// Makes a group and the one above it. Another attempt's end may remove the upper one in between.
+/// Creates a group and its parent. Another attempt that ends may remove the parent in between.
 fn make_group(directory: &Path, unified: bool) -> io::Result<()> {
     let parent = directory.parent().ok_or(io::ErrorKind::InvalidInput)?;
     let mut result = Ok(());
@@ -308,7 +308,7 @@ fn make_group(directory: &Path, unified: bool) -> io::Result<()> {
         if unified {
             for above in [parent.parent().unwrap_or(parent), parent] {
                 for controller in ["+cpu", "+memory"] {
-                    // Whether it worked shows when a limit is set. A user may have been given one of them only.
+                    // A failure shows when a limit is set. Only one of the controllers may be delegated to the user.
                     let _ = fs::write(above.join("cgroup.subtree_control"), controller);
                 }
             }

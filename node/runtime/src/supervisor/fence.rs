@@ -1,8 +1,9 @@
-//! The small process that kills a container at the end of its lease, should the daemon be dead by then.
+//! The small process that kills a container at the end of its lease, in case the daemon is dead by then.
 //!
-//! The daemon executes itself as `dunlin __supervise --fence` and writes the path of a [`Record`] to its standard input.
-//! It replaces the record whenever the lease lasts longer, and so does the next daemon. This process sleeps until the
-//! time that the record names. A container that has ended before needs no kill, and ends the process all the same.
+//! The daemon executes itself as `dunlin __supervise --fence` and writes the path of a [`Record`] to the process's
+//! standard input. The daemon, or its successor, replaces the record whenever the lease is extended. This process
+//! sleeps until the deadline in the record. If the container has already exited by then, no kill is needed and the
+//! process just exits.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,16 +18,16 @@ use super::lock;
 use super::record::{boot_id, read_json, write_json};
 use crate::deadline::Deadline;
 
-/// Stands in place of an attempt's directory.
+/// The argument that is passed instead of an attempt's directory.
 pub(crate) const FENCE: &str = "--fence";
 
-/// Pause between two tries to reach an engine that is away. Nobody else may write to the container's data meanwhile,
-/// so this never gives up.
+/// Retry interval while the engine is unavailable. No other replica may write to the container's data meanwhile, so
+/// this process never gives up.
 const AGAIN: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// All containers end with the boot.
+    /// The host's boot id. No container survives a reboot.
     boot: String,
     /// The engine's socket.
     engine: PathBuf,
@@ -60,7 +61,7 @@ pub(super) fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let path = Path::new(path.trim_end_matches('\n'));
-    // Another one guards it already, which an earlier daemon has started.
+    // If the lock is held, a process started by an earlier daemon already guards the container.
     let held = path.with_extension("lock");
     if let Ok(_lock) = lock(&held) {
         guard(path);

@@ -1,8 +1,9 @@
-//! The small process that freezes replicas for a moment, and thaws them whatever becomes of the daemon.
+//! The small process that freezes replicas briefly, and thaws them even if the daemon dies.
 //!
-//! The daemon executes itself as `dunlin __supervise --freeze` and writes one [`Order`] to its standard input. It
-//! freezes, says so, and thaws when that pipe closes, which a killed daemon does too, or when the time is over.
-//! Should both be killed, the next daemon thaws what the record on disk names.
+//! The daemon executes itself as `dunlin __supervise --freeze` and writes one [`Order`] to the process's standard
+//! input. The process freezes the replicas and reports that. It thaws them when the time limit expires or the pipe
+//! closes, which also happens if the daemon is killed. If both are killed, the next daemon thaws the targets in the
+//! record on disk.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -19,19 +20,20 @@ use super::cgroup::CgroupPlan;
 use super::proc;
 use super::record::{ProcessStamp, boot_id, read_json, write_json};
 
-/// Stands in place of an attempt's directory.
+/// The argument that is passed instead of an attempt's directory.
 pub(crate) const FREEZE: &str = "--freeze";
 
-/// How long an engine is asked again to thaw a container: it may be about to restart, and only it can.
+/// How long to retry thawing a container. The engine may be restarting, and only the engine can thaw it.
 const THAW_LIMIT: Duration = Duration::from_secs(300);
 const THAW_AGAIN: Duration = Duration::from_millis(200);
-/// Time for an engine to answer.
+/// Timeout for a request to the engine.
 const ENGINE_LIMIT: Duration = Duration::from_secs(10);
-/// Pause between two looks at processes that are about to stand still.
+/// Polling interval while waiting for processes to stop.
 const LOOK: Duration = Duration::from_millis(1);
-/// How long a program may wait for one that it starts, which stands still already: then both go on for a moment.
+/// How long a process may be stuck waiting for a child that it is spawning and that has already stopped. Then both are
+/// resumed briefly.
 const STUCK: Duration = Duration::from_millis(100);
-/// The most that is read of an engine's answer.
+/// Maximum number of bytes read from an engine's response.
 const MAX_ANSWER: u64 = 16 * 1024;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -42,7 +44,7 @@ pub(crate) enum Target {
         engine: PathBuf,
         name: String,
     },
-    /// All that a supervisor has started.
+    /// All processes that a supervisor has started.
     Processes {
         supervisor: ProcessStamp,
         cgroup: Option<CgroupPlan>,
@@ -53,7 +55,7 @@ pub(crate) enum Target {
 pub(crate) struct Order {
     pub(crate) targets: Vec<Target>,
     pub(crate) limit_ms: u64,
-    /// Where [`Record`] is kept meanwhile.
+    /// The path at which the [`Record`] is stored during the freeze.
     pub(crate) record: PathBuf,
 }
 
@@ -62,14 +64,14 @@ pub(crate) struct Order {
 pub(crate) enum Answer {
     Frozen,
     Failed(String),
-    /// After so many milliseconds.
+    /// The replicas were thawed after this many milliseconds.
     Thawed(u64),
 }
 
-/// What may be frozen now.
+/// The targets that may currently be frozen.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
-    /// All of it ends with the boot.
+    /// The host's boot id. No target survives a reboot.
     boot: String,
     targets: Vec<Target>,
 }
@@ -98,7 +100,7 @@ pub(super) fn main() -> ExitCode {
         }
     }
     let time = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-    // Only now: until here the next daemon may have to do it.
+    // Remove the record only now, because until here the next daemon might have had to thaw the targets.
     let _absent = std::fs::remove_file(&order.record);
     answer(&match result {
         Ok(()) => Answer::Thawed(time),
@@ -107,7 +109,7 @@ pub(super) fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Freezes one after the other. Those that were `touched` have to be thawed, also after an error.
+/// Freezes the targets in order. The caller must thaw those in `touched`, even after an error.
 fn freeze_all(order: &Order, until: Instant, touched: &mut Vec<Target>) -> io::Result<()> {
     let record = Record {
         boot: boot_id(),
@@ -119,7 +121,7 @@ fn freeze_all(order: &Order, until: Instant, touched: &mut Vec<Target>) -> io::R
         match target {
             Target::Container { engine, name } => match ask(engine, name, "pause")? {
                 Said::Done => {}
-                // By a person, who alone ends that.
+                // A user paused the container, and only that user should unpause it.
                 Said::AsItWas => drop(touched.pop()),
             },
             Target::Processes { supervisor, cgroup } => {
@@ -147,13 +149,13 @@ fn wait_for_end_of_input(until: Instant) {
         let mut input = [PollFd::new(&stdin, PollFlags::IN)];
         match rustix::event::poll(&mut input, timeout.as_ref()) {
             Ok(0) | Err(rustix::io::Errno::INTR) => {}
-            // The daemon writes nothing more: this is the end.
+            // The daemon writes nothing more, so this is EOF.
             Ok(_) | Err(_) => return,
         }
     }
 }
 
-/// Thaws what a freezer has left that was killed together with its daemon.
+/// Thaws the targets of a freezer that was killed together with its daemon.
 pub(crate) fn recover(record: &Path) {
     let Ok(left) = read_json::<Record>(record) else {
         return;
@@ -206,11 +208,11 @@ impl Target {
 
 pub(super) enum Said {
     Done,
-    /// It was so before, or there is no such container any more.
+    /// The container was already in that state, or no longer exists.
     AsItWas,
 }
 
-/// Has an engine pause a container, let it go on, or kill it.
+/// Asks an engine to pause, unpause or kill a container.
 pub(super) fn ask(engine: &Path, name: &str, what: &str) -> io::Result<Said> {
     let mut stream = UnixStream::connect(engine)?;
     stream.set_read_timeout(Some(ENGINE_LIMIT))?;
@@ -227,9 +229,9 @@ pub(super) fn ask(engine: &Path, name: &str, what: &str) -> io::Result<Said> {
         return Ok(Said::Done);
     }
     let mut rest = String::new();
-    // Without the reason, the status has to do.
+    // If the body cannot be read, the status code must suffice.
     let _cut = answer.read_to_string(&mut rest);
-    // The answer's only object, whatever frames it.
+    // Extract the response's only JSON object, whatever framing surrounds it.
     let body = rest.find('{').zip(rest.rfind('}'));
     let message = body
         .and_then(|(from, to)| rest.get(from..=to))
@@ -247,7 +249,7 @@ pub(super) fn ask(engine: &Path, name: &str, what: &str) -> io::Result<Said> {
     }
 }
 
-/// Freezes by the control group where there is one that can, and by signals what is not in it.
+/// Freezes through the cgroup if it supports that, and stops any processes outside it with signals.
 fn freeze_processes(
     supervisor: ProcessStamp,
     cgroup: Option<&CgroupPlan>,
@@ -255,7 +257,7 @@ fn freeze_processes(
 ) -> io::Result<()> {
     let in_group = cgroup.filter(|cgroup| cgroup.freeze());
     let mut stuck = Instant::now() + STUCK;
-    // What they have started until they stood still shows in a second look.
+    // A second pass finds processes that were forked before their parents stopped.
     let mut looked = false;
     loop {
         let frozen: BTreeSet<i32> = in_group
@@ -289,7 +291,7 @@ fn freeze_processes(
     }
 }
 
-/// Everything that a supervisor has started, and what people run beside it.
+/// All processes that a supervisor has started, and the commands that users run beside them.
 fn members(supervisor: ProcessStamp, cgroup: Option<&CgroupPlan>) -> BTreeSet<i32> {
     let mut found: BTreeSet<i32> = cgroup
         .map(CgroupPlan::members)
@@ -312,7 +314,7 @@ fn members(supervisor: ProcessStamp, cgroup: Option<&CgroupPlan>) -> BTreeSet<i3
 
 fn signal(pid: i32, signal: Signal) {
     if let Some(pid) = Pid::from_raw(pid) {
-        // It may have ended.
+        // The process may have exited.
         let _ended = rustix::process::kill_process(pid, signal);
     }
 }
@@ -332,7 +334,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let count = folder.path().join("count");
         let length = || std::fs::metadata(&count).map_or(0, |found| found.len());
-        // The outer shell stands for the supervisor.
+        // The outer shell stands in for the supervisor.
         let script = "sh -c 'while :; do env true | env cat; echo >> count; done' & wait";
         let mut outer = Command::new("setsid")
             .args(["sh", "-c", script])

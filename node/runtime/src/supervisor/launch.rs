@@ -28,11 +28,11 @@ pub(super) struct Launched {
     pub(super) err: OwnedFd,
     pub(super) control: File,
     pub(super) cgroup: Option<CgroupPlan>,
-    /// When it has to be dead, unless it gets a later time.
+    /// The deadline by which the workload must be dead, unless it is extended.
     pub(super) dead_by: Option<Deadline>,
     /// Size in bytes at which the log file is rotated.
     pub(super) log_file_bytes: u64,
-    /// Keeps its ports reserved.
+    /// Keeps the workload's ports reserved.
     pub(super) _ports: Ports,
 }
 
@@ -51,7 +51,7 @@ impl Launched {
 }
 
 pub(super) fn launch(paths: &Paths, spec: &LaunchSpec) -> Result<Launched, Refusal> {
-    // Orphans of the workload come to this process and not to init, so that it can end them.
+    // Orphans of the workload are reparented to this process instead of init, so that it can kill them.
     let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
     let user = spec.user.as_deref().map(User::find).transpose()?;
     let program = program(spec)?;
@@ -166,7 +166,7 @@ fn enter_cgroup(plan: Option<&CgroupPlan>) -> (Option<CgroupPlan>, Vec<String>) 
     }
 }
 
-/// Opened for reading and writing, so that it never reports the end of a writer.
+/// The FIFO is opened for reading and writing, so that it never reports EOF when a writer closes it.
 fn open_control(path: &Path) -> io::Result<File> {
     match rustix::fs::mkfifoat(rustix::fs::CWD, path, Mode::RUSR | Mode::WUSR) {
         Ok(()) | Err(rustix::io::Errno::EXIST) => {}
@@ -206,7 +206,7 @@ pub(super) fn set_environment(
     }
 }
 
-/// Whether a workload could be started as far as its program, its user and its directory are concerned.
+/// Checks that a workload's program, user and directory exist.
 pub(crate) fn check(spec: &LaunchSpec) -> Result<(), Refusal> {
     spec.user.as_deref().map(User::find).transpose()?;
     program(spec)?;
@@ -245,7 +245,7 @@ pub(super) fn program(spec: &LaunchSpec) -> Result<PathBuf, Refusal> {
         .ok_or_else(|| Refusal::permanent(format!("no program '{name}' on this node's PATH")))
 }
 
-/// Where the workload is started, made if it is the attempt's own directory.
+/// The workload's working directory. Creates it if it is the attempt's own directory.
 pub(super) fn working_dir(
     paths: &Paths,
     spec: &LaunchSpec,
@@ -287,7 +287,7 @@ fn give(volume: &Path, user: Option<&User>) -> Result<(), Refusal> {
         .map_err(|e| Refusal::transient(format!("cannot hand over {}: {e}", volume.display())))
 }
 
-/// The numbers of `user[:group]` on this host, for files that are to be that user's.
+/// Resolves `user[:group]` to ids on this host, for files that this user should own.
 pub(crate) fn user_ids(text: &str) -> Result<(u32, u32), String> {
     let user = User::find(text).map_err(|refusal| refusal.reason)?;
     Ok((user.uid, user.gid))

@@ -1,17 +1,16 @@
 //! The bounded log of one attempt.
 //!
-//! A record is one line: milliseconds since the Unix epoch, a stream mark, the text:
-//! `1763709096123 o hello`. The mark is `o` or `e` for standard output or error, and `O` or `E`
-//! when the text goes on in the next record of that stream, because the line was too long. Files
-//! are called `log.<n>` where n counts all bytes before it, so that a position in the log stays
-//! the same number while files come and go. Two files are kept.
+//! A record is one line with the milliseconds since the Unix epoch, a stream mark and the text: `1763709096123 o
+//! hello`. The mark is `o` or `e` for standard output or error. It is `O` or `E` if the line was too long and continues
+//! in the next record of that stream. Files are named `log.<n>`, where n is the number of bytes before the file, so a
+//! log position stays the same across rotations. Two files are kept.
 
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A longer line is cut into several records: bounds the supervisor's memory.
+/// Longer lines are split into several records, which bounds the supervisor's memory.
 const MAX_LINE_BYTES: usize = 16 * 1024;
 
 const PREFIX: &str = "log.";
@@ -22,10 +21,10 @@ pub(crate) enum Stream {
     Err,
 }
 
-/// One parsed record: time, stream, whether the line goes on, text.
+/// One parsed record: time, stream, whether the line continues, text.
 pub(crate) type Record<'a> = (u64, Stream, bool, &'a [u8]);
 
-/// Reads a record without its line end; `None` for what is none.
+/// Parses a record without its line ending. Returns `None` if it is invalid.
 pub(crate) fn parse_record(line: &[u8]) -> Option<Record<'_>> {
     let space = line.iter().position(|b| *b == b' ')?;
     let at = std::str::from_utf8(&line[..space]).ok()?.parse().ok()?;
@@ -52,8 +51,7 @@ pub(crate) fn files(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(files)
 }
 
-/// Appends records; never fails, since neither a full disk nor a lost one is a reason to stop a
-/// workload.
+/// Appends records. Never fails, because a full or failed disk is no reason to stop a workload.
 #[derive(Debug)]
 pub(super) struct LogWriter {
     directory: PathBuf,
@@ -107,7 +105,7 @@ impl LogWriter {
         }
     }
 
-    /// Writes all or, by cutting the file back, nothing: readers rely on whole records.
+    /// Writes all bytes or, by truncating the file after a failure, none. Readers rely on complete records.
     fn put(&mut self, bytes: &[u8]) -> bool {
         let Some(file) = &mut self.file else {
             return false;
@@ -159,7 +157,7 @@ impl Splitter {
         }
     }
 
-    /// Takes what was read and adds the records it completes to `out`.
+    /// Takes bytes from the stream, and adds the records that they complete to `out`.
     pub(super) fn push(&mut self, bytes: &[u8], at: u64, out: &mut Vec<u8>) {
         for piece in bytes.split_inclusive(|b| *b == b'\n') {
             let (text, ends) = match piece.split_last() {
@@ -180,7 +178,7 @@ impl Splitter {
         }
     }
 
-    /// The stream has ended: what is left is a line too.
+    /// Flushes the remaining text as a line, after the stream has ended.
     pub(super) fn finish(&mut self, at: u64, out: &mut Vec<u8>) {
         if !self.line.is_empty() {
             self.flush(self.whole, at, out);

@@ -1,8 +1,8 @@
-//! Where a workload finds names: a resolv.conf of its own, in a mount namespace of its own.
+//! Gives a workload its own `resolv.conf`, in its own mount namespace.
 //!
-//! Everything else is mounted there as on the host, and what the host mounts later appears there
-//! too; nothing goes the other way. It takes root, or `CAP_SYS_ADMIN`. Without it the workload has
-//! the host's resolv.conf, and variables that say where names are answered.
+//! All other mounts are the same as on the host. The host's later mounts propagate into the namespace, but not the
+//! other way. This needs root or `CAP_SYS_ADMIN`. Without that, the workload has the host's `resolv.conf`, and
+//! variables that name the DNS server.
 
 use std::fs;
 use std::io;
@@ -15,8 +15,8 @@ use super::Paths;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// Puts this process, and so its workload, into a namespace with that resolv.conf. The text says why
-/// it could not.
+/// Moves this process, and so its workload, into a mount namespace with this `resolv.conf`. The error says why that
+/// failed.
 pub(super) fn give(paths: &Paths, text: &str) -> Result<(), String> {
     attempt(paths, text).map_err(|error| {
         format!("it finds no names of the cluster by itself, only through DUNLIN_DNS: {error}")
@@ -35,8 +35,8 @@ fn attempt(paths: &Paths, text: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Only mounts are unshared, in a process with a single thread: what makes this call dangerous are
-/// descriptors that are unshared between threads.
+/// Only the mount namespace is unshared, in a single-threaded process. This call is only dangerous if it unshares file
+/// descriptors between threads.
 #[expect(
     deprecated,
     reason = "its successor is the same call, and unsafe for other flags"

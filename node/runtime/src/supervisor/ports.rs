@@ -1,9 +1,9 @@
-//! Free host ports for a workload.
+//! Chooses free host ports for a workload.
 //!
-//! A port that is free now may be taken by the time the workload binds it. Two things keep that
-//! from happening: ports come from below the kernel's ephemeral range, so no outgoing connection
-//! takes one, and each is reserved among all supervisors of this network namespace by a name in
-//! the abstract Unix socket namespace, which the kernel releases when its holder dies.
+//! A port that is free now could be taken before the workload binds it. Two measures prevent that. Ports come from
+//! below the kernel's ephemeral range, so no outgoing connection takes one. And each port is reserved among all
+//! supervisors in this network namespace by a name in the abstract Unix socket namespace, which the kernel releases
+//! when its holder dies.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -18,7 +18,7 @@ use dunlin_state::model::Protocol;
 use super::Refusal;
 use super::record::{GivenPort, WantedPort};
 
-/// Where ports are chosen, unless the kernel's ephemeral range covers it.
+/// The range that ports are chosen from, unless the kernel's ephemeral range covers it.
 const PREFERRED: RangeInclusive<u16> = 20_000..=32_767;
 /// With fewer candidates than this outside the ephemeral range, that range is ignored.
 const ENOUGH: usize = 512;
@@ -32,7 +32,7 @@ pub(super) struct Ports {
     _reservations: Vec<UnixDatagram>,
 }
 
-/// Finds a port for each wish. Wishes for the same target get the same port, since they share a
+/// Finds a host port for each wanted port. Entries with the same target get the same port, because they share a
 /// variable in the workload's environment.
 pub(super) fn choose(wanted_ports: &[WantedPort], address: IpAddr) -> Result<Ports, Refusal> {
     let mut by_target: BTreeMap<u16, Vec<WantedPort>> = BTreeMap::new();
@@ -154,8 +154,7 @@ fn candidates(ephemeral: RangeInclusive<u16>) -> Vec<u16> {
     }
 }
 
-/// The ports from which the kernel serves outgoing connections; Linux' default if it cannot be
-/// read.
+/// The kernel's port range for outgoing connections, or the Linux default if it cannot be read.
 fn ephemeral_range() -> RangeInclusive<u16> {
     let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range");
     let range = text.ok().and_then(|text| {

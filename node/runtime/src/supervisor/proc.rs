@@ -1,4 +1,4 @@
-//! What `/proc` says about processes.
+//! Reads process information from `/proc`.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ pub(crate) struct Stat {
     pub(crate) session: i32,
     /// User and system CPU time, in clock ticks.
     pub(crate) cpu_ticks: u64,
-    /// The same of its children that have ended and were waited for, with theirs.
+    /// CPU time of the children that have exited and been waited for, including their own children.
     pub(crate) children_ticks: u64,
     /// Start in clock ticks since the boot.
     pub(crate) start: u64,
     pub(crate) resident_pages: u64,
 }
 
-/// Reads the state of a process; `None` when there is none of that number.
+/// Reads the state of a process. Returns `None` if no process has this PID.
 pub(crate) fn stat(pid: i32) -> Option<Stat> {
     parse_stat(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
@@ -49,12 +49,12 @@ pub(crate) fn stamp(pid: i32) -> Option<ProcessStamp> {
     })
 }
 
-/// Whether this very process is alive (or a zombie that nobody has reaped).
+/// Whether this exact process is alive, or an unreaped zombie.
 pub(crate) fn is_same(process: ProcessStamp) -> bool {
     stat(process.pid).is_some_and(|stat| stat.start == process.start)
 }
 
-/// Whether no thread of a process does anything, because it was stopped or has ended.
+/// Whether all threads of a process are stopped or have exited.
 pub(crate) fn stands_still(pid: i32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
     let stats = threads.into_iter().flatten().filter_map(|thread| {
@@ -68,8 +68,8 @@ pub(crate) fn stands_still(pid: i32) -> bool {
 
 /// The living processes of a session that started no earlier than its leader.
 pub(crate) fn session_members(leader: ProcessStamp) -> Vec<i32> {
-    // A number stays taken while a session of that number has members. So if the leader's number
-    // now belongs to a later process, nothing of the old session is left.
+    // A PID is not reused while a session with that id has members. So if the leader's PID now belongs to a later
+    // process, the old session is empty.
     if stat(leader.pid).is_some_and(|stat| stat.start != leader.start) {
         return Vec::new();
     }

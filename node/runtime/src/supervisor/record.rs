@@ -1,5 +1,5 @@
-//! The files of an attempt's directory: the daemon and the supervisor talk through them, also
-//! across versions of the daemon, so fields are only ever added.
+//! The files in an attempt's directory. The daemon and the supervisor communicate through them, even across daemon
+//! versions, so fields may only be added.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -56,7 +56,7 @@ impl Paths {
         self.directory.join("control")
     }
 
-    /// What the supervisor itself had to say: empty unless it panicked.
+    /// The supervisor's own standard error. Empty unless it panicked.
     pub(crate) fn complaint(&self) -> PathBuf {
         self.directory.join("supervisor.err")
     }
@@ -110,28 +110,28 @@ pub(crate) struct LaunchSpec {
     pub(crate) dunlin: PathBuf,
     /// The complete environment, except for the port variables.
     pub(crate) environment: BTreeMap<String, String>,
-    /// Where to start it; [`Paths::work`] when absent.
+    /// The working directory. Defaults to [`Paths::work`].
     pub(crate) working_dir: Option<PathBuf>,
     /// `user[:group]`, names or numbers.
     pub(crate) user: Option<String>,
-    /// Where peers reach this node.
+    /// The address at which peers reach this node.
     pub(crate) address: IpAddr,
     pub(crate) ports: Vec<WantedPort>,
-    /// Volume directories to be handed to the user it runs as.
+    /// Volume directories that the workload's user must own.
     pub(crate) volumes: Vec<PathBuf>,
-    /// Its own resolv.conf, where names are answered on DNS's own port.
+    /// The workload's own `resolv.conf`, if the node serves DNS on port 53.
     #[serde(default)]
     pub(crate) resolv_conf: Option<String>,
-    /// The networks of its service, by their full names.
+    /// The full names of the service's networks.
     #[serde(default)]
     pub(crate) networks: Networks,
     /// None when the node may not create cgroups.
     pub(crate) cgroup: Option<CgroupPlan>,
-    /// When it has to be dead, in milliseconds of the host's monotonic clock, unless it gets a
-    /// later time.
+    /// The deadline by which the workload must be dead unless it is extended, in milliseconds of the host's monotonic
+    /// clock.
     #[serde(default)]
     pub(crate) dead_by: Option<Deadline>,
-    /// Bytes at which a log file is put aside; two are kept.
+    /// Size in bytes at which a log file is rotated. Two files are kept.
     pub(crate) log_file_bytes: u64,
 }
 
@@ -153,7 +153,7 @@ pub(crate) struct GivenPort {
     pub(crate) port: u16,
 }
 
-/// A process that cannot be mistaken for a later one with the same number.
+/// Identifies a process, so that it cannot be confused with a later one that has the same PID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProcessStamp {
     pub(crate) pid: i32,
@@ -166,9 +166,9 @@ pub(crate) struct ProcessStamp {
 pub(crate) struct RunRecord {
     /// The host's boot id; the process ids are valid only in that boot.
     pub(crate) boot: String,
-    /// The supervisor, whose number is also the session of everything below it.
+    /// The supervisor. Its PID is also the session id of all its descendants.
     pub(crate) supervisor: ProcessStamp,
-    /// The workload's first process, whose number is also its process group.
+    /// The workload's first process. Its PID is also its process group id.
     pub(crate) workload: ProcessStamp,
     pub(crate) ports: Vec<GivenPort>,
     /// Settings that could not be applied, such as limits, as text.
@@ -203,8 +203,8 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
     serde_json::from_slice(&bytes).map_err(io::Error::from)
 }
 
-/// Replaces a record at once: readers see the old one or the new one. Not synced: after a power
-/// loss there is no workload left that it could describe.
+/// Replaces a record atomically. The file is not synced, because after a power loss the workload that it describes is
+/// gone too.
 pub(crate) fn write_json<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     let fresh = path.with_extension("new");
     let mut file = std::fs::File::options()

@@ -1,4 +1,4 @@
-//! The end of a session: its leader and everything that the leader has begun.
+//! Kills a session: its leader and all processes that the leader has started.
 
 use std::collections::BTreeSet;
 
@@ -7,15 +7,14 @@ use rustix::process::{Pid, Signal};
 use super::proc;
 use super::record::ProcessStamp;
 
-/// How often a session is looked through for processes that were begun meanwhile. Each look finds
-/// all children of those that were killed after the look before, so that two or three suffice but
-/// against one that forks without end.
+/// Maximum number of scans for newly forked processes of a session. Each scan finds all children of the processes
+/// killed after the previous scan, so two or three suffice, except against a process that forks endlessly.
 const ROUNDS: u32 = 64;
 
 /// Kills the processes of a session, the leader first.
 ///
-/// One that is to be killed forks no more, but may have forked since it was listed: so it is listed
-/// again until nothing new is found. They may live on for a moment after this returns.
+/// A killed process cannot fork any more, but may have forked since it was listed, so the session is listed again until
+/// no new process is found. The processes may live on for a moment after this returns.
 pub(crate) fn kill(leader: ProcessStamp) {
     let mut killed = BTreeSet::new();
     if proc::is_same(leader) {
@@ -36,7 +35,7 @@ pub(crate) fn kill(leader: ProcessStamp) {
 
 fn send(pid: i32) {
     if let Some(pid) = Pid::from_raw(pid) {
-        // It may have ended by itself, which is what is wanted.
+        // The process may already have exited, which is the goal.
         let _ = rustix::process::kill_process(pid, Signal::KILL);
     }
 }

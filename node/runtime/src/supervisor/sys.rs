@@ -13,9 +13,9 @@ use rustix::process::{Gid, Signal, Uid};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
-/// Closes every file descriptor above standard error. The daemon opens all of its own with
-/// `O_CLOEXEC`, but it may have inherited others from whoever started it, and a supervisor that
-/// kept a pipe of a shell open would keep that shell waiting for as long as the workload lives.
+/// Closes every file descriptor above standard error. The daemon opens its own with `O_CLOEXEC`, but may have inherited
+/// others from its parent. A supervisor that kept a shell's pipe open would block that shell for as long as the
+/// workload runs.
 pub(super) fn close_inherited() {
     let Ok(entries) = std::fs::read_dir("/proc/self/fd") else {
         return;
@@ -38,7 +38,7 @@ pub(super) fn bind_to_parent(command: &mut Command, procs: Vec<File>) {
     let parent = rustix::process::getpid();
     let before_exec = move || -> io::Result<()> {
         for file in &procs {
-            // Which cgroup it is in limits it and does not decide whether it runs.
+            // The cgroup only applies limits, so the workload runs even if joining fails.
             let _ = rustix::io::write(file.as_fd(), b"0");
         }
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
@@ -55,7 +55,7 @@ pub(super) fn bind_to_parent(command: &mut Command, procs: Vec<File>) {
     unsafe { command.pre_exec(before_exec) };
 }
 
-/// Where a command finds files as a workload does.
+/// The context in which a command sees the same files as a workload.
 #[derive(Debug)]
 pub(super) struct Inside {
     /// The workload's mount namespace.
@@ -64,11 +64,12 @@ pub(super) struct Inside {
     pub(super) user: Option<(u32, u32)>,
 }
 
-/// Makes the child enter a workload's mounts before it executes the program. It becomes the user only then, since
-/// others may not enter, and goes to its directory last, since whoever enters stands in the root directory.
+/// Makes the child enter a workload's mount namespace before it executes the program. It switches to the user only
+/// afterwards, because other users may not enter the namespace. It changes directory last, because entering resets the
+/// working directory to the root.
 pub(super) fn enter(command: &mut Command, inside: Inside) {
     let before_exec = move || -> io::Result<()> {
-        // Elsewhere it does not find the names of the cluster, and all else is the same.
+        // If this fails, the command cannot resolve cluster names, but everything else works.
         let _ = move_into_link_name_space(inside.mounts.as_fd(), Some(LinkNameSpaceType::Mount));
         if let Some((uid, gid)) = inside.user {
             set_thread_groups(&[])?;

@@ -19,15 +19,15 @@ const READ_BYTES: usize = 16 * 1024;
 /// How often orphans that ended are reaped when nothing else happens.
 const REAP_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_GRACE: Duration = Duration::from_secs(24 * 3600);
-/// How long processes left behind are killed again and again: one stuck in the kernel stays.
+/// How long leftover processes are killed repeatedly. A process that is stuck in the kernel survives.
 const CLEAN_UP: Duration = Duration::from_secs(2);
 const CLEAN_UP_PAUSE: Duration = Duration::from_millis(1);
-/// Reads from each pipe after the end: a pipe holds 64 KiB, or 1 MiB where it was enlarged.
+/// Maximum number of reads from each pipe after the exit. A pipe holds 64 KiB, or 1 MiB if it was enlarged.
 const DRAIN_READS: usize = 64;
-/// Exit code of a workload whose status the kernel did not report.
+/// Exit code of a workload if the kernel did not report its status.
 const UNKNOWN_EXIT: i32 = 255;
 
-/// Stays with the workload until nothing of it is left, and returns how it ended.
+/// Supervises the workload until all its processes are gone, and returns how it ended.
 pub(super) fn watch(paths: &Paths, launched: Launched) -> ExitRecord {
     let tap = |pipe, stream| Tap {
         pipe: Some(pipe),
@@ -53,7 +53,7 @@ pub(super) fn watch(paths: &Paths, launched: Launched) -> ExitRecord {
     // The ports' reservation in `launched` ends here, with the workload.
 }
 
-/// A pipe of the workload and what is made of it.
+/// An output pipe of the workload, with its line splitter.
 #[derive(Debug)]
 struct Tap {
     pipe: Option<OwnedFd>,
@@ -70,7 +70,7 @@ struct Watch {
     log: LogWriter,
     /// When the workload is killed, once it has been asked to stop.
     deadline: Option<Instant>,
-    /// When its lease ends, if it has one.
+    /// When the workload's lease ends, if it has one.
     dead_by: Option<Deadline>,
     status: Option<WaitStatus>,
     buffer: Vec<u8>,
@@ -127,7 +127,7 @@ impl Watch {
         for pipe in self.taps.iter().filter_map(|tap| tap.pipe.as_ref()) {
             fds.push(PollFd::new(pipe, PollFlags::IN));
         }
-        // Rounded up: a deadline must have passed when this returns for it.
+        // Round up, so that the deadline has passed when the poll times out.
         let wait = wait + Duration::from_millis(1);
         let timeout = Timespec::try_from(wait).unwrap_or(Timespec {
             tv_sec: 1,
@@ -145,7 +145,7 @@ impl Watch {
         }
     }
 
-    /// Moves what one pipe holds to the log. Returns whether there may be more.
+    /// Moves the content of one pipe to the log. Returns whether there may be more.
     fn read(&mut self, index: usize) -> bool {
         let tap = &mut self.taps[index];
         let Some(pipe) = &tap.pipe else {
@@ -194,7 +194,7 @@ impl Watch {
         }
     }
 
-    /// The leader has not been reaped, so its number still means its group.
+    /// The leader has not been reaped, so its PID still identifies its process group.
     fn signal(&self, signal: Signal) {
         let _ = rustix::process::kill_process_group(self.leader, signal);
     }
@@ -206,7 +206,7 @@ impl Watch {
         }
     }
 
-    /// Reaps all that have ended, the leader or orphans. Returns whether any children are left.
+    /// Reaps all exited children, whether leader or orphans. Returns whether any children are left.
     fn reap(&mut self) -> bool {
         loop {
             match rustix::process::wait(WaitOptions::NOHANG) {
@@ -221,7 +221,7 @@ impl Watch {
         }
     }
 
-    /// The leader has ended. What it left behind ends with it, as in a container.
+    /// After the leader has exited, kills its remaining processes, as a container would.
     fn clean_up(mut self) -> ExitRecord {
         if self.status.is_none() {
             self.kill();
@@ -280,8 +280,8 @@ fn parse_order(line: &[u8]) -> Option<(Signal, Duration)> {
     Some((signal, grace.min(MAX_GRACE)))
 }
 
-/// The children of this process, of which it has one thread. Empty on kernels without
-/// `CONFIG_PROC_CHILDREN`; then only the process group and the cgroup are killed.
+/// The children of this single-threaded process. Empty on kernels without `CONFIG_PROC_CHILDREN`, where only the
+/// process group and the cgroup are killed.
 fn children() -> Vec<Pid> {
     std::fs::read_to_string("/proc/thread-self/children")
         .unwrap_or_default()

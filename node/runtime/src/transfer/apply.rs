@@ -1,6 +1,6 @@
-//! Changes a copy by what differs.
+//! Applies differences to a copy.
 //!
-//! Steps that are repeated from the beginning have the same result: whatever is in the way of an entry goes.
+//! Replaying the steps from the beginning gives the same result, because anything in the way of an entry is removed.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -25,13 +25,14 @@ const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
 
-/// Blocks after which the room on the disk is looked at again.
+/// Number of blocks written between checks of the free disk space.
 const LOOK_EVERY: u64 = 4_096;
 
-/// Changed files and directories that are synced one by one: more take longer than all of their file system.
+/// Maximum number of changed files and directories that are synced individually. For more, syncing the whole file
+/// system is faster.
 const FEW: usize = 256;
 
-/// Changes the copy at `root` by differences that follow each other.
+/// Applies consecutive streams of differences to the copy at `root`.
 pub(super) fn apply(from: impl Read, root: &Path) -> io::Result<Changed> {
     let mut changed = Changed::default();
     read_all(from, |steps| {
@@ -62,11 +63,11 @@ fn apply_part(
     }
 }
 
-/// What has changed in a copy, and may not be on the disk.
+/// The changed parts of a copy, which may not be on disk yet.
 #[derive(Debug, Default)]
 pub(super) struct Changed {
     open: Vec<OwnedFd>,
-    /// Whether there is more than that.
+    /// Whether there are more changes than the listed ones.
     is_more: bool,
 }
 
@@ -78,7 +79,8 @@ impl Changed {
         }
     }
 
-    /// Writes it to the disk. While a service waits for that, it need not also wait for what all other programs write.
+    /// Syncs the changes. Syncing them individually spares a waiting service from also waiting for all other programs'
+    /// writes.
     pub(super) fn sync(self, root: &Path) -> io::Result<()> {
         match self.is_more {
             true => sync(root),
@@ -88,10 +90,10 @@ impl Changed {
 }
 
 struct Copy {
-    /// The directories that this is in, below each other.
+    /// The stack of open directories, outermost first.
     path: Vec<OwnedFd>,
     file: Option<File>,
-    /// Blocks since the room was looked at.
+    /// Blocks written since the free space was last checked.
     written: u64,
     changed: Changed,
 }
@@ -132,7 +134,7 @@ impl Copy {
                 remove(here, &name)?;
                 symlinkat(target, here, &name)?;
                 own_link(here, &name, owner)?;
-                // It cannot be synced alone.
+                // A symbolic link cannot be synced individually.
                 self.changed.is_more = true;
                 Ok(())
             }
@@ -177,7 +179,7 @@ fn offset(block: u64) -> io::Result<u64> {
     at.ok_or_else(|| bad("a block is nowhere"))
 }
 
-/// Attributes that are gone from the original go from the copy.
+/// Applies attributes, and removes extended attributes that the original no longer has.
 fn put_on(attributes: &Attributes, file: &File) -> io::Result<()> {
     for (name, _) in Attributes::of(file)?.extended {
         if !attributes.extended.iter().any(|(kept, _)| *kept == name) {
@@ -200,7 +202,7 @@ fn enter(here: &OwnedFd, name: &CStr) -> io::Result<OwnedFd> {
     Ok(inner)
 }
 
-/// Root needs no leave. Others get it until the directory has its attributes again.
+/// Root needs no write permission. Other users get it until the directory's attributes are restored.
 fn make_writable(directory: &OwnedFd) -> io::Result<()> {
     match rustix::process::geteuid().is_root() {
         true => Ok(()),
@@ -224,7 +226,7 @@ fn open(here: &OwnedFd, name: &CStr, is_new: bool) -> io::Result<File> {
             Ok(file) if FileType::from_raw_mode(fstat(&file)?.st_mode) == FileType::RegularFile => {
                 return Ok(file.into());
             }
-            // Only its attributes may change for all but root.
+            // Without root, only the attributes of a read-only file can be changed.
             Err(Errno::ACCESS) => {
                 let flags = flags.difference(OFlags::RDWR);
                 return Ok(openat(here, name, flags, Mode::empty())?.into());
@@ -238,7 +240,7 @@ fn open(here: &OwnedFd, name: &CStr, is_new: bool) -> io::Result<File> {
     Ok(openat(here, name, flags, Mode::RUSR | Mode::WUSR)?.into())
 }
 
-/// Removes an entry with all that is in it, if it is there.
+/// Removes an entry recursively, if it exists.
 fn remove(here: &OwnedFd, name: &CStr) -> io::Result<()> {
     match unlinkat(here, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),

@@ -1,12 +1,12 @@
-//! The copies that this node has of volumes whose data counts elsewhere: `volumes/.copies/NAMESPACE/NAME/`.
+//! This node's copies of volumes that have their primary data on another node: `volumes/.copies/NAMESPACE/NAME/`.
 //!
 //! | | |
 //! |---|---|
 //! | `data/` | the copy |
-//! | `state` | whose and how old it is |
-//! | `changes`, `next` | differences that are whole, and the state after them; applied, again after a crash |
+//! | `state` | the copy's origin and age |
+//! | `changes`, `next` | a complete set of differences, and the state after them; applied again after a crash |
 //!
-//! A copy that is whole stays so: its differences are on the disk before the first is applied.
+//! A complete copy stays complete, because all differences are on disk before the first is applied.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -33,13 +33,13 @@ const STATE: &str = "state";
 const CHANGES: &str = "changes";
 const NEXT: &str = "next";
 
-/// What is known of a copy.
+/// The metadata of a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyState {
-    /// Names this content: a sender that knows the name knows what the copy has.
+    /// An identifier for this content. A sender that knows the identifier knows the copy's content.
     pub mark: String,
-    /// When the original had this content, in milliseconds since the Unix epoch by its node's clock. Absent while
-    /// the copy is not whole.
+    /// When the original had this content, in milliseconds since the Unix epoch by its node's clock. `None` while the
+    /// copy is incomplete.
     pub at: Option<u64>,
     /// The generation of the original.
     pub generation: u64,
@@ -47,12 +47,12 @@ pub struct CopyState {
     pub from: NodeId,
 }
 
-/// Why a copy was not changed, or is not whole now.
+/// The reason why a copy was not updated, or is now incomplete.
 #[derive(Debug, Error)]
 pub enum CopyError {
     #[error("another node changes this copy now")]
     Busy,
-    /// It has another content than its sender believes, and has to be listed.
+    /// The copy's content differs from what the sender expects, so it must be listed again.
     #[error("the copy has changed since it was listed")]
     Unknown,
     #[error("{0}")]
@@ -109,11 +109,11 @@ impl Copies {
         }
     }
 
-    /// Writes what the copy has, and gives this content a name. An empty copy is made where there is none, or of
-    /// the data `seed` that is not used any more.
+    /// Writes a listing of the copy, and assigns an identifier to this content. If there is no copy, creates an empty
+    /// one, or one from the unused data in `seed`.
     ///
     /// # Errors
-    /// When it cannot be read or made, or is in use.
+    /// When the copy cannot be read or created, or is in use.
     pub fn list(
         &self,
         volume: &VolumeId,
@@ -135,22 +135,23 @@ impl Copies {
         }
         let mut now = named.clone();
         match state(&held.path).filter(|before| is_there && before.at.is_some()) {
-            // It is still what its original was then.
+            // The copy is still complete, so it keeps its time and origin.
             Some(before) => {
                 let mark = now.mark;
                 now = CopyState { mark, ..before };
             }
-            // From now on only what changes is synced.
+            // Sync everything once. From now on only changes are synced.
             None => sync(&data)?,
         }
         write_state(&held.path, &now)?;
         Ok(list(&data, to)?)
     }
 
-    /// Changes the copy by what differs, as it comes `from` its sender, who believes that it has the content `base`.
+    /// Applies the differences read `from` the sender, which expects the copy to have the content `base`.
     ///
     /// # Errors
-    /// When it has another one, or the differences are damaged, or the disk fails. One that was whole is as before.
+    /// When the copy has other content, the differences are damaged, or the disk fails. A complete copy is then
+    /// unchanged.
     pub fn update(
         &self,
         volume: &VolumeId,
@@ -177,11 +178,11 @@ impl Copies {
         Ok(write_state(path, next)?)
     }
 
-    /// Gives a whole copy to `put`, which moves it away; nothing if a crash came after that. What is left is to be
-    /// [removed](Self::remove) once it is known where the data is.
+    /// Passes a complete copy to `put`, which moves it away. Does nothing if it was already moved before a crash. The
+    /// caller must [remove](Self::remove) the remains once the data's new location is recorded.
     ///
     /// # Errors
-    /// When it is not whole, or cannot be moved.
+    /// When the copy is incomplete or cannot be moved.
     pub fn take(
         &self,
         volume: &VolumeId,
@@ -201,10 +202,10 @@ impl Copies {
     /// Deletes a copy, if there is one.
     ///
     /// # Errors
-    /// When it is in use, or not all of it can be deleted.
+    /// When the copy is in use or cannot be deleted completely.
     pub fn remove(&self, volume: &VolumeId) -> Result<(), CopyError> {
         let held = self.hold(volume)?;
-        // Without its state it is none.
+        // Without its state file, the directory no longer counts as a copy.
         match fs::remove_file(held.path.join(STATE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
             Ok(()) | Err(_) => {}
@@ -213,7 +214,7 @@ impl Copies {
     }
 }
 
-/// A copy that nothing else uses meanwhile.
+/// Exclusive use of a copy.
 struct InUse {
     copies: Copies,
     volume: VolumeId,
@@ -233,7 +234,7 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).collect()
 }
 
-/// What a copy has once its differences are applied.
+/// The state of a copy after its pending differences are applied.
 fn state(path: &Path) -> Option<CopyState> {
     let name = match fs::exists(path.join(CHANGES)).ok()? && fs::exists(path.join(NEXT)).ok()? {
         true => NEXT,
@@ -247,7 +248,7 @@ fn write_state(path: &Path, state: &CopyState) -> io::Result<()> {
     write_durably(&path.join(STATE), &text).map_err(io::Error::other)
 }
 
-/// Puts differences beside the copy, once all have come and are as they were sent.
+/// Stores differences next to the copy, once they have all arrived and been verified.
 fn keep(path: &Path, next: &CopyState, from: impl Read) -> io::Result<()> {
     let part = path.join("part");
     let file = File::options()
@@ -279,7 +280,7 @@ fn write_verified(file: &File, from: impl Read) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Writes all that is read to a second place.
+/// A reader that also writes everything it reads to a writer.
 struct Copied<R, W> {
     from: R,
     to: W,
@@ -293,7 +294,7 @@ impl<R: Read, W: io::Write> Read for Copied<R, W> {
     }
 }
 
-/// Applies the differences that are there, also those that a crash has interrupted.
+/// Applies the stored differences, including any that a crash interrupted.
 fn settle(path: &Path) -> io::Result<()> {
     let (changes, data) = (path.join(CHANGES), path.join(DATA));
     let file = match File::open(&changes) {
@@ -302,7 +303,7 @@ fn settle(path: &Path) -> io::Result<()> {
     };
     apply(file, &data)?.sync(&data)?;
     match fs::rename(path.join(NEXT), path.join(STATE)) {
-        // A crash came after this.
+        // The rename already happened before a crash.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         renamed => renamed?,
     }

@@ -1,4 +1,4 @@
-//! What a copy has, as its sender remembers it.
+//! The content of a copy, as its sender remembers it.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -11,7 +11,7 @@ use crate::snapshot::Stamp;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Directory {
-    /// Of its attributes.
+    /// Hash of the attributes.
     pub(super) attributes: Sum,
     pub(super) entries: BTreeMap<CString, Entry>,
 }
@@ -20,17 +20,18 @@ pub(super) struct Directory {
 pub(super) enum Entry {
     Directory(Directory),
     File(KnownFile),
-    /// Where it leads, and its owner.
+    /// Hash of the link's target and owner.
     Link(Sum),
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct KnownFile {
-    /// Of the original when it was read, and whether that tells later changes; unknown when the copy was listed.
+    /// The original's stamp when it was read, and whether the stamp reliably shows later changes. `None` if the entry
+    /// comes from a listing of the copy.
     pub(super) stamp: Option<(Stamp, bool)>,
     pub(super) size: u64,
     pub(super) attributes: Sum,
-    /// The blocks that are no holes, in order.
+    /// The blocks that are not holes, in order.
     pub(super) blocks: Vec<(u64, Sum)>,
 }
 
@@ -40,7 +41,7 @@ const LINK: u8 = 3;
 const END: u8 = 0;
 
 impl Directory {
-    /// Writes all but the times of the originals.
+    /// Writes everything except the stamps of the originals.
     pub(super) fn write(&self, to: &mut impl Write) -> io::Result<()> {
         to.write_all(&self.attributes)?;
         for (name, entry) in &self.entries {
@@ -62,7 +63,7 @@ impl Directory {
         to.write_all(&[END])
     }
 
-    /// Reads what another node has written.
+    /// Reads a listing from another node.
     pub(super) fn read(from: &mut impl Read) -> io::Result<Self> {
         Self::read_at(from, 0)
     }
@@ -112,7 +113,7 @@ impl KnownFile {
             attributes: array(from)?,
             blocks: Vec::new(),
         };
-        // Not reserved by its word: the list may be shorter than it says.
+        // Do not preallocate from this count, because the list may be shorter than it claims.
         let count = word(from)?;
         for _ in 0..count {
             let (block, sum) = (long(from)?, array(from)?);

@@ -1,6 +1,6 @@
-//! Finds what differs between a directory and its copy on another node.
+//! Finds the differences between a directory and its copy on another node.
 //!
-//! Programs may write to the directory at that moment, and may be hostile: nothing on the way is followed.
+//! Programs may write to the directory at the same time, and may be hostile, so symbolic links are never followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString};
@@ -21,23 +21,23 @@ use crate::snapshot::{Evidence, Limit, Look, Stamp, is_gone, next_data, read_at}
 /// Bytes that are read at once.
 const PIECE: usize = 64 * BLOCK;
 
-/// A directory of this node, and what is known of its copy.
+/// A directory on this node, and the known state of its copy.
 #[derive(Debug)]
 pub struct Source {
     from: PathBuf,
-    /// Absent when that is not known for sure.
+    /// `None` if the copy's state is uncertain.
     known: Option<Directory>,
     renames: bool,
 }
 
-/// What has been written about one look.
+/// A summary of the differences written in one scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Differences {
     pub bytes: u64,
 }
 
 impl Source {
-    /// Begins without knowing anything of the copy.
+    /// Creates a source that knows nothing about the copy.
     pub fn new(from: &Path) -> Self {
         Self {
             from: from.to_owned(),
@@ -46,8 +46,8 @@ impl Source {
         }
     }
 
-    /// Whether files that have other names since the last time are only renamed in the copy. Its node must know of that,
-    /// and apply the differences only once.
+    /// Sets whether files that were renamed since the last scan are just renamed in the copy. The copy's node must
+    /// support that, and must apply the differences only once.
     pub fn set_renames(&mut self, renames: bool) {
         self.renames = renames;
     }
@@ -57,22 +57,22 @@ impl Source {
         self.known.is_none()
     }
 
-    /// Reads what the copy has, as its node has listed it.
+    /// Reads the listing of the copy from its node.
     ///
     /// # Errors
-    /// When it cannot be read, or is no such list.
+    /// When the listing cannot be read or is invalid.
     pub fn learn(&mut self, mut list: impl Read) -> io::Result<()> {
         self.known = Some(Directory::read(&mut list)?);
         Ok(())
     }
 
-    /// The copy may have another content than the one that was sent.
+    /// Forgets the copy's state, because it may differ from what was sent.
     pub fn forget(&mut self) {
         self.known = None;
     }
 
-    /// Writes what has to change in the copy. It is like the directory then, if nothing wrote to that meanwhile,
-    /// because all that writes is `frozen`.
+    /// Writes the changes that the copy needs. Afterwards the copy matches the directory, provided that all writers
+    /// were `frozen`.
     pub(crate) fn write(
         &mut self,
         frozen: bool,
@@ -87,10 +87,10 @@ impl Source {
         Ok(Differences { bytes })
     }
 
-    /// The same as programs may write to the directory, or not; to its end.
+    /// Like `write`, but without a deadline or cancellation.
     ///
     /// # Errors
-    /// When the directory cannot be read, or the differences cannot be written. The copy has to be listed then.
+    /// When the directory cannot be read, or the differences cannot be written. The copy must then be listed again.
     pub fn send(&mut self, frozen: bool, to: impl Write) -> io::Result<Differences> {
         let limit = Limit {
             until: None,
@@ -100,7 +100,7 @@ impl Source {
     }
 }
 
-/// Writes what a copy has that nothing else writes to.
+/// Writes a listing of a copy that has no other writers.
 pub(super) fn list(copy: &Path, mut to: impl Write) -> io::Result<()> {
     let limit = Limit {
         until: None,
@@ -144,13 +144,13 @@ struct Walk<'a, W> {
     look: Look,
     out: StepWriter<W>,
     limit: &'a Limit,
-    /// Whether files may come and go meanwhile.
+    /// Whether files may be created and deleted during the scan.
     is_live: bool,
     renames: bool,
     buffer: Vec<u8>,
-    /// The directories that this is in.
+    /// The stack of directories that the scan is in.
     path: Vec<CString>,
-    /// How many of them the receiver is in. It goes only where something differs.
+    /// How many of those directories the receiver has entered. It only enters directories that have differences.
     entered: usize,
 }
 
@@ -165,7 +165,7 @@ impl<W: Write> Walk<'_, W> {
 
     fn directory(&mut self, from: &OwnedFd, mut known: Directory) -> io::Result<Directory> {
         let there = match names(from) {
-            // It was removed meanwhile, which the next look sees.
+            // The directory was removed in the meantime. The next scan handles that.
             Err(error) if self.is_live && is_gone(&error) => BTreeSet::new(),
             there => there?,
         };
@@ -182,7 +182,7 @@ impl<W: Write> Walk<'_, W> {
             self.limit.check()?;
             let mut entry = known.entries.remove(&name);
             match self.entry(from, &name, &mut entry) {
-                // It was deleted or replaced meanwhile.
+                // The entry was deleted or replaced in the meantime.
                 Err(error) if self.is_live && is_gone(&error) => {}
                 done => done?,
             }
@@ -190,7 +190,7 @@ impl<W: Write> Walk<'_, W> {
         }
         let attributes = Attributes::of(&File::from(from.try_clone()?))?;
         found.attributes = sum_of(&attributes);
-        // What changes in it changes its time.
+        // A change inside a directory changes its modification time.
         let is_entered = self.entered == self.path.len();
         if is_entered || found.attributes != known.attributes {
             self.step(&Step::Leave(&attributes))?;
@@ -199,7 +199,7 @@ impl<W: Write> Walk<'_, W> {
         Ok(found)
     }
 
-    /// Finds files that only have another name: databases use old files of their logs again.
+    /// Detects files that were only renamed. Databases reuse their old log files that way.
     fn rename(
         &mut self,
         from: &OwnedFd,
@@ -221,7 +221,7 @@ impl<W: Write> Walk<'_, W> {
                 continue;
             }
             let flags = AtFlags::SYMLINK_NOFOLLOW;
-            // It may be away again.
+            // The file may be gone again.
             let inode = statx(from, name, flags, StatxFlags::INO).map(|stat| stat.stx_ino);
             let before = inode.ok().and_then(|inode| gone.remove(&inode));
             if let Some(before) = before
@@ -235,7 +235,7 @@ impl<W: Write> Walk<'_, W> {
         Ok(())
     }
 
-    /// Looks at one entry, of which the copy has `known`, and notes there what it has then.
+    /// Compares one entry with the copy's `known` entry, and updates `known` to the new state.
     fn entry(&mut self, from: &OwnedFd, name: &CStr, known: &mut Option<Entry>) -> io::Result<()> {
         let nofollow = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let flags = AtFlags::SYMLINK_NOFOLLOW;
@@ -288,7 +288,7 @@ impl<W: Write> Walk<'_, W> {
                 *known = Some(found);
                 Ok(())
             }
-            // Sockets, pipes and devices belong to what runs.
+            // Sockets, pipes and devices are runtime state and are not copied.
             _ => match known.take() {
                 Some(_) => self.step(&Step::Remove(name)),
                 None => Ok(()),
@@ -329,14 +329,14 @@ impl<W: Write> Walk<'_, W> {
         Ok(found)
     }
 
-    /// Writes the blocks that differ from those `before`. Returns what there is.
+    /// Writes the blocks that differ from those in `before`. Returns the current blocks.
     fn blocks(
         &mut self,
         file: &File,
         before: &[(u64, Sum)],
         open: &mut Opened<'_>,
     ) -> io::Result<Vec<(u64, Sum)>> {
-        // Kept apart, as the steps are written while it is read from.
+        // Take the buffer out of `self`, because steps are written while it is borrowed.
         let mut buffer = std::mem::take(&mut self.buffer);
         let found = self.compare(file, before, open, &mut buffer);
         self.buffer = buffer;
@@ -415,7 +415,7 @@ fn sum_of_link(target: &[u8], (uid, gid): (u32, u32)) -> Sum {
 }
 
 fn is_zero(block: &[u8]) -> bool {
-    /// Comparing with it is faster than looking at each byte.
+    /// Comparing with this block is faster than checking each byte.
     static ZEROS: [u8; BLOCK] = [0; BLOCK];
     block == &ZEROS[..block.len()]
 }

@@ -1,4 +1,4 @@
-//! Differences as they are at one moment, kept on this disk: replicas never wait for the network.
+//! Spools point-in-time differences to the local disk, so that replicas never wait for the network.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
@@ -11,17 +11,17 @@ use super::Source;
 use crate::archive::{discard, scratch};
 use crate::snapshot::{Follows, Freezes, Guarded, Limit, NoSnapshot, Writers, follow};
 
-/// What a copy lacks to be like its original at one moment.
+/// The differences that bring a copy up to a point-in-time state of its original.
 #[derive(Debug)]
 pub struct Spool {
-    /// Knows what the copy has once it has the differences.
+    /// Holds the copy's state after the differences are applied.
     pub source: Source,
-    /// The differences, from the beginning. They take room until this is dropped.
+    /// The differences, from the beginning. They use disk space until this value is dropped.
     pub file: File,
     pub bytes: u64,
-    /// That moment.
+    /// The point in time.
     pub at: SystemTime,
-    /// How long replicas stood still for it.
+    /// How long replicas were frozen.
     pub paused: Duration,
 }
 
@@ -39,7 +39,7 @@ impl Follows for Spool {
                 Ok(())
             }
             Err(error) => {
-                // Part of them is of no use.
+                // Partial differences are useless.
                 self.file.set_len(begin)?;
                 self.file.seek(SeekFrom::Start(begin))?;
                 Err(error)
@@ -52,7 +52,7 @@ impl Follows for Spool {
     }
 }
 
-/// Writes what the copy of a directory lacks to a file below `root`, which has no name.
+/// Writes the differences for a directory's copy to an unlinked file below `root`.
 pub(crate) async fn spool(
     root: &Path,
     source: Source,

@@ -1,7 +1,7 @@
-//! The differences between two directories, as a stream of bytes.
+//! The differences between two directories, as a byte stream.
 //!
-//! It ends with a hash of all that came before. What is read comes from another node, so names are single ones that
-//! lead nowhere else, and every length has a bound.
+//! The stream ends with a hash of all preceding bytes. It comes from another node, so each name must be a single path
+//! component, and every length is bounded.
 
 use std::ffi::{CStr, CString};
 use std::io::{self, BufRead as _, BufReader, Read, Write};
@@ -11,24 +11,24 @@ use rustix::fs::Timespec;
 use super::{BLOCK, Sum, sum};
 use crate::archive::Attributes;
 
-/// The first byte. Another one is of another release.
+/// The first byte of the stream. Any other value comes from a different release.
 const VERSION: u8 = 1;
 
-/// Bytes of a name, and of what a symbolic link says: more than Linux allows.
+/// Maximum length in bytes of a name or link target: more than Linux allows.
 const MAX_TEXT: usize = 4_096;
-/// Extended attributes of one file, and bytes of each: Linux keeps 64 KiB for all.
+/// Maximum number of extended attributes per file, and maximum bytes of each. Linux allows 64 KiB in total.
 const MAX_EXTENDED: usize = 1_024;
 const MAX_VALUE: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(super) enum Step<'a> {
-    /// Go into a directory, which is made if there is none.
+    /// Enter a directory, creating it if necessary.
     Enter(&'a CStr),
-    /// Give the directory its attributes, and go back to the one above.
+    /// Set the directory's attributes, and return to its parent.
     Leave(&'a Attributes),
-    /// Remove what has this name, with all that is in it.
+    /// Remove the entry with this name, recursively.
     Remove(&'a CStr),
-    /// Give a file another name in its directory. Earlier releases do not know this step, and it cannot be repeated.
+    /// Rename a file within its directory. Earlier releases do not know this step, and it is not idempotent.
     Rename {
         from: &'a CStr,
         to: &'a CStr,
@@ -38,7 +38,7 @@ pub(super) enum Step<'a> {
         target: &'a [u8],
         owner: (u32, u32),
     },
-    /// Open a file: an empty one if it `is_new`, else the one that is there.
+    /// Open a file: a new, empty one if `is_new` is set, otherwise the existing one.
     File {
         name: &'a CStr,
         is_new: bool,
@@ -141,7 +141,7 @@ impl<W: Write> StepWriter<W> {
         Ok(())
     }
 
-    /// Ends the stream. Returns how many bytes it has.
+    /// Ends the stream. Returns its length in bytes.
     pub(super) fn finish(mut self) -> io::Result<u64> {
         self.head.push(END);
         self.hasher.update(&self.head);
@@ -184,14 +184,14 @@ fn put_attributes(to: &mut Vec<u8>, attributes: &Attributes) {
     }
 }
 
-/// Tells attributes from others.
+/// A hash for comparing attributes.
 pub(super) fn sum_of(attributes: &Attributes) -> Sum {
     let mut bytes = Vec::new();
     put_attributes(&mut bytes, attributes);
     sum(&bytes)
 }
 
-/// What a step says that has come from elsewhere.
+/// A step received from another node.
 #[derive(Debug)]
 pub(super) enum Came {
     Enter(CString),
@@ -228,7 +228,7 @@ pub(super) struct StepReader<R> {
     data: Vec<u8>,
 }
 
-/// Reads the streams that follow each other, to the end.
+/// Reads consecutive streams until the input ends.
 pub(super) fn read_all<R: Read>(
     from: R,
     mut take: impl FnMut(StepReader<&mut BufReader<R>>) -> io::Result<()>,
@@ -273,7 +273,7 @@ impl<R: Read> StepReader<R> {
         &self.data
     }
 
-    /// The next step; `None` at the end, when all was as it was sent.
+    /// The next step. Returns `None` at the end, once the stream's hash has been verified.
     pub(super) fn next(&mut self) -> io::Result<Option<Came>> {
         let from = &mut self.from;
         Ok(Some(match byte(from)? {

@@ -43,7 +43,7 @@ impl Lab {
         self.source.learn(&*found).unwrap();
     }
 
-    /// Brings the copy up to date, compares it, and returns how many bytes that took.
+    /// Updates the copy, compares it with the original, and returns the number of bytes sent.
     fn check(&mut self, what: &str) -> usize {
         let mut changes = Vec::new();
         self.source.send(true, &mut changes).unwrap();
@@ -134,7 +134,7 @@ fn holes_stay_holes_and_cost_nothing() {
     assert_eq!(&bytes, b"middle");
 }
 
-/// Writes so many bytes, and fails.
+/// A writer that fails after this many bytes.
 struct Broken(usize);
 
 impl io::Write for Broken {
@@ -254,7 +254,7 @@ fn a_whole_copy_stays_whole_until_all_differences_are_there() {
     assert_eq!(copies.state(&volume), Some(named("b", Some(1))));
     assert!(archive(&data) == whole);
 
-    // As after a crash, when all has come and a part of it is applied.
+    // Simulate a crash after all differences have arrived and some have been applied.
     let at = data.parent().unwrap();
     fs::write(at.join("changes"), &second).unwrap();
     fs::write(at.join("next"), serde_json::to_vec(&next).unwrap()).unwrap();

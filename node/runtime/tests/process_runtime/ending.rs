@@ -1,4 +1,4 @@
-//! How replicas end, and what is left of them.
+//! How replicas end, and what they leave behind.
 
 use crate::support::{self, Lab, shell};
 use dunlin_core::io::{RuntimeCommand, RuntimeEvent};
@@ -69,7 +69,7 @@ async fn a_stop_asks_first_and_kills_after_the_grace() {
     .await;
     lab.expect_exit(&stubborn, 137).await;
 
-    // Repeated, and of nobody known.
+    // A repeated stop, and a stop of an unknown attempt.
     lab.send(RuntimeCommand::Stop {
         id: stubborn.clone(),
         signal: None,
@@ -90,7 +90,7 @@ async fn a_stop_asks_first_and_kills_after_the_grace() {
 #[tokio::test]
 async fn what_a_replica_leaves_behind_ends_with_it() {
     let mut lab = Lab::new().await;
-    // One in its group and one in a session of its own.
+    // One child stays in the process group, and one starts its own session.
     let script = "sleep 1000 & echo $! | tee -a out; \
                   setsid sh -c 'echo $$ | tee -a out; exec sleep 1000' & \
                   while [ $(wc -l < out) != 2 ]; do sleep 0.01; done";

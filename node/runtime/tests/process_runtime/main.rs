@@ -1,4 +1,4 @@
-//! The process runtime with real processes. Needs no root; what needs it says so and returns.
+//! Tests the process runtime with real processes. Root is not required: tests that need it print a notice and return.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 #[path = "../support/runtime.rs"]

@@ -1,11 +1,11 @@
-//! Outputs that parts of jobs report, and those that others get.
+//! Outputs that job runs report, and that other replicas receive.
 
 use crate::support::{Lab, shell};
 use dunlin_core::io::{RuntimeCommand, RuntimeEvent};
 use dunlin_runtime::{LogQuery, LogStream};
 use dunlin_state::model::{BadOutputs, Outputs};
 
-/// Runs it to its end as a part of a job.
+/// Runs a script to completion as a job run.
 async fn outputs_of(lab: &mut Lab, slot: u32, script: &str) -> Result<Outputs, BadOutputs> {
     lab.reports_outputs = true;
     let id = lab.start(slot, shell(script)).await.id;

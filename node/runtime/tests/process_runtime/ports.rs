@@ -1,4 +1,4 @@
-//! Ports that replicas are given, and what is asked beside them.
+//! The ports that replicas are given, and probes of replicas.
 
 use std::time::{Duration, Instant};
 
@@ -91,7 +91,7 @@ async fn commands_beside_a_replica_see_what_it_sees_and_are_killed_when_they_han
     let hangs = format!("echo $$ > {}; exec sleep 1000", marker.display());
     let result = lab.probe(&running.id, command(&hangs), 1_000).await;
     assert_eq!(result, Err("no answer within 1 s".to_owned()));
-    // On a loaded machine it may have been killed before it could leave its number.
+    // On a loaded machine, the command may have been killed before it could write its PID.
     if let Ok(number) = std::fs::read_to_string(&marker)
         && !number.trim().is_empty()
     {

@@ -47,7 +47,7 @@ async fn a_replica_knows_its_identity_and_its_output_is_kept() {
     assert_eq!(support::text(&chunk, LogStream::Err), "to stderr\n");
 }
 
-/// As root a replica has a resolv.conf of its own; else its environment says where to ask.
+/// As root, a replica gets its own `resolv.conf`. Otherwise its environment names the DNS server.
 #[tokio::test]
 async fn a_replica_finds_names_where_its_node_answers_them() {
     let of_host = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
@@ -81,7 +81,7 @@ async fn a_replica_finds_names_where_its_node_answers_them() {
     assert_eq!(now, of_host);
 }
 
-/// Also as another user, who may not enter the replica's mounts by himself.
+/// This must also work for another user, who lacks permission to enter the replica's mount namespace.
 #[tokio::test]
 async fn a_command_beside_a_replica_finds_names_as_the_replica_does() {
     let names = Names {

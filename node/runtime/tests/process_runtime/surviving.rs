@@ -1,4 +1,4 @@
-//! What outlives a daemon, and what is believed of it afterwards.
+//! Replicas that outlive the daemon, and how the next daemon treats them.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ async fn replicas_survive_the_daemon_and_are_adopted() {
     assert_eq!(adopted[1].running.id, brief.id);
     assert_eq!(adopted[1].exited, Some((9, false)));
 
-    // A repeated start of what runs starts nothing.
+    // Repeating the start of a running attempt starts nothing.
     let again = lab.start(0, shell("exit 1")).await;
     assert_eq!(again, lasting);
     let stop = RuntimeCommand::Stop {
@@ -46,11 +46,11 @@ async fn replicas_survive_the_daemon_and_are_adopted() {
     lab.wait_until(|lab| lab.leftovers().is_empty()).await;
 }
 
-/// Whoever is left kills it: the supervisor, when there is no daemon.
+/// Without a daemon, the supervisor kills the replica.
 #[tokio::test]
 async fn a_replica_dies_with_its_lease_though_no_daemon_lives() {
     let mut lab = Lab::new().await;
-    // Should the order below be lost with the daemon, it takes that long.
+    // If the order below is lost with the daemon, the test takes this long.
     let running = lab.start_leased(0, shell("exec sleep 1000"), 15_000).await;
     let hour = 3_600_000;
     let lasting = lab.start_leased(1, shell("exec sleep 1000"), hour).await;

@@ -1,4 +1,4 @@
-//! Files copied into containers and out of them, whose image has no `tar`.
+//! Copies files into and out of containers that have no `tar` in their image.
 
 use std::io::Read as _;
 

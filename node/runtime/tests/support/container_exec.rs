@@ -1,4 +1,4 @@
-//! Commands that people run inside containers.
+//! Commands that users run inside containers.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ pub(super) async fn run(
     let mut ended = Ended::default();
     let feed = async {
         for input in inputs {
-            // It may have ended without reading all.
+            // The command may have exited without reading all input.
             let _gone = ends.input.send(input).await;
         }
     };

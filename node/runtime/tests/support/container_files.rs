@@ -1,11 +1,11 @@
-//! What containers write outlives them.
+//! Files that containers write outlive them.
 
 use dunlin_core::io::{RuntimeCommand, RuntimeEvent};
 use dunlin_state::model::{PortSpec, PublishMode, ServiceSpec, VolumeMount};
 
 use super::{CleanUp, IMAGE, container, containers_of, docker, lab, support};
 
-/// As a database's: with a volume, some content in it, and a signal of its own.
+/// An image like that of a database: it has a volume with some content, and its own stop signal.
 const DATABASE: &str = "dunlin-test/database:1";
 
 const MAKE_DATABASE: &str = "
@@ -43,7 +43,7 @@ async fn the_next_attempt_finds_what_was_written_into_the_container() {
     let second = lab.start_attempt(0, 1, container(WRITES)).await;
     assert_eq!(second.workload, first.workload);
     lab.wait_for_line(&second.id, "kept too").await;
-    // What is removed by its old name is not there any more.
+    // Removing the first attempt has no effect, because the container has been renamed.
     let id = first.id.clone();
     lab.send(RuntimeCommand::Remove { id }).await;
     docker(&["kill", &second.workload]);
@@ -56,7 +56,7 @@ async fn the_next_attempt_finds_what_was_written_into_the_container() {
     assert_eq!(containers_of(lab.config.node).len(), 2);
 }
 
-/// An update that is taken back at once: the container of before is being removed by then.
+/// An update that is rolled back at once, while the previous container is being removed.
 #[tokio::test]
 async fn nothing_goes_on_with_what_is_being_removed() {
     let Some(mut lab) = lab().await else { return };
@@ -77,7 +77,7 @@ async fn nothing_goes_on_with_what_is_being_removed() {
     }
 }
 
-/// Whoever decides removes what a failed start has left, which is nothing.
+/// The engine removes the failed attempt, which must not remove the container.
 #[tokio::test]
 async fn a_start_that_fails_leaves_the_container_to_the_next() {
     let Some(mut lab) = lab().await else { return };
@@ -126,7 +126,7 @@ async fn an_images_volume_belongs_to_the_slot() {
     lab.wait_for_line(&second.id, "kept too").await;
     let seed = docker(&["exec", &second.workload, "cat", "/var/data/seed"]);
     assert_eq!(seed, "seed", "what the image has there is copied");
-    // Another slot has its own, and one that is mounted is the image's no more.
+    // Another slot gets its own volume, and an explicit mount replaces the image's volume.
     let other = lab.start(1, database(WRITES)).await;
     assert_ne!(other.volumes, second.volumes);
     let mut mounted = database(WRITES);
@@ -139,7 +139,7 @@ async fn an_images_volume_belongs_to_the_slot() {
     assert_eq!(mounted.volumes, []);
 }
 
-/// An earlier release has left them to the engine, and removes them with the container.
+/// An earlier release let the engine create these volumes, and removed them with the container.
 #[tokio::test]
 async fn volumes_that_the_engine_has_made_are_taken_along() {
     let Some(mut lab) = lab().await else { return };

@@ -26,7 +26,7 @@ use super::{CleanUp, IMAGE, container, docker, lab};
 /// Its base64 form contains `+` and `/`, which the URL-safe alphabet replaces.
 const PASSWORD: &str = "~~~???>>>";
 
-/// Gives the registry an image, and takes it from the engine. Returns its name.
+/// Pushes an image to the registry, and removes it from the engine. Returns its name.
 pub(crate) fn publish(registry: &Registry) -> String {
     let image = push(registry, IMAGE);
     docker(&["rmi", &image]);
@@ -115,10 +115,10 @@ async fn start(lab: &mut Lab, namespace: &str, attempt: u32, spec: &ServiceSpec)
     }
 }
 
-// The registry answers while `docker push` is waited for.
+// The registry must respond while the test blocks on `docker push`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_private_image_is_for_namespaces_with_a_login_also_when_it_is_here() {
-    // Says so and returns without an engine.
+    // Without an engine, this prints a notice and the test returns.
     let Some(there) = lab().await else { return };
     drop(there);
     let registry = Registry::start("ann", PASSWORD).await;
@@ -144,7 +144,7 @@ async fn a_private_image_is_for_namespaces_with_a_login_also_when_it_is_here() {
     vault.set_items(&logins(&own, &registry.name, &["shop"]));
     assert_eq!(start(&mut lab, "shop", 1, &spec).await, None);
 
-    // It is in the engine now, and still private.
+    // The image is in the engine now, but still private.
     let refused = start(&mut lab, "blog", 0, &spec).await.unwrap();
     assert!(refused.contains("is private"), "{refused}");
     vault.set_items(&logins(&own, &registry.name, &["shop", "blog"]));
@@ -152,7 +152,7 @@ async fn a_private_image_is_for_namespaces_with_a_login_also_when_it_is_here() {
     let asked = registry.asked("/manifests/");
     lab.stop_all().await;
 
-    // Who has been given it is not asked again, also not by the next daemon.
+    // A namespace that has been granted the image is not checked again, even by the next daemon.
     let mut lab = lab.restart().await;
     let mut other = spec.clone();
     other.environment.insert("A".into(), "b".into());
@@ -163,7 +163,7 @@ async fn a_private_image_is_for_namespaces_with_a_login_also_when_it_is_here() {
     docker(&["rmi", "-f", &image]);
 }
 
-/// Other nodes that have an image for one namespace. The first sends another one.
+/// Other nodes that have an image for one namespace. The first node sends the wrong image.
 struct Others {
     described: ImageDescription,
     archives: Vec<Vec<u8>>,
@@ -189,7 +189,7 @@ impl ImagePeers for Others {
         failed: &'a BTreeSet<NodeId>,
     ) -> BoxFuture<'a, BorrowedImage> {
         let nth = self.asked.fetch_add(1, Ordering::Relaxed);
-        // The first is asked once more, for all layers.
+        // The first node is asked once more, for all layers.
         assert_eq!(failed.len(), nth / 2, "a node is asked again");
         let pieces = self.archives[nth]
             .chunks(30_000)
@@ -214,7 +214,7 @@ fn saved(image: &str) -> Vec<u8> {
     saved.stdout
 }
 
-// The registry answers while `docker push` is waited for.
+// The registry must respond while the test blocks on `docker push`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_image_comes_from_other_nodes_while_its_registry_is_down() {
     let Some(mut lab) = lab().await else { return };
@@ -253,7 +253,7 @@ async fn an_image_comes_from_other_nodes_while_its_registry_is_down() {
     assert!(refused.contains("is private"), "{refused}");
     lab.stop_all().await;
 
-    // The next daemon knows it too.
+    // The next daemon also finds the image.
     let mut lab = lab.restart().await;
     spec.environment.insert("A".into(), "b".into());
     lab.revision = "r2".to_owned();
@@ -262,7 +262,7 @@ async fn an_image_comes_from_other_nodes_while_its_registry_is_down() {
     docker(&["rmi", "-f", &id]);
 }
 
-/// Its tag may mean another image by then, and engines do not agree on ids.
+/// The tag may refer to another image by then, and engines do not agree on image ids.
 #[tokio::test]
 async fn an_image_of_no_registry_is_found_by_what_it_holds() {
     let Some(mut lab) = lab().await else { return };

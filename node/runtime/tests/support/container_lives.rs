@@ -1,5 +1,5 @@
-//! Containers that are not what their names say: restarted by others, of an earlier life, or of an earlier
-//! service.
+//! Containers that do not match their names: restarted by other programs, or left from an earlier run of the daemon or
+//! an earlier service.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use dunlin_core::io::RuntimeCommand;
 
 use super::{CleanUp, Way, container, containers_of, docker, lab, lab_over, wait_for_offer};
 
-/// Its address may be another one now, so that is an end; the next attempt takes it over as it is.
+/// The container's address may have changed, so the restart counts as an exit. The next attempt takes over the running
+/// container.
 #[tokio::test]
 async fn a_container_that_others_restart_is_taken_over() {
     let Some(mut lab) = lab().await else { return };
@@ -25,7 +26,7 @@ async fn a_container_that_others_restart_is_taken_over() {
     lab.expect_exit(&next.id, 137).await;
 }
 
-/// A slow answer is asked for again, while what the first one brings is watched already.
+/// A slow adoption is requested again while the containers from the first request are already being watched.
 #[tokio::test]
 async fn adopting_twice_reports_the_end_of_the_right_epoch() {
     let Some(mut lab) = lab().await else { return };
@@ -54,7 +55,7 @@ async fn what_is_left_of_a_removed_service_is_not_taken_for_the_new_one() {
     assert_eq!(containers_of(lab.config.node).len(), 1);
 }
 
-/// Its engine was away, so nobody has stopped it. A slot never runs twice.
+/// The engine was unavailable, so the container was never stopped. A slot must never run twice.
 #[tokio::test]
 async fn what_still_runs_of_another_specification_is_stopped_first() {
     let Some(mut lab) = lab().await else { return };
@@ -70,7 +71,7 @@ async fn what_still_runs_of_another_specification_is_stopped_first() {
     assert_eq!(ended, "exited 0");
 }
 
-/// Who decides about restarts must know that it has not done its work.
+/// The restart policy must know that a container stopped from outside has not completed its work.
 #[tokio::test]
 async fn an_orderly_end_counts_only_when_it_came_by_itself() {
     let Some(mut lab) = lab().await else { return };
@@ -87,7 +88,7 @@ async fn an_orderly_end_counts_only_when_it_came_by_itself() {
     let done = lab.start(2, container("exit 0")).await;
     lab.expect_exit(&done.id, 0).await;
 
-    // Nobody has seen whether the host has ended it.
+    // No daemon saw the exit, so a host shutdown may have caused it.
     let unseen = lab.start(3, polite).await;
     lab.wait_for_line(&unseen.id, "up").await;
     let mut lab = lab.restart().await;
@@ -97,7 +98,7 @@ async fn an_orderly_end_counts_only_when_it_came_by_itself() {
     assert_eq!(found.unwrap().exited, Some((143, false)));
 }
 
-/// The kernel shows the end at once, and only the engine knows how it came.
+/// The kernel shows the exit at once, but only the engine knows the exit code.
 #[tokio::test]
 async fn an_engine_that_tells_late_how_a_container_has_ended_is_waited_for() {
     let Some(first) = lab().await else { return };
@@ -110,13 +111,13 @@ async fn an_engine_that_tells_late_how_a_container_has_ended_is_waited_for() {
     lab.expect_exit(&running.id, 7).await;
 }
 
-/// Whoever is left kills it: a process of its own, when there is no daemon.
+/// Without a daemon, a separate process kills the container.
 #[tokio::test]
 async fn a_container_dies_with_its_lease_though_no_daemon_lives() {
     let Some(mut lab) = lab().await else { return };
     let _clean = CleanUp(lab.config.node);
     let sleeping = || container("exec sleep 1000");
-    // Should the order below be lost with the daemon, it takes that long.
+    // If the order below is lost with the daemon, the test takes this long.
     let running = lab.start_leased(0, sleeping(), 15_000).await;
     let lasting = lab.start_leased(1, sleeping(), 3_600_000).await;
     let (id, lease_ms) = (running.id.clone(), 500);

@@ -1,4 +1,4 @@
-//! The environment of containers, and what they write.
+//! The environment and logs of containers.
 
 use dunlin_core::io::RuntimeCommand;
 use dunlin_runtime::{LogLine, LogQuery, LogStream};
@@ -35,7 +35,7 @@ async fn a_container_knows_its_identity_and_its_log_can_be_read() {
     ] {
         assert!(out.lines().any(|l| l == line), "no {line} in\n{out}");
     }
-    // Many images say themselves what it is.
+    // Many images set `PORT` themselves.
     assert!(!out.lines().any(|l| l.starts_with("PORT=")), "{out}");
     assert_eq!(support::text(&chunk, LogStream::Err), "oops\n");
 
@@ -44,7 +44,7 @@ async fn a_container_knows_its_identity_and_its_log_can_be_read() {
     lab.wait_until(|_| containers_of(node).is_empty()).await;
 }
 
-/// The text of lines, where an engine may have cut one into several.
+/// Joins the text of lines that an engine may have split.
 fn whole(lines: &[LogLine]) -> String {
     let mut text = String::new();
     for line in lines {
@@ -105,7 +105,7 @@ async fn a_log_goes_on_over_a_restart() {
     query.attempt = Some((last.epoch, last.attempt));
     let own = lab.handle.logs(&query).await.unwrap();
     assert_eq!(lives(&own), "life 2\n");
-    // Who has read the first attempt goes on with the second.
+    // A reader that has finished the first attempt continues with the second.
     query.attempt = Some((last.epoch, 0));
     query.cursor = Some(own.next);
     let rest = lab.handle.logs(&query).await.unwrap();

@@ -32,7 +32,7 @@ async fn its_ports_answer_at_its_own_address() {
     lab.stop_all().await;
 }
 
-/// Others may want its subnet, and so may who goes back to Docker Compose.
+/// Another network may need the subnet, for example if the user goes back to Docker Compose.
 #[tokio::test]
 async fn a_network_goes_soon_after_its_last_container() {
     let Some(mut lab) = lab().await else { return };
@@ -45,7 +45,7 @@ async fn a_network_goes_soon_after_its_last_container() {
     lab.send(RuntimeCommand::Remove { id: running.id }).await;
     let began = Instant::now();
     while !networks_of(lab.config.node).is_empty() {
-        // The regular look comes twelve pings later.
+        // The periodic cleanup would only run twelve pings later.
         assert!(began.elapsed() < Duration::from_secs(20));
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -7,7 +7,7 @@ use super::{CleanUp, container, lab};
 
 #[tokio::test]
 async fn a_container_of_any_user_reports_and_gets_outputs() {
-    // Says so and returns without an engine.
+    // Without an engine, this prints a notice and the test returns.
     let Some(mut lab) = lab().await else { return };
     let _clean = CleanUp(lab.config.node);
     lab.reports_outputs = true;

@@ -52,7 +52,7 @@ fn mount(source: &str, target: &str) -> FileMount {
 
 #[tokio::test]
 async fn a_container_reads_its_secrets_and_is_notified_when_they_change() {
-    // Says so and returns without an engine.
+    // Without an engine, this prints a notice and the test returns.
     let Some(there) = lab().await else { return };
     drop(there);
     let mut seed = [0; 32];
@@ -73,7 +73,7 @@ async fn a_container_reads_its_secrets_and_is_notified_when_they_change() {
                   echo x 2>/dev/null > /run/secrets/pw || echo read-only
                   while :; do sleep 0.1; done";
     let mut spec = container(script);
-    // Nobody that the host lets into the directory.
+    // A user that has no access to the directory on the host.
     spec.user = Some("1234:1234".to_owned());
     spec.secrets = vec![mount("pw", ""), mount("pw", "/etc/alone")];
     spec.configs = vec![mount("cfg", "")];
@@ -92,7 +92,7 @@ async fn a_container_reads_its_secrets_and_is_notified_when_they_change() {
     lab.wait_for_line(&id, "second one second one two.").await;
     lab.stop_all().await;
 
-    // The next attempt goes on with the container, whose mounts are those of the first.
+    // The next attempt reuses the container, which has the first attempt's mounts.
     let id = lab.start_attempt(0, 1, (*spec).clone()).await.id;
     lab.wait_for_line(&id, "second one second one two.").await;
     set(&vault, &own, b"the third", "three");

@@ -1,4 +1,4 @@
-//! What an update needs is there before the old container stops.
+//! An update is prepared before the old container stops.
 
 use dunlin_state::model::{ServiceSpec, VolumeMount};
 
@@ -22,7 +22,7 @@ async fn the_next_container_is_made_while_the_old_one_runs() {
         .iter()
         .find(|id| !old.workload.starts_with(*id))
         .unwrap();
-    // People see what runs, and not what is only ready.
+    // Users see the log of the running container, not of the prepared one.
     lab.wait_for_line(&old.id, "old").await;
     lab.stop_all().await;
     let new = lab.start_attempt(0, 1, next).await;
@@ -43,7 +43,7 @@ async fn an_unused_container_blocks_no_other() {
     lab.revision = "r2".to_owned();
     assert_eq!(lab.prepare(0, 1, container("exec sleep 9")).await, Ok(()));
     lab.stop_all().await;
-    // The old one is started again, with the attempt that the new one was made for.
+    // The old specification is started again, with the attempt number that the new container was prepared for.
     lab.revision = "r1".to_owned();
     let again = lab.start_attempt(0, 1, old).await;
     assert_eq!(again.workload, first.workload, "with its files");
@@ -86,7 +86,7 @@ async fn what_the_engine_would_refuse_is_known_before() {
     lab.stop_all().await;
 }
 
-// The registry answers while `docker push` is waited for.
+// The registry must respond while the test blocks on `docker push`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_image_comes_or_is_missing_while_the_old_container_runs() {
     let Some(mut lab) = lab().await else { return };

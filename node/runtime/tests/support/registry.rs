@@ -1,4 +1,4 @@
-//! A private registry: what the engine needs of the protocol, for one user.
+//! A private registry for one user, with as much of the protocol as the engine needs.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -35,18 +35,18 @@ pub(crate) struct Registry {
 #[derive(Clone)]
 struct Site {
     store: Arc<Mutex<Store>>,
-    /// What opens it, if it is private.
+    /// The required login, if the registry is private.
     login: Option<String>,
 }
 
 impl Registry {
-    /// One that this user and password open. Engines take addresses of their own host without TLS.
+    /// Starts a registry that requires this user and password. Engines connect to local addresses without TLS.
     pub(crate) async fn start(user: &str, password: &str) -> Self {
         let both = data_encoding::BASE64.encode(format!("{user}:{password}").as_bytes());
         Self::serve(Some(format!("Basic {both}"))).await
     }
 
-    /// One that needs no login.
+    /// Starts a registry that needs no login.
     pub(crate) async fn open() -> Self {
         Self::serve(None).await
     }
@@ -137,7 +137,7 @@ async fn answer(
     }
 }
 
-/// A blob comes in pieces, and its digest at the end.
+/// A blob is uploaded in pieces, with its digest at the end.
 fn upload(store: &mut Store, path: &str, digest: Option<String>, body: &[u8]) -> Response {
     let path = match path.ends_with("/uploads/") {
         true => format!("{path}{}", store.uploads.len()),

@@ -1,4 +1,4 @@
-//! A node's runtimes with a data directory of their own, driven as the engine does.
+//! A node's runtimes with their own data directory, driven as the engine drives them.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -31,8 +31,7 @@ pub struct Lab {
     pub handle: RuntimesHandle,
     /// Running workloads, which are killed when the test ends.
     pub live: Vec<WorkloadId>,
-    /// The lease of what is started next.
-    /// Outputs of jobs for what is started next.
+    /// Job outputs for the next workload to be started.
     pub given: BTreeMap<String, String>,
     /// Whether the next workload may report outputs.
     pub reports_outputs: bool,
@@ -194,8 +193,8 @@ impl Lab {
         Self::open(self.config.clone(), self.directory.clone(), live).await
     }
 
-    /// The daemon ends as by `kill -9`; it starts again when, after something has happened, a replica is
-    /// gone with its supervisor.
+    /// Ends the daemon as `kill -9` would, runs `what`, and restarts the daemon once the replica and its supervisor are
+    /// gone.
     pub async fn restart_after(mut self, what: impl FnOnce(), running: &Running) -> Self {
         self.task.abort();
         let _ = (&mut self.task).await;
@@ -209,7 +208,7 @@ impl Lab {
         self.commands.send(command).await.unwrap();
     }
 
-    /// The next event, but for news of ports, which come when they like.
+    /// The next event, skipping port events, which can arrive at any time.
     pub async fn next(&mut self) -> RuntimeEvent {
         loop {
             match self.next_of_all().await {
@@ -237,7 +236,7 @@ impl Lab {
         id
     }
 
-    /// Has all made ready that an attempt needs. Returns why it is not.
+    /// Prepares an attempt. Returns the obstacle if that fails.
     pub async fn prepare(
         &mut self,
         slot: u32,

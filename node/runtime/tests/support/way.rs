@@ -1,4 +1,4 @@
-//! A way to the engine that breaks or delays.
+//! A connection to the engine that tests can break or delay.
 
 use std::io;
 use std::path::PathBuf;
@@ -63,7 +63,7 @@ impl Way {
     }
 }
 
-/// Holds back what the engine says once its events have been asked for.
+/// Delays the engine's responses once the client has subscribed to events.
 async fn pass_on_late(mut near: UnixStream, mut far: UnixStream, lag: Duration) -> io::Result<()> {
     let (mut asked, mut said) = (vec![0; 1 << 16], vec![0; 1 << 16]);
     let mut has_events = false;

@@ -28,7 +28,7 @@ async fn a_process_that_is_not_of_the_container_is_spared() {
         remote: false,
     };
     kill(&engine, "check").await;
-    // Of two signals the one that kills at once would win.
+    // If `kill` had sent SIGKILL, the process would report that signal instead of SIGTERM.
     rustix::process::kill_process(Pid::from_child(&bystander), Signal::TERM).unwrap();
     let ended = bystander.wait().unwrap();
     assert_eq!(ended.signal(), Some(Signal::TERM.as_raw()));

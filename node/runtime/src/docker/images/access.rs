@@ -1,4 +1,4 @@
-//! How a registry is asked what the engine has no question for: as the engine asks it.
+//! Direct access to a registry, with the engine's settings, for queries that the engine's API lacks.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use super::super::DockerRuntime;
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     pub login: Option<RegistryLogin>,
-    /// Whether the engine would ask it without TLS.
+    /// Whether the engine would contact the registry without TLS.
     pub is_plain: bool,
 }
 
@@ -30,7 +30,7 @@ impl DockerRuntime {
     }
 }
 
-/// Whether the engine's settings say that a registry needs no TLS: by its name, or by its address.
+/// Whether the engine's settings mark a registry as insecure (no TLS), by name or by address.
 fn is_insecure(config: &RegistryServiceConfig, registry: &str) -> bool {
     let named = config
         .index_configs

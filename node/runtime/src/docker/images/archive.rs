@@ -1,7 +1,7 @@
-//! Archives of images, as engines write and read them.
+//! Image archives, as engines write and read them.
 //!
-//! An archive may name tags, and the engine would give them to its images: a `nginx:1` from elsewhere would take the
-//! place of the one that is here. So what comes from others loses its tags on the way, and is found by its content.
+//! An archive may name tags, and the engine would apply them: an `nginx:1` from elsewhere would replace the local one.
+//! So tags are stripped from incoming archives, and their images are found by content.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read, Write};
@@ -18,13 +18,13 @@ use super::lacking::{Described, MAX_PART};
 use super::layers::Piles;
 use crate::archive::{PIECE, PieceReader, PieceWriter, build, finish, open, pieces};
 
-/// Bytes of the parts that name tags: a line for each image.
+/// Size limit in bytes for the entries that name tags. They have one line per image.
 const MAX_LIST: u64 = 4 * 1024 * 1024;
 
-/// Entries of an archive: some for each layer of each image.
+/// Maximum number of entries in an archive. There are a few for each layer of each image.
 const MAX_ENTRIES: usize = 65_536;
 
-/// The parts that name tags; the last is an older form of the first.
+/// The entries that name tags. The last is an older form of the first.
 const MANIFEST: &str = "manifest.json";
 const INDEX: &str = "index.json";
 const REPOSITORIES: &str = "repositories";
@@ -35,12 +35,12 @@ const NAMES: [&str; 2] = [
     "org.opencontainers.image.ref.name",
 ];
 
-/// What is taken out of an archive beside its tags.
+/// The entries to remove from an archive, in addition to its tags.
 #[derive(Debug, Clone)]
 pub(super) enum Omitted {
     /// These files.
     Files(BTreeSet<String>),
-    /// Everything that is no list of images.
+    /// All entries except the image lists.
     Content,
 }
 
@@ -60,18 +60,18 @@ impl Omitted {
 /// The files of an image's layers in its archive, the lowest first.
 pub(super) type LayerPaths = Vec<String>;
 
-/// What an archive held.
+/// A summary of an archive's content.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
-    /// The files of its first image's layers.
+    /// The layer files of the archive's first image.
     pub(super) paths: LayerPaths,
-    /// The layers of its images.
+    /// The layers of each image in the archive.
     pub(super) images: Vec<Vec<String>>,
-    /// Whether it lacked some.
+    /// Whether the archive omitted some layers.
     pub(super) lacks: bool,
 }
 
-/// Which file of an archive with one image is which of its layers.
+/// Reads an archive with one image, and returns the file of each layer.
 pub(super) async fn layer_paths(
     image: BoxStream<'static, io::Result<Bytes>>,
 ) -> io::Result<LayerPaths> {
@@ -83,8 +83,8 @@ pub(super) async fn layer_paths(
     seen.await.map(|seen| seen.paths).map_err(cut)
 }
 
-/// The same archive without tags and what is omitted. It may lack only layers that are `here`, if that is said. One
-/// that is damaged ends with an error. At the end it is sent what was seen.
+/// Rewrites an archive without its tags and the `omitted` entries. If `here` is given, the archive may lack only those
+/// layers. A damaged archive ends the stream with an error. At the end, a summary is sent to `seen`.
 pub(super) fn rewritten(
     mut image: BoxStream<'static, io::Result<Bytes>>,
     omitted: Omitted,
@@ -108,10 +108,10 @@ pub(super) fn rewritten(
             Err(error) => drop(end.blocking_send(Err(error))),
         }
     });
-    // Feeding is part of the stream, so that both end when nobody reads it.
+    // The feeding future is part of the stream, so that both stop when the reader drops it.
     let fed = stream::once(async move {
         feeding.await;
-        // A panic has closed the channel, and the archive is cut.
+        // After a panic the channel is closed, and the archive is truncated.
         let _done = cleaning.await;
     });
     let fed = fed.filter_map(|()| std::future::ready(None));
@@ -162,7 +162,7 @@ fn pass(
             continue;
         }
         names.take(&name, kind)?;
-        // Made anew: an engine reads the very name that was looked at here.
+        // Build a new header, so that the engine reads exactly the name that was checked here.
         let mut header = Header::new_gnu();
         header.set_entry_type(kind);
         header.set_mode(entry.header().mode()?);
@@ -219,13 +219,13 @@ pub(super) fn normal(path: &Path) -> io::Result<PathBuf> {
     Ok(name)
 }
 
-/// Engines write layers that are there twice as links.
+/// Engines write duplicate layers as links.
 fn is_link(kind: EntryType) -> bool {
     kind.is_symlink() || kind.is_hard_link()
 }
 
-/// The names in an archive. An engine unpacks them one after another, so a link or a second entry could put a list
-/// in place that was not looked at.
+/// The names seen in an archive. An engine unpacks entries in order, so a link or a duplicate entry could install an
+/// image list that was not checked.
 #[derive(Debug, Default)]
 struct Names {
     all: BTreeSet<PathBuf>,
@@ -340,7 +340,8 @@ mod tests {
         assert!(found[2].1.windows(5).any(|w| w == b"stays"));
     }
 
-    /// Entries with exactly these names; each file names the tag `nginx:1`, and each link leads to `to`.
+    /// Builds an archive with exactly these entry names. Each file names the tag `nginx:1`, and each link points to
+    /// `to`.
     fn odd(entries: &[(&str, EntryType)], to: &str) -> Vec<u8> {
         let mut out = Builder::new(Vec::new());
         for (name, kind) in entries {

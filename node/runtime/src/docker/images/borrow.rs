@@ -1,4 +1,4 @@
-//! Getting an image from another node, and from the next one when that fails.
+//! Fetches an image from another node, and tries the next node on failure.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -15,24 +15,25 @@ use super::layers::Piles;
 use super::peers::{Borrowed, ImagePeers, Lent};
 use super::registry::Refusal;
 
-/// Time between two questions while all who have an image are busy.
+/// Retry interval while all nodes that have an image are busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum retries while peers are busy: half an hour in all.
 const BUSY_TRIES: usize = 1_800;
 
-/// Questions after which nobody has an image, and the time between two: others may not know yet that this node
-/// has a replica of it.
+/// Number of tries before concluding that no node has an image, and the interval between them. Other nodes may not know
+/// yet that this node has a replica that uses the image.
 pub(super) const TRIES: usize = 6;
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 
-/// Nodes whose image the engine here may refuse: one may send wrong bytes, but if several do, the fault is here.
+/// Number of nodes from which the local engine may reject an image. One node may send bad data, but if several are
+/// rejected, the fault is local.
 const WRONG: usize = 3;
 
-/// How engines say that an image does not fit on their disk, from wherever it comes.
+/// The engines' error text when an image does not fit on the disk, whichever node sent it.
 const FULL: &str = "no space left";
 
-/// Asks until an image is here, or nobody is left who could send it. `here` are the layers that need not be sent:
-/// `take` learns whether some may be missing.
+/// Retries until the image has arrived or no node is left to send it. `here` lists the layers that need not be sent,
+/// and `take` gets a flag for whether the archive may lack some.
 pub(super) async fn borrow<T, F>(
     peers: &dyn ImagePeers,
     (asked, slot): (&str, &SlotId),
@@ -54,7 +55,7 @@ where
                 let text = match (taken, fault) {
                     (Ok(taken), _) => return Ok(taken),
                     (Err(_cut), Some(fault)) => format!("{name} did not send it whole: {fault}"),
-                    // Not every engine can do without the layers that it has.
+                    // Some engines reject an archive that omits layers, even if they have those layers.
                     (Err(refusal), None) if may_lack_some && !refusal.reason.contains(FULL) => {
                         let reason = refusal.reason;
                         tracing::info!(image = asked, reason, "asking for all layers of an image");
@@ -92,7 +93,8 @@ where
 
 type Fault = Arc<Mutex<Option<String>>>;
 
-/// The same archive, and what kept it from coming whole: the engine only says that it was cut.
+/// Wraps an archive stream and records the error that interrupted it. The engine only reports that the archive was
+/// truncated.
 fn watched(
     pieces: BoxStream<'static, io::Result<Bytes>>,
 ) -> (BoxStream<'static, io::Result<Bytes>>, Fault) {
@@ -116,7 +118,7 @@ mod tests {
     use super::super::elsewhere::Description;
     use super::*;
 
-    /// Nodes that have the image, each with whether it sends it to its end.
+    /// Nodes that have the image, each with whether it completes the transfer.
     struct Nodes(Vec<(NodeId, bool)>);
 
     impl ImagePeers for Nodes {

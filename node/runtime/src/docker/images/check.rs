@@ -1,6 +1,6 @@
-//! Has a registry say whether a login opens it.
+//! Checks whether a registry accepts a login.
 //!
-//! The engine asks, since it knows which registries it trusts. The library for its API lacks this one request.
+//! The engine makes the request, because it knows which registries it trusts. Its API library lacks this one request.
 
 use std::io;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use tokio::net::{TcpStream, UnixStream};
 use super::super::Engine;
 use super::registry::server;
 
-/// Time for the registry to answer.
+/// Timeout for the registry's response.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Bytes of an answer that are read: a sentence or two.
+/// Maximum number of bytes read from the response, which is a sentence or two.
 const MAX_ANSWER: u64 = 64 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ async fn ask(engine: &Engine, registry: &str, login: &RegistryLogin) -> io::Resu
         "serveraddress": server(registry),
     });
     let body = body.to_string();
-    // Of version 1.0, so that the answer ends with the connection.
+    // Use HTTP/1.0, so that the response ends when the connection closes.
     let head = format!(
         "POST /auth HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()

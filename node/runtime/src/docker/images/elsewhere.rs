@@ -1,8 +1,9 @@
-//! Images of registries, from nodes that have them, while the registry gives nothing: it is down, limits the rate, or
-//! wants a login that has expired.
+//! Fetches registry images from other nodes while the registry does not deliver them: it is down, rate-limits this
+//! node, or rejects an expired login.
 //!
-//! Only a registry can prove what a digest stands for, since engines throw its manifests away. So most of the nodes
-//! that have the image say what it holds, and what one of them sends has to hold just that.
+//! Only a registry can prove which content a digest refers to, because engines discard its manifests. So a majority of
+//! the nodes that have the image must agree on its content, and the image that one of them sends must match that
+//! content.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +16,17 @@ use super::borrow::{PAUSE, TRIES};
 use super::peers::NotLent;
 use super::registry::Refusal;
 
-/// What a node says of an image that it has.
+/// A node's description of an image that it has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
-    /// What it [holds](ImageRef::content).
+    /// The image's [content hash](ImageRef::content).
     pub content: String,
-    /// Whether it is only for the namespace that asked.
+    /// Whether the image is restricted to the requesting namespace.
     pub private: bool,
 }
 
 impl DockerRuntime {
-    /// What an image holds that is here, for another node with a replica in this namespace.
+    /// Describes a local image to another node that has a replica in this namespace.
     pub(crate) async fn describe(
         &self,
         image: &str,
@@ -40,7 +41,7 @@ impl DockerRuntime {
 }
 
 impl Inner {
-    /// Gets an image of a registry from other nodes, by what most of them say that it holds.
+    /// Fetches a registry image from other nodes, by the content hash that a majority of them report.
     pub(super) async fn borrow_pulled(
         &self,
         engine: &Engine,
@@ -50,7 +51,7 @@ impl Inner {
         let described = self.described(image, slot).await?;
         let by_content = format!("{}{}", ImageRef::LOCAL, described.content);
         let by_content = ImageRef::pinned(image, &by_content);
-        // It may have come under another name.
+        // The image may already be here under another name.
         let here = self.images.find(engine, &by_content).await;
         let found = match here.map_err(|error| Refusal::from(&error))? {
             Some(here) => here,
@@ -64,7 +65,7 @@ impl Inner {
         Ok(found)
     }
 
-    /// Whether other nodes know that the namespace of a slot may use an image that is here.
+    /// Whether other nodes confirm that the slot's namespace may use a local image.
     pub(super) async fn is_vouched_for(&self, image: &Image, named: &str, slot: &SlotId) -> bool {
         let described = self.described(named, slot).await;
         described.is_ok_and(|described| image.content() == Some(described.content))
@@ -72,7 +73,7 @@ impl Inner {
 
     async fn described(&self, image: &str, slot: &SlotId) -> Result<Description, Refusal> {
         let peers = self.images.peers.get();
-        // What a tag means is for the registry to say.
+        // Only the registry can resolve a tag.
         let peers = peers.filter(|_| ImageRef::new(image).digest.is_some());
         let Some(peers) = peers else {
             return Err(Refusal::transient("no other node can be asked for it"));
@@ -93,7 +94,7 @@ impl Inner {
     }
 }
 
-/// What more than half of the nodes say. It is private if one of them says so.
+/// The description that more than half of the nodes agree on. The image is private if any of those nodes says so.
 fn agreed(described: Vec<Description>) -> Option<Description> {
     let all = described.len();
     let mut contents: BTreeMap<String, (usize, bool)> = BTreeMap::new();

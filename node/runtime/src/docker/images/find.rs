@@ -16,7 +16,7 @@ use super::Images;
 use super::layers::Piles;
 use super::permits::Permission;
 
-/// Images that are inspected at the same time.
+/// Number of images that are inspected concurrently.
 const AT_ONCE: usize = 8;
 
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ impl Image {
         self.found.id.as_deref().unwrap_or_default()
     }
 
-    /// Its layers, the lowest first.
+    /// The image's layers, lowest first.
     pub(super) fn layers(&self) -> &[String] {
         let layers = self
             .found
@@ -44,13 +44,13 @@ impl Image {
         ImageRef::content(&serde_json::to_value(&self.found).ok()?)
     }
 
-    /// Whether this is the local id of a reference to it.
+    /// Whether `local_id` refers to this image.
     fn is(&self, local_id: &str) -> bool {
         self.id() == local_id || self.content().as_deref() == Some(local_id)
     }
 }
 
-/// What the engine's images hold, by its ids of them. An id never gets other content.
+/// A cache of image contents, keyed by the engine's image ids. The content of an id never changes.
 #[derive(Debug, Default)]
 pub(super) struct Contents(Mutex<BTreeMap<String, Content>>);
 
@@ -67,7 +67,7 @@ impl Contents {
         known.find_map(|(id, of)| (of.hash == content).then(|| id.clone()))
     }
 
-    /// Forgets images that have gone, and returns those that are new.
+    /// Forgets images that no longer exist, and returns the ids that are not cached yet.
     fn missing(&self, there: BTreeSet<String>) -> BTreeSet<String> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|id, _| there.contains(id));
@@ -93,7 +93,7 @@ impl Contents {
 }
 
 impl Images {
-    /// The image that a reference means to the engine, if it has it.
+    /// Resolves a reference to an image, if the engine has it.
     pub(super) async fn find(&self, engine: &Engine, image: &str) -> Result<Option<Image>, Error> {
         let parts = ImageRef::new(image);
         let Some(id) = parts.local_id() else {
@@ -109,7 +109,7 @@ impl Images {
                 None => Ok(None),
             };
         };
-        // People see its tag, while that means the same here.
+        // Prefer the tag, which users see, as long as it refers to the same image here.
         let tagged = ImageRef::shown(image);
         let found = inspect(engine, tagged, tagged).await?;
         match found.filter(|found| found.is(id)) {
@@ -138,14 +138,14 @@ impl Images {
         Ok(self.contents.piles(|_all| true))
     }
 
-    /// The same of images that services of a namespace may use.
+    /// Like `piles`, but only for images that services of a namespace may use.
     pub(super) async fn piles_for(&self, engine: &Engine, namespace: &str) -> Result<Piles, Error> {
         self.look_at_all(engine).await?;
         let may = |id: &str| self.permits.permission(id, namespace) != Permission::Unknown;
         Ok(self.contents.piles(may))
     }
 
-    /// The ids of images of which the engine does not show what they hold.
+    /// The ids of images for which the engine does not report the content.
     pub(super) async fn unknown(&self, engine: &Engine) -> Result<BTreeSet<String>, Error> {
         self.look_at_all(engine).await?;
         let listed = engine.client.list_images(None::<ListImagesOptions>).await?;
@@ -167,8 +167,9 @@ impl Images {
     }
 }
 
-/// Whether an engine has all parts of an image. One that unpacks images beside what it fetches may run one of which it
-/// lacks layers, but could not give them to others. Engines of one kind only say so, and have them otherwise.
+/// Whether the engine has all parts of an image. An engine that stores unpacked images separately from the downloaded
+/// layers can run an image that lacks layers, but could not send them to other nodes. Only such engines report missing
+/// parts. The others always have all of them.
 pub(super) async fn is_whole(engine: &Engine, image: &Image) -> bool {
     let options = ListImagesOptions {
         all: true,
@@ -207,8 +208,8 @@ pub(in super::super) async fn config(engine: &Engine, id: &str) -> Option<ImageC
     with_config(engine, found).await.ok()?.found.config
 }
 
-/// What Docker 25 to 29.0 show of an image if another one has brought its layers: names without content, in a form
-/// that the library does not read.
+/// Parses the response of Docker 25 to 29.0 for an image that got its layers from another image. It has names but no
+/// content, in a form that the library cannot parse.
 fn hollow(error: &Error) -> Option<ImageInspect> {
     let Error::JsonDataError { contents, .. } = error else {
         return None;
@@ -218,8 +219,8 @@ fn hollow(error: &Error) -> Option<ImageInspect> {
     serde_json::from_value(shown).ok()
 }
 
-/// Adds the configuration of an image that the engine [shows without one](hollow). A container has it, also one
-/// that is never started.
+/// Adds the configuration to an image that the engine [reports without one](hollow). It is read from a container of the
+/// image, which need not be started.
 pub(super) async fn with_config(engine: &Engine, mut image: Image) -> Result<Image, Error> {
     if image.found.os.as_ref().is_some_and(|os| !os.is_empty()) {
         return Ok(image);

@@ -1,7 +1,7 @@
-//! Which layers an archive leaves out, since the engine here has them.
+//! Determines which layers an archive omits because the local engine has them.
 //!
-//! An engine takes such an archive from anybody. So people could use the layers of private images whose digests they
-//! know, if it was not looked at whose they are.
+//! An engine accepts such an archive from any source. Without a check of the layers' ownership, a user who knows the
+//! digests of a private image's layers could use them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,26 +12,26 @@ use serde_json::Value;
 use super::archive::{LayerPaths, normal};
 use super::layers::Piles;
 
-/// Bytes of a part that describes an image: what is longer is a layer.
+/// Size limit in bytes for an entry that describes an image. Anything larger is a layer.
 pub(super) const MAX_PART: u64 = 1024 * 1024;
 
-/// Bytes of what is noted of all images in an archive.
+/// Limit in bytes for the metadata recorded about all images in an archive.
 const MAX_NOTED: usize = 4 * 1024 * 1024;
 
-/// The images in an archive, as its small parts describe them.
+/// The images in an archive, as its metadata entries describe them.
 #[derive(Debug, Default)]
 pub(super) struct Described {
-    /// The layers of configurations, by their files.
+    /// The layers of each image configuration, keyed by its file.
     pub(super) configs: BTreeMap<PathBuf, Vec<String>>,
-    /// The file of each image's configuration, and those of its layers.
+    /// For each image, the file of its configuration and the files of its layers.
     images: Vec<(PathBuf, LayerPaths)>,
-    /// The files of the layers of the image that is listed last: archives that nodes send have one.
+    /// The layer files of the last image listed. Archives that nodes send contain one image.
     pub(super) listed: LayerPaths,
     noted: usize,
 }
 
 impl Described {
-    /// Notes what a part says; `list` is the whole of `manifest.json`.
+    /// Records the images in `list`, which is the whole of `manifest.json`.
     pub(super) fn take_list(&mut self, list: &Value) -> io::Result<()> {
         for image in list.as_array().into_iter().flatten() {
             let config = image.get("Config").and_then(Value::as_str);
@@ -45,7 +45,7 @@ impl Described {
         Ok(())
     }
 
-    /// Notes what another part says, if it is the configuration or the manifest of an image.
+    /// Records another entry, if it is an image's configuration or manifest.
     pub(super) fn take_part(&mut self, name: &Path, bytes: &[u8]) -> io::Result<()> {
         if !bytes.starts_with(b"{") {
             return Ok(());
@@ -77,7 +77,7 @@ impl Described {
     }
 
     fn note(&mut self, texts: &[String]) -> io::Result<()> {
-        // Each costs some bytes of its own.
+        // Count a fixed overhead for each string.
         self.noted += texts.iter().map(|text| text.len() + 64).sum::<usize>() + 64;
         match self.noted > MAX_NOTED {
             true => Err(io::Error::other("it describes too many layers")),
@@ -85,7 +85,7 @@ impl Described {
         }
     }
 
-    /// The layers of the images of which some are not in the archive.
+    /// The images that have layers missing from the archive.
     pub(super) fn lacking(&self, files: &BTreeSet<PathBuf>) -> io::Result<Vec<Lacking>> {
         let images = self.images.iter().filter_map(|(config, layers)| {
             let is_there = |layer: &String| files.contains(Path::new(layer));
@@ -101,11 +101,11 @@ impl Described {
     }
 }
 
-/// An image whose archive is not whole.
+/// An image with layers missing from its archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lacking {
     layers: Vec<String>,
-    /// How many of them, from the lowest on, have to be here.
+    /// Number of layers, from the lowest up, that must be present locally.
     count: usize,
 }
 
@@ -120,7 +120,7 @@ impl Lacking {
 
 fn texts(list: Option<&Value>, text: impl Fn(&Value) -> Option<String>) -> Vec<String> {
     let list = list.and_then(Value::as_array).into_iter().flatten();
-    // What is no text is no file either, and then it is missing.
+    // A value that is not a string names no file, so it counts as missing.
     list.map(|one| text(one).unwrap_or_default()).collect()
 }
 

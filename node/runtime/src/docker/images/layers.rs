@@ -1,9 +1,9 @@
-//! The layers of images, so that only those travel which the other node lacks.
+//! Tracks image layers, so that a transfer includes only the layers that the other node lacks.
 //!
-//! An image is a pile of layers. A node that has the lower ones, from an earlier version or from the image that this
-//! one is built on, takes an archive without them: its engine does not look for what it has. Which file of an archive
-//! is which layer is said at the archive's end only, so it is remembered from those that have passed, and read from
-//! one that goes nowhere if it is not known.
+//! An image is a pile of layers. A node that has the lower layers, from an earlier version or from the base image,
+//! accepts an archive without them, because its engine does not look for layers that it has. An archive maps files to
+//! layers only at its end. The mapping is therefore remembered from earlier transfers, or else read from an export that
+//! is discarded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,14 +14,14 @@ use super::super::Engine;
 use super::archive::{self, LayerPaths};
 use super::{Image, Images, peers};
 
-/// Piles that are remembered, or named to another node: those of hundreds of images.
+/// Maximum number of piles that are remembered or sent to another node: enough for hundreds of images.
 const MANY: usize = 4_096;
 
-/// Bytes that name a pile to another node. Should two have the same name, the engine misses a layer, and the whole
-/// image is sent.
+/// Length in bytes of the name that identifies a pile to another node. If two names collide, the engine misses a layer
+/// and the whole image is sent.
 const NAME: usize = 6;
 
-/// A layer with those below it, by a hash of them all.
+/// A hash of a layer and all layers below it.
 type Pile = [u8; 32];
 
 fn piles(layers: &[String]) -> impl Iterator<Item = Pile> {
@@ -42,7 +42,7 @@ impl Piles {
         self.0.extend(piles(layers).take(room).map(name));
     }
 
-    /// How many layers of an image are there, from the lowest on.
+    /// Counts the layers of an image, from the lowest up, that the node has.
     pub(super) fn count(&self, layers: &[String]) -> usize {
         let found = piles(layers).map(name).collect::<Vec<_>>();
         let highest = found.iter().rposition(|pile| self.0.contains(pile));
@@ -62,7 +62,7 @@ impl Piles {
         BASE64URL_NOPAD.encode(&bytes)
     }
 
-    /// Reads what another node has sent; what makes no sense names nothing.
+    /// Decodes the list from another node. Invalid input gives an empty list.
     pub fn decode(text: &str) -> Self {
         let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).unwrap_or_default();
         let names = bytes.chunks_exact(NAME).take(MANY);
@@ -70,18 +70,18 @@ impl Piles {
     }
 }
 
-/// The files of layers in archives of this engine.
+/// The file names of layers in this engine's archives.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LayerFiles(Arc<Mutex<BTreeMap<Pile, String>>>);
 
 impl LayerFiles {
-    /// The files of the layers of an image that need not travel, if all are known.
+    /// The files of an image's layers that need not be sent, if all of them are known.
     fn of(&self, image: &Image, count: usize) -> Option<BTreeSet<String>> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let layers = image.layers();
         let (there, others) = layers.split_at(count);
         let files = keys(image).zip(there);
-        // A layer that is there twice has one file.
+        // Duplicate layers share one file.
         let files = files.filter(|(_, layer)| !others.contains(layer));
         files.map(|(key, _)| known.get(&key).cloned()).collect()
     }

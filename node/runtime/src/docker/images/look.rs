@@ -1,4 +1,4 @@
-//! What the tag of an image means, for a deploy that names the content beside it.
+//! Resolves an image's tag, so that a deploy can pin its content.
 
 use dunlin_state::model::ImageRef;
 
@@ -13,12 +13,12 @@ pub enum Found {
     Registry(String),
     /// An image that was built or loaded on this node.
     Here {
-        /// The engine's own.
+        /// The engine's id for the image.
         id: String,
-        /// What it [holds](ImageRef::content).
+        /// The image's [content hash](ImageRef::content).
         content: String,
     },
-    /// It is not here, and its registry has said that it does not have it.
+    /// The image is not on this node, and its registry reports that it does not exist.
     Absent(String),
     Unknown(String),
 }
@@ -36,7 +36,7 @@ impl From<Refusal> for Found {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Look {
     Here,
-    /// In the registry, if the image is not here, as Docker Compose does it.
+    /// On this node, and in the registry if the image is missing here, as Docker Compose does.
     HereFirst,
     /// In the registry; on this node if the registry does not answer.
     RegistryFirst,
@@ -85,7 +85,7 @@ impl Images {
         }
     }
 
-    /// The architectures that an image is for whose content is named, if that is known.
+    /// The architectures of an image that is pinned by content, if they are known.
     pub(super) async fn archs(&self, engine: &Engine, image: &str, namespace: &str) -> Vec<String> {
         if ImageRef::new(image).local_id().is_none() {
             let asked = self.ask(engine, image, namespace).await;
@@ -105,7 +105,7 @@ impl Images {
         let login = self.login(image, namespace);
         let login = login.as_ref().map(|(_, login)| login);
         match (registry::ask(engine, image, login).await, login) {
-            // As when it is fetched.
+            // Retry without the login, as a pull does.
             (Err(refusal), Some(_)) if refusal.is_final => {
                 let without = registry::ask(engine, image, None).await;
                 without.map_err(|_same| refusal)
@@ -115,7 +115,7 @@ impl Images {
     }
 }
 
-/// Whether a service has the digest of a registry.
+/// Whether a service's digest comes from a registry.
 fn is_pulled(known: Option<&str>) -> bool {
     known.is_some_and(|digest| !digest.starts_with(ImageRef::LOCAL))
 }
@@ -130,11 +130,11 @@ fn own(image: &Image) -> Found {
     }
 }
 
-/// What a registry calls an image that is here.
+/// The registry digest of a local image.
 #[derive(Debug, PartialEq)]
 enum Digest {
     Pulled(String),
-    /// The engine gives images such names whether or not a registry has them.
+    /// The engine reports such a digest whether or not a registry has the image.
     Perhaps(String),
     None,
 }

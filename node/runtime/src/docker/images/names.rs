@@ -1,7 +1,7 @@
-//! Images of registries that came from other nodes.
+//! Remembers registry images that were received from other nodes.
 //!
-//! An engine knows the digest of an image only if it has fetched it from its registry itself. What came as an archive
-//! is found by what is remembered here.
+//! An engine knows an image's digest only if it pulled the image from the registry itself. Images that arrived as
+//! archives are found through this table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,10 +10,10 @@ use dunlin_state::model::ImageRef;
 
 use super::super::kept::Kept;
 
-/// Its file in the data directory. Without it such an image would be fetched again.
+/// The table's file in the data directory. Without it, such images would be fetched again.
 const FILE: &str = "images-from-nodes.json";
 
-/// Names that are remembered before those are forgotten whose images have gone.
+/// Number of entries from which the names of deleted images are pruned.
 const MANY: usize = 1_000;
 
 /// The engine's ids of images, by repository and digest.
@@ -38,7 +38,7 @@ impl Names {
         }
     }
 
-    /// Whether so many are remembered that some may be gone from the engine.
+    /// Whether the table is large enough to prune.
     pub(super) fn are_many(&self) -> bool {
         self.0.get().len() >= MANY
     }

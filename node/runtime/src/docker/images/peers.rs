@@ -1,8 +1,8 @@
-//! Images that no registry gives, from nodes that have them.
+//! Transfers images that no registry has between nodes.
 //!
-//! An image that was built or loaded by hand is on one node at first. Who needs it gets it from there as an
-//! archive, and can then give it to others. Each node lends to few at a time: whoever comes too early asks again, and
-//! by then there are more that have it.
+//! An image that was built or loaded locally starts out on one node. A node that needs it fetches it from there as an
+//! archive, and can then send it to others. Each node serves only a few transfers at a time. A node that is turned away
+//! retries, and by then more nodes have the image.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,21 +26,21 @@ use super::permits::Permission;
 use super::registry::Refusal;
 use super::{Image, Images, archive, borrow, find, sweep, with_tag};
 
-/// Images that are lent at the same time: packing one keeps a processor and the disk busy.
+/// Maximum number of concurrent outgoing transfers. Packing an image keeps a CPU and the disk busy.
 const LENT_AT_ONCE: usize = 2;
 
-/// Time for the engine to pack or unpack an image: it answers only when it has done so.
+/// Timeout for the engine to pack or unpack an image. The engine responds only when it is done.
 const TRANSFER: Duration = Duration::from_secs(3_600);
 
-/// Why an image is not taken that came without the layers that seemed to be here.
+/// The error for an image that was sent without layers that wrongly seemed to be present.
 const LACKS: &str = "the engine lacks layers of it";
 
 pub trait ImagePeers: Send + Sync {
-    /// What nodes of this machine's kind that have the image say of it, for a replica of this slot.
+    /// Asks the nodes of the same platform that have the image to describe it, for a replica of this slot.
     fn describe<'a>(&'a self, image: &'a str, slot: &'a SlotId) -> BoxFuture<'a, Vec<Description>>;
 
-    /// Has one that has the image send it without the layers that are here, for a replica of this slot. Those that
-    /// have failed are not asked.
+    /// Asks a node that has the image to send it without the layers in `here`, for a replica of this slot. Nodes in
+    /// `failed` are skipped.
     fn borrow<'a>(
         &'a self,
         image: &'a str,
@@ -63,7 +63,7 @@ pub enum Borrowed {
 
 /// An image that another node is sending.
 pub struct Lent {
-    /// Whether it is only for the namespace that asked.
+    /// Whether the image is restricted to the requesting namespace.
     pub private: bool,
     pub pieces: BoxStream<'static, io::Result<Bytes>>,
 }
@@ -84,7 +84,7 @@ pub(super) struct Lending {
 }
 
 impl Lending {
-    /// With at most so many bytes a second.
+    /// `rate` is the limit in bytes per second.
     pub(super) fn new(rate: Option<u64>) -> Self {
         Self {
             places: Arc::new(Semaphore::new(LENT_AT_ONCE)),
@@ -94,8 +94,8 @@ impl Lending {
 }
 
 impl DockerRuntime {
-    /// The archive of an image that is here, for another node with a replica in this namespace, without the layers
-    /// that are there and after the bytes that have arrived.
+    /// Streams the archive of a local image to another node that has a replica in this namespace. Omits the layers in
+    /// `there`, and skips the first `after` bytes, which have already arrived.
     pub(crate) async fn lend(
         &self,
         image: &str,
@@ -112,7 +112,7 @@ impl DockerRuntime {
         let archive = export(&engine, here.id());
         let archive = archive::rewritten(archive, Omitted::Files(spared), None, sender);
         let files = images.files.clone();
-        // The place is free when nobody reads the archive any more.
+        // The permit is released when the archive stream ends or is dropped.
         let end = stream::once(async move {
             let _place = place;
             if let Ok(seen) = seen.await {
@@ -135,7 +135,7 @@ impl DockerRuntime {
     }
 }
 
-/// What comes after so many bytes.
+/// Skips the first `after` bytes of an archive.
 fn rest(
     archive: impl Stream<Item = io::Result<Bytes>>,
     mut after: u64,
@@ -153,7 +153,7 @@ fn rest(
     })
 }
 
-/// The archive of an image by its id, so that it names no tags.
+/// Exports an image by id, so that the archive names no tags.
 pub(super) fn export(engine: &Engine, id: &str) -> BoxStream<'static, io::Result<Bytes>> {
     let client = engine.client.clone().with_timeout(TRANSFER);
     let pieces = client.export_image(id);
@@ -161,7 +161,7 @@ pub(super) fn export(engine: &Engine, id: &str) -> BoxStream<'static, io::Result
 }
 
 impl Inner {
-    /// Gets an image from another node. Beside its name stands the one by which it is found here.
+    /// Fetches an image from another node. `by_content` is the reference under which it is found locally.
     pub(super) async fn borrow(
         &self,
         engine: &Engine,
@@ -211,8 +211,8 @@ impl Inner {
     }
 }
 
-/// Gives an archive to the engine, without the tags that it may name. It may lack only layers that are `here`, if that
-/// is said.
+/// Loads an archive into the engine, with its tags stripped. If `here` is given, the archive may lack only those
+/// layers.
 async fn load(
     engine: &Engine,
     pieces: BoxStream<'static, io::Result<Bytes>>,
@@ -228,7 +228,7 @@ async fn load(
     let loading = client.import_image_stream(options, cleaned, None);
     let loaded = loading.try_for_each(|_step| std::future::ready(Ok(())));
     loaded.await.map_err(|error| Refusal::from(&error))?;
-    // The engine may not have waited for the end.
+    // The engine may have stopped reading before the end.
     Ok(seen.await.unwrap_or_default())
 }
 
@@ -249,7 +249,7 @@ impl Images {
         }
     }
 
-    /// Gives the engine an image of a person who may write in a namespace.
+    /// Loads an image from a user who has write access to the namespace.
     pub(super) async fn load(
         &self,
         engine: &Engine,
@@ -260,7 +260,7 @@ impl Images {
         let before = sweep::ids(engine).await;
         let seen = load(engine, pieces, Some(here)).await?;
         let after = sweep::ids(engine).await;
-        // Others may have made images meanwhile.
+        // Other programs may have created images in the meantime.
         let (before, after) = before.zip(after).unwrap_or_default();
         for id in after.difference(&before) {
             let found = find::inspect(engine, id, id).await;
@@ -278,7 +278,7 @@ impl Images {
     }
 
     pub(super) fn ask_at(&self, peers: Arc<dyn ImagePeers>) {
-        // Nobody gives it twice.
+        // Set only once.
         let _first = self.peers.set(peers);
     }
 }

@@ -1,8 +1,8 @@
-//! Which namespaces may use the images that were fetched with a login.
+//! Tracks which namespaces may use images that were pulled with a login.
 //!
-//! The engine gives an image that it has to whoever names it. So a namespace that has not fetched a private one
-//! itself is let have it only when the registry says so to its own login, once for each image and version of the
-//! login. What was never fetched with a login is everybody's.
+//! The engine serves a local image to any container that names it. So a namespace that did not pull a private image may
+//! use it only if the registry accepts that namespace's own login. This is checked once per image and version of the
+//! login. Images that were never pulled with a login are open to all namespaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,20 +14,20 @@ use super::super::kept::Kept;
 use super::super::{Engine, Inner};
 use super::{Image, registry};
 
-/// Its file in the data directory. Without it an image that is private would be everybody's after a restart.
+/// The table's file in the data directory. Without it, private images would be open to all after a restart.
 const FILE: &str = "private-images.json";
 
-/// Images that are remembered before those are forgotten that the engine does not have any more.
+/// Number of entries from which the images that the engine no longer has are pruned.
 const MANY: usize = 1_000;
 
-/// Namespaces that are remembered for one image; when there are more, they are asked again.
+/// Maximum number of namespaces remembered for one image. Beyond that, they are checked again.
 const MAX_NAMESPACES: usize = 1_000;
 
-/// The login that opened an image for a namespace; none if everybody may have it.
+/// The login with which a namespace got access to an image. `None` if it needed no login.
 type Opener = Option<ContentId>;
 
-/// See the module's story. By the engine's id of each image that was fetched with a login, the namespaces that were
-/// given it.
+/// The namespaces that may use each image that was pulled with a login, keyed by the engine's image id. See the module
+/// documentation.
 #[derive(Debug)]
 pub(super) struct Permits(Kept<BTreeMap<String, BTreeMap<String, Opener>>>);
 
@@ -38,7 +38,7 @@ pub(super) enum Permission {
     Open,
     /// The registry gave the image to this namespace with this login.
     Given(Opener),
-    /// Its registry has to be asked.
+    /// The image's registry must be asked.
     Unknown,
 }
 
@@ -56,7 +56,7 @@ impl Permits {
         }
     }
 
-    /// An image was given to a namespace with this login, and is private for all others.
+    /// Records that a namespace got an image with this login, and that the image is private for all others.
     pub(super) async fn close(&self, image: &str, namespace: &str, opener: Opener) {
         let change = |known: &mut BTreeMap<String, BTreeMap<String, Opener>>| {
             let namespaces = known.entry(image.to_owned()).or_default();
@@ -73,7 +73,7 @@ impl Permits {
         self.0.change(|known| drop(known.remove(image))).await;
     }
 
-    /// Whether so many are remembered that some may be gone from the engine.
+    /// Whether the table is large enough to prune.
     pub(super) fn are_many(&self) -> bool {
         self.0.get().len() >= MANY
     }
@@ -86,7 +86,7 @@ impl Permits {
 }
 
 impl Inner {
-    /// Whether the service of a slot may use an image that is here. `named` is how it names it.
+    /// Checks that the slot's service may use a local image. `named` is the service's reference to it.
     pub(super) async fn permit_image(
         &self,
         engine: &Engine,
@@ -110,7 +110,7 @@ impl Inner {
             permits.close(image.id(), namespace, opener).await;
             return Ok(());
         };
-        // What it had before, it keeps while nobody can be asked, and with a login that has expired.
+        // A namespace keeps its existing access while the registry is unreachable or its login has expired.
         if matches!(permission, Permission::Given(_)) && (!refusal.is_final || login.is_some()) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! What the engine asks of registries for us.
+//! Registry requests that the engine makes on Dunlin's behalf.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use super::super::super::StartError;
 use super::super::Engine;
 use super::super::start::{cut, message, status};
 
-/// Where logins to Docker's own registry belong, as its files and its engine name it.
+/// The server address for Docker Hub logins, as Docker's files and engine write it.
 const DEFAULT_SERVER: &str = "https://index.docker.io/v1/";
 
-/// Time for a registry to say what a tag means: some need two trips for a token first.
+/// Timeout for a registry to resolve a tag. Some need two round trips for a token first.
 const ASK: Duration = Duration::from_secs(6);
 
-/// Why a registry did not give what it was asked for.
+/// The reason why a registry request failed.
 #[derive(Debug, Clone)]
 pub(super) struct Refusal {
     pub(super) reason: String,
     /// Whether the registry refused, rather than failed to answer.
     pub(super) is_final: bool,
-    /// Whether nothing was heard of the registry at all.
+    /// Whether the registry did not respond at all.
     pub(super) is_silence: bool,
     pub(super) had_login: bool,
 }
@@ -41,8 +41,8 @@ impl Refusal {
         }
     }
 
-    /// Whether the registry has said that it does not have the image. What is private may look so too, and then it
-    /// says that something is denied.
+    /// Whether the registry reported that the image does not exist. A private image may look the same, but the message
+    /// then also says that access is denied.
     pub(super) fn is_absence(&self) -> bool {
         let text = self.reason.to_ascii_lowercase();
         let unknown = ["manifest unknown", "name unknown", "name not known"];
@@ -84,7 +84,7 @@ impl From<&Error> for Refusal {
     }
 }
 
-/// Has the engine fetch an image. The registry has to begin its answer within `patience`.
+/// Makes the engine pull an image. The registry must start responding within `patience`.
 pub(super) async fn pull(
     engine: &Engine,
     image: &str,
@@ -109,15 +109,15 @@ pub(super) async fn pull(
     Ok(())
 }
 
-/// What a tag means.
+/// The result of resolving a tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Meaning {
     pub digest: String,
-    /// The architectures that it is for, as Docker names them.
+    /// The image's architectures, as Docker names them.
     pub archs: Vec<String>,
 }
 
-/// What a tag means in its registry now; a reference with content means that, if it is there.
+/// Resolves a tag in its registry. A reference with a digest resolves to that digest, if the registry has it.
 pub(super) async fn ask(
     engine: &Engine,
     image: &str,
@@ -143,7 +143,7 @@ fn archs(platforms: &[OciPlatform]) -> Vec<String> {
     let named = named.filter_map(|one| one.architecture.as_deref());
     let mut archs: BTreeSet<&str> = named.filter(|arch| !arch.is_empty()).collect();
     for (narrow, wide) in [("386", "amd64"), ("arm", "arm64")] {
-        // Engines take an image for the narrower one if there is no other.
+        // Engines use an image for the 32-bit architecture if there is no other.
         if archs.contains(narrow) {
             archs.insert(wide);
         }
@@ -151,7 +151,7 @@ fn archs(platforms: &[OciPlatform]) -> Vec<String> {
     archs.into_iter().map(str::to_owned).collect()
 }
 
-/// A reference as all engines and registries take it: some refuse a tag beside the content.
+/// A reference in the form that all engines and registries accept. Some reject a tag together with a digest.
 fn plain(image: &str) -> String {
     let parts = ImageRef::new(image);
     match parts.digest {
@@ -191,11 +191,11 @@ fn is_refusal(message: &str) -> bool {
         "repository name must",
     ];
     (is_closed(&message) || refusals.iter().any(|refusal| message.contains(refusal)))
-        // What a resolver says of a registry's host name is about the network.
+        // A DNS error for the registry's host name is a network problem, not a refusal.
         && !message.contains("no such host")
 }
 
-/// Whether a login might help. Some registries hide what is private as if it were not there.
+/// Whether a login might help. Some registries report private images as missing.
 fn is_closed(message: &str) -> bool {
     let message = message.to_ascii_lowercase();
     let words = [
@@ -270,7 +270,7 @@ mod tests {
         };
         let all = [("linux", "arm64"), ("linux", "amd64"), ("linux", "arm64")];
         assert_eq!(of(&all), "amd64 arm64");
-        // Proofs of where an image comes from have a platform too.
+        // Provenance attestations have a platform too.
         assert_eq!(of(&[("linux", "arm"), ("unknown", "unknown")]), "arm arm64");
         assert_eq!(of(&[("windows", "amd64")]), "");
     }

@@ -1,4 +1,4 @@
-//! Archives of images that people send to a node, without the layers that it has.
+//! Image archives that users send to a node, without the layers that the node already has.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,24 +12,24 @@ use tokio::sync::oneshot;
 use super::archive::{self, LayerPaths, Omitted};
 use crate::archive::PIECE;
 
-/// An archive on its way.
+/// An archive that is being sent.
 pub struct SentImage(BoxStream<'static, io::Result<Bytes>>);
 
 impl SentImage {
-    /// The archive that an engine writes, without these files.
+    /// Wraps the archive that an engine writes, omitting the files in `spared`.
     pub fn new(from: impl AsyncRead + Send + Unpin + 'static, spared: BTreeSet<String>) -> Self {
         let (sender, _seen) = oneshot::channel();
         let omitted = Omitted::Files(spared);
         Self(archive::rewritten(read(from), omitted, None, sender).boxed())
     }
 
-    /// The next piece. Nothing is lost when the wait is given up.
+    /// Returns the next piece. This method is cancel-safe.
     pub async fn next(&mut self) -> Option<io::Result<Bytes>> {
         self.0.next().await
     }
 }
 
-/// The files of an image's archive that a node with its first layers does not need.
+/// The files of an image's archive that a node does not need if it has the lowest `there` layers.
 ///
 /// # Errors
 /// When the archive cannot be read.
@@ -45,7 +45,7 @@ pub async fn spared_files(
     })
 }
 
-/// A layer that is there twice has one file.
+/// Duplicate layers share one file.
 pub(super) fn spared(
     layers: &[String],
     paths: LayerPaths,

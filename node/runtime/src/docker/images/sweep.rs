@@ -1,7 +1,7 @@
-//! Removing images that Dunlin brought, once nothing needs them any more.
+//! Removes images that Dunlin fetched or built, once they are no longer needed.
 //!
-//! What others brought stays: images with a tag that is not one of [`deploy`'s](is_built), and those that were there
-//! before a service named them.
+//! Other images stay: those with a tag that [`deploy` did not create](is_built), and those that were present before a
+//! service named them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,20 +18,20 @@ use super::super::kept::Kept;
 use super::super::{DockerRuntime, Engine};
 use super::{Images, with_tag};
 
-/// Its file in the data directory. Without it images stay for ever.
+/// The table's file in the data directory. Without it, images would never be removed.
 const FILE: &str = "images-brought.json";
 
-/// What stands before the hash in the tag of an image that was built for a project, and how long that is.
+/// The prefix of the hash in the tag of an image that was built for a project, and the length of the hash.
 const BUILT: &str = "dunlin-";
 const BUILT_DIGITS: usize = 12;
 
-/// What is known of an image that Dunlin brought.
+/// The record of an image that Dunlin fetched or built.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Note {
-    /// The name by which it was fetched, if the engine keeps it by that.
+    /// The name by which the image was fetched, if the engine stores it under that name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tag: Option<String>,
-    /// Since when nothing needs it, in milliseconds since the Unix epoch.
+    /// When the image became unneeded, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unneeded: Option<u64>,
 }
@@ -63,13 +63,13 @@ impl Brought {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Removable {
     id: String,
-    /// Since when nothing needs it.
+    /// When the image became unneeded.
     unneeded: u64,
-    /// Its tags, all of which are Dunlin's.
+    /// The image's tags, all of which Dunlin created.
     tags: Vec<String>,
 }
 
-/// Whether `deploy` has given an image this tag when it built it.
+/// Whether `deploy` created this tag when it built an image.
 fn is_built(tag: &str) -> bool {
     let hash = ImageRef::new(tag)
         .tag
@@ -79,7 +79,7 @@ fn is_built(tag: &str) -> bool {
     })
 }
 
-/// Notes which images nothing needs, and returns those that Dunlin may remove, the longest unneeded first.
+/// Records which images are unneeded, and returns those that Dunlin may remove, longest unneeded first.
 fn review(
     notes: &mut Notes,
     images: &[ImageSummary],
@@ -120,17 +120,17 @@ type Trouble = String;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoredImage {
-    /// The engine's own.
+    /// The engine's id for the image.
     pub id: String,
-    /// Its tags, or the names by which it was fetched.
+    /// The image's tags, or the names by which it was fetched.
     pub names: Vec<String>,
-    /// Bytes, with layers that other images have too.
+    /// Size in bytes, including layers shared with other images.
     pub size: u64,
-    /// Whether Dunlin brought it, and may remove it.
+    /// Whether Dunlin fetched or built the image, and may remove it.
     pub brought: bool,
-    /// Whether a service needs it, or a revision that is kept.
+    /// Whether a service or a retained revision needs the image.
     pub needed: bool,
-    /// Since when nothing needs it, in milliseconds since the Unix epoch.
+    /// When the image became unneeded, in milliseconds since the Unix epoch.
     pub unneeded: Option<u64>,
 }
 
@@ -162,8 +162,8 @@ impl DockerRuntime {
         Ok(stored.collect())
     }
 
-    /// Removes images that nothing has needed for so many milliseconds, or as long as is set; when the disk is full, the
-    /// others that nothing needs too, until it is not. Returns what was removed.
+    /// Removes images that have been unneeded for `keep` milliseconds, or for the configured time. While the disk is
+    /// full, also removes other unneeded images. Returns the removed images.
     pub(crate) async fn sweep_images(
         &self,
         needed: &BTreeSet<String>,
@@ -176,7 +176,7 @@ impl DockerRuntime {
             keep: usual, full, ..
         } = images.settings;
         let keep = keep.map_or(usual, Duration::from_millis).as_millis();
-        // An image that comes meanwhile is not looked at.
+        // An image that arrives after this listing is not considered.
         let listed = list(&engine).await?;
         let needed = images.ids_of(&engine, needed).await?;
         let mut removable = Vec::new();
@@ -212,7 +212,7 @@ impl Images {
         engine: &Engine,
         images: &BTreeSet<String>,
     ) -> Result<BTreeSet<String>, Trouble> {
-        // What an image holds that is not shown may be what a service names.
+        // An image with unknown content may be one that a service names.
         let mut ids = self
             .unknown(engine)
             .await
@@ -226,7 +226,7 @@ impl Images {
     }
 }
 
-/// The ids of all images, if the engine says so.
+/// The ids of all images, or `None` if the engine does not list them.
 pub(super) async fn ids(engine: &Engine) -> Option<BTreeSet<String>> {
     let listed = list(engine).await.ok()?;
     Some(listed.into_iter().map(|image| image.id).collect())
@@ -249,7 +249,7 @@ fn names(image: &ImageSummary) -> Vec<String> {
     }
 }
 
-/// Removes an image, unless a container uses it or it has got another tag.
+/// Removes an image, unless a container uses it or it has gained another tag.
 async fn remove(engine: &Engine, image: &Removable) -> bool {
     let names = match image.tags.is_empty() {
         true => std::slice::from_ref(&image.id),
@@ -281,7 +281,7 @@ pub(super) async fn is_full(engine: &Engine, percent: u8) -> bool {
         return false;
     };
     let used = room.f_blocks.saturating_sub(room.f_bfree);
-    // As `df` counts it: what only root may use is not free.
+    // Count as `df` does: space reserved for root is not free.
     used * 100 > (used + room.f_bavail) * u64::from(percent)
 }
 

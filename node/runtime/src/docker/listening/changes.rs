@@ -1,4 +1,4 @@
-//! When a change of what a container listens on is reported: each report travels to every node.
+//! Decides when to report a change in a container's ports. Each report is sent to every node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -6,20 +6,20 @@ use std::time::{Duration, Instant};
 
 use dunlin_state::model::Protocol;
 
-/// Ports by protocol and number, and where they answer.
+/// Socket addresses, keyed by protocol and port number.
 pub(super) type Ports = BTreeMap<(Protocol, u16), SocketAddr>;
 
 /// Maximum ports per container; the lowest numbers are kept.
 pub(super) const MAX_PORTS: usize = 64;
 
-/// How long a UDP socket has to be there: one that asks a question has a port for a moment too.
+/// How long a UDP socket must exist before it is reported, because a client socket also holds a port briefly.
 const ASKING: Duration = Duration::from_millis(200);
 
-/// How long a port is reported after it was closed: a program that is started anew in its container
-/// closes and opens it.
+/// How long a port is still reported after it was closed. A program that restarts inside its container closes and
+/// reopens its port.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Reports in [`PERIOD`]. A program that opens and closes ports all the time gets no more.
+/// Maximum number of reports per [`PERIOD`], which limits a program that constantly opens and closes ports.
 const MAX_REPORTS: usize = 16;
 const PERIOD: Duration = Duration::from_secs(60);
 
@@ -28,7 +28,7 @@ const PERIOD: Duration = Duration::from_secs(60);
 pub(super) struct Changes {
     reported: Ports,
     seen: BTreeMap<(Protocol, u16), Seen>,
-    /// Whether something is left to be reported when time has passed.
+    /// Whether a report is pending until some time has passed.
     unsettled: bool,
     reports: VecDeque<Instant>,
 }
@@ -41,7 +41,7 @@ struct Seen {
 }
 
 impl Changes {
-    /// Takes what is open now, and returns all ports if they differ from those reported before.
+    /// Takes the currently open ports, and returns all ports if they differ from the last report.
     pub(super) fn see(&mut self, open: Ports, now: Instant) -> Option<Ports> {
         for (port, seen) in &mut self.seen {
             if !open.contains_key(port) {
@@ -59,7 +59,7 @@ impl Changes {
         }
         let reported = &self.reported;
         self.seen.retain(|port, seen| {
-            // What was never reported need not be missed.
+            // A port that was never reported need not linger.
             let lingers = |at| reported.contains_key(port) && now.duration_since(at) < LINGER;
             seen.closed.is_none_or(lingers)
         });
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(changes.see(tcp(&[5432]), start), Some(tcp(&[5432])));
         assert_eq!(changes.see(tcp(&[5432]), start + TICK), None);
         assert!(changes.is_settled());
-        // A program that is started anew.
+        // The program restarts.
         assert_eq!(changes.see(tcp(&[]), start + TICK * 2), None);
         assert!(!changes.is_settled());
         assert_eq!(changes.see(tcp(&[5432]), start + TICK * 3), None);
@@ -162,7 +162,7 @@ mod tests {
             (MAX_REPORTS..=3 * MAX_REPORTS).contains(&reported),
             "{reported}"
         );
-        // Once it has calmed down, the present state is reported.
+        // Once the changes stop, the current state is reported.
         let later = start + TICK * 400;
         let mut last = None;
         for turn in 0..400 {

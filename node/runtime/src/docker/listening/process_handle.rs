@@ -1,5 +1,5 @@
-//! Whether the first process of a container lives, as the kernel has it: a container ends with that.
-//! Its engine knows that later, on slow hosts by seconds.
+//! Asks the kernel whether a container's main process is alive. The container ends with that process, but its engine
+//! notices later, by seconds on slow hosts.
 
 use std::os::fd::OwnedFd;
 
@@ -12,13 +12,13 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 pub(super) struct ProcessHandle(OwnedFd);
 
 impl ProcessHandle {
-    /// That of a process; `None` where the kernel is older than 5.3, or it has ended already.
+    /// Opens a handle to a process. Returns `None` if the kernel is older than 5.3 or the process has exited.
     pub(super) fn of(pid: i64) -> Option<Self> {
         let pid = Pid::from_raw(i32::try_from(pid).ok()?)?;
         pidfd_open(pid, PidfdFlags::empty()).ok().map(Self)
     }
 
-    /// Costs one system call, which does not wait.
+    /// Costs one non-blocking system call.
     pub(super) fn is_over(&self) -> bool {
         let mut process = [PollFd::new(&self.0, PollFlags::IN)];
         let now = Timespec::default();
@@ -26,7 +26,7 @@ impl ProcessHandle {
     }
 }
 
-/// Whether this process runs, as far as the kernel says.
+/// Whether this process is running, according to the kernel.
 pub(in super::super) fn runs(pid: i64) -> bool {
     let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
         return false;

@@ -1,9 +1,8 @@
-//! Looking at the sockets of another network namespace.
+//! Lists the sockets of another network namespace.
 //!
-//! `/proc/PID/net/tcp` would do without any right, but reading it walks through the table of all
-//! connections of the host: 2 ms each time where that has 262,144 places. `sock_diag(7)` lists listening
-//! sockets alone, in 0.03 ms. Its socket belongs to the namespace that it was made in, so a thread enters the
-//! container's, makes one, and ends.
+//! `/proc/PID/net/tcp` would need no privileges, but reading it scans the host's whole connection table: 2 ms per read
+//! for 262,144 buckets. `sock_diag(7)` lists only listening sockets, in 0.03 ms. Its socket belongs to the namespace
+//! that it was created in, so a thread enters the container's namespace, creates the socket, and exits.
 
 use std::fs::File;
 use std::io;
@@ -30,25 +29,23 @@ const FAMILIES: [u8; 2] = [2, 10];
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// States in which a socket waits for whoever comes: a TCP socket that listens, a UDP socket that is
-/// connected to nobody.
+/// States in which a socket accepts any client: listening for TCP, unconnected for UDP.
 const TCP_LISTENS: u32 = 1 << 10;
 const UDP_LISTENS: u32 = 1 << 7;
 
-/// Bytes of a request (`struct nlmsghdr`, `struct inet_diag_req_v2`), of the head of an answer, and of
-/// what it says of a socket before its attributes (`struct inet_diag_msg`).
+/// Sizes in bytes of a request (`struct nlmsghdr`, `struct inet_diag_req_v2`), of a response header, and of a socket's
+/// description before its attributes (`struct inet_diag_msg`).
 const REQUEST: usize = 72;
 const HEADER: usize = 16;
 const SOCKET: usize = 72;
 
-/// The attribute that says whether an IPv6 socket leaves IPv4 alone.
+/// The attribute that says whether a socket is IPv6-only.
 const ONLY_V6: u16 = 11;
 
-/// Ports that the system gives to clients: what a new namespace has, whatever the host has set.
+/// The ephemeral port range of a new network namespace, regardless of the host's setting.
 const CLIENT_PORTS: std::ops::RangeInclusive<u16> = 32_768..=60_999;
 
-/// How many sockets there are, in all and of each kind. It changes with nearly everything that happens
-/// to one.
+/// Socket counters, in total and per kind. Almost every socket event changes them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Count(Vec<u32>);
 
@@ -68,12 +65,12 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Opens one to the namespace of a process, which has to have this address: a process of that number may
-    /// be another than the engine's, if that sees others than this daemon does. Takes a moment.
+    /// Opens a window into the network namespace of a process. The namespace must have `address`, because the PID may
+    /// refer to another process if the engine uses a different PID namespace. Blocks briefly.
     pub(super) fn open(pid: i64, address: IpAddr) -> io::Result<Self> {
         let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
         let counters = ["sockstat", "sockstat6"].into_iter();
-        // A host without IPv6 has one of them.
+        // A host without IPv6 has only one of these files.
         let counters =
             counters.filter_map(|name| File::open(format!("/proc/{pid}/net/{name}")).ok());
         let counters = counters.collect();
@@ -105,7 +102,7 @@ impl Window {
         let mut all = Vec::new();
         for family in FAMILIES {
             self.list((family, TCP, TCP_LISTENS), &mut all)?;
-            // A kernel may lack this one; TCP matters more.
+            // A kernel may lack UDP diagnostics. TCP matters more.
             let _lacking = self.list((family, UDP, UDP_LISTENS), &mut all);
         }
         Ok(all)
@@ -115,7 +112,7 @@ impl Window {
         send(&self.kernel, &request(wanted), SendFlags::empty())?;
         let mut answer = vec![0; 32 * 1_024];
         loop {
-            // The kernel fills in the answer while this is called, so it never has to wait.
+            // The kernel produces the response during this call, so it never has to wait.
             let (length, _) = recv(&self.kernel, answer.as_mut_slice(), RecvFlags::DONTWAIT)?;
             if read(answer.get(..length).unwrap_or_default(), wanted.1, all)? {
                 return Ok(());
@@ -135,7 +132,7 @@ fn diag() -> io::Result<OwnedFd> {
     )?)
 }
 
-/// The third word of each line: `TCP: inuse 3 orphan 0 …`. What follows is of the whole host.
+/// Reads the third word of each line: `TCP: inuse 3 orphan 0 …`. The later numbers are for the whole host.
 fn read_counts(text: &[u8]) -> Vec<u32> {
     let text = String::from_utf8_lossy(text);
     let third = |line: &str| line.split(' ').nth(2)?.parse().ok();
@@ -222,7 +219,7 @@ mod tests {
 
     use super::*;
 
-    /// A window to this process's own namespace, for which no right is needed.
+    /// A window into this process's own namespace, which needs no privileges.
     fn own() -> Window {
         let files = ["sockstat", "sockstat6"].into_iter();
         let files = files.filter_map(|name| File::open(format!("/proc/self/net/{name}")).ok());
@@ -255,7 +252,7 @@ mod tests {
         let own = client.local_addr().unwrap().port();
         assert_eq!(on(&window, Protocol::Tcp, own), []);
         drop((listener, client));
-        // A process that another test is just starting has it until it executes its program.
+        // A process that another test is spawning holds the socket until it calls exec.
         while !on(&window, Protocol::Tcp, to.port()).is_empty() {
             thread::yield_now();
         }
@@ -279,7 +276,7 @@ mod tests {
         let server = below.find_map(Result::ok).unwrap();
         let port = server.local_addr().unwrap().port();
         assert_eq!(on(&window, Protocol::Udp, port).len(), 1);
-        // It talks to one alone now.
+        // The socket is now connected to a single peer.
         server.connect("127.0.0.1:9").unwrap();
         assert_eq!(on(&window, Protocol::Udp, port), []);
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
