@@ -1,4 +1,4 @@
-//! Where a repository is, in the words of restic, and on another member of the cluster.
+//! Repository addresses: restic's syntax, plus a form for a repository on another cluster member.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,22 +6,22 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-/// Where a repository is. What opens it is no part of it.
+/// The location of a repository, without its credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Address {
     /// A folder that every node has under the same path.
     Folder(PathBuf),
-    /// A folder that this member keeps, by its name or id.
+    /// A folder on the member with this name or id.
     Node(String),
     Rest(Url),
     S3 {
         url: Url,
         bucket: String,
-        /// Without slashes around it; may be empty.
+        /// No leading or trailing slash; may be empty.
         prefix: String,
     },
     Sftp {
-        /// With the user before an `@`, if one is named.
+        /// The host, optionally preceded by `user@`.
         host: String,
         port: Option<u16>,
         path: String,
@@ -33,7 +33,7 @@ pub struct Url {
     pub tls: bool,
     pub host: String,
     pub port: u16,
-    /// Begins with a slash and ends with none.
+    /// Has a leading slash and no trailing slash.
     pub path: String,
 }
 
@@ -45,10 +45,10 @@ const FORMS: &str =
     "use s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER, rest:https://HOST/, /FOLDER or node:NAME";
 
 impl Address {
-    /// Reads an address, and the user and password that it may have.
+    /// Parses an address and its optional user and password.
     ///
     /// # Errors
-    /// When it names no place.
+    /// When the text is not a valid address.
     pub fn read(text: &str) -> Result<(Self, Option<(String, String)>), BadAddress> {
         if text.chars().any(char::is_control) || text.len() > 1_000 {
             return Err(BadAddress(format!("that is no address: {FORMS}")));
@@ -113,7 +113,7 @@ impl Address {
                 (host, None, path)
             }
         };
-        // What begins with a dash would be an option of ssh.
+        // ssh would take a host with a leading dash for an option.
         let fine = |c: char| c.is_ascii_alphanumeric() || "@._-[]:%".contains(c);
         let is_host = !host.is_empty() && !host.starts_with('-') && host.chars().all(fine);
         if !is_host || host.contains("@-") || path.is_empty() {
@@ -213,7 +213,7 @@ impl Url {
         Ok((url, login))
     }
 
-    /// As the header `Host` has it.
+    /// The value of the `Host` header.
     pub(crate) fn authority(&self) -> String {
         match (self.tls, self.port) {
             (true, 443) | (false, 80) => self.host.clone(),
@@ -229,7 +229,7 @@ impl fmt::Display for Url {
     }
 }
 
-/// Undoes `%40` and the like, which passwords need in an address.
+/// Decodes percent escapes such as `%40`, which passwords in a URL need.
 fn decoded(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

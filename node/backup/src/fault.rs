@@ -1,4 +1,4 @@
-//! What went wrong, in one line.
+//! Backup errors, each described in one line.
 
 use std::fmt::Display;
 use std::io;
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustic_core::RusticError;
 use thiserror::Error;
 
-/// Faults that are named; of more, only their number.
+/// Maximum number of faults that a message lists; the rest are only counted.
 const NAMED: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -22,14 +22,14 @@ pub enum Fault {
     /// No such backup, or no such file in it.
     #[error("{0}")]
     Unknown(String),
-    /// What the repository should have is missing or wrong.
+    /// Data in the repository is missing or corrupt.
     #[error("{0}")]
     Damaged(String),
     #[error("{0}")]
     Failed(String),
 }
 
-/// Ends operations that are under way on other threads: the next thing that they read or write fails.
+/// Cancels operations that run on other threads: their next read or write fails.
 #[derive(Debug, Clone, Default)]
 pub struct Stop(Arc<AtomicBool>);
 
@@ -40,14 +40,14 @@ impl Stop {
 
     pub(crate) fn check(&self) -> io::Result<()> {
         match self.0.load(Ordering::Relaxed) {
-            // Nothing is tried again that is unsupported.
+            // `Unsupported` errors are never retried.
             true => Err(io::Error::new(io::ErrorKind::Unsupported, "it was ended")),
             false => Ok(()),
         }
     }
 }
 
-/// What could not be read or written while an operation went on.
+/// Collects the read and write errors of an operation.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Faults {
     noted: Arc<Mutex<Noted>>,
@@ -58,7 +58,7 @@ pub(crate) struct Faults {
 struct Noted {
     texts: Vec<String>,
     more: usize,
-    /// Whether anything went wrong but that files of the repository are missing or cut.
+    /// Whether any error other than a missing or truncated repository file occurred.
     is_failure: bool,
 }
 
@@ -74,7 +74,7 @@ impl Faults {
         self.add(fault, true);
     }
 
-    /// Notes that a file of the repository is not as it was written.
+    /// Records that a repository file is damaged.
     pub(crate) fn note_damage(&self, fault: &dyn Display) {
         self.add(fault, false);
     }
@@ -83,7 +83,7 @@ impl Faults {
         let mut noted = self.noted.lock().unwrap_or_else(PoisonError::into_inner);
         noted.is_failure |= is_failure;
         let text = fault.to_string();
-        // Several threads write to a disk that is full.
+        // Skip duplicates: several threads may hit the same full disk.
         match noted.texts.len() < NAMED {
             _ if noted.texts.contains(&text) => {}
             true => noted.texts.push(text),
@@ -91,7 +91,7 @@ impl Faults {
         }
     }
 
-    /// What an error means that is usual: unless something was noted, it is that what was asked for is unknown.
+    /// Interprets a failed lookup: returns the recorded fault if there is one, and `Fault::Unknown` otherwise.
     pub(crate) fn unknown(&self, text: String) -> Fault {
         match self.take() {
             Some(noted) => noted,
@@ -99,7 +99,7 @@ impl Faults {
         }
     }
 
-    /// Takes what was noted since the last time.
+    /// Takes the faults recorded since the last call.
     fn take(&self) -> Option<Fault> {
         let mut noted = self.noted.lock().unwrap_or_else(PoisonError::into_inner);
         let Noted {
@@ -118,8 +118,8 @@ impl Faults {
         }
     }
 
-    /// Runs an operation of the library. It has failed if it says so, if it panics, as some do when they cannot
-    /// write, and if anything was noted meanwhile.
+    /// Runs a library operation. It fails if it returns an error, if it panics (some do when they cannot write), or if
+    /// a fault was recorded while it ran.
     pub(crate) fn run<T>(
         &self,
         operation: impl FnOnce() -> Result<T, Box<RusticError>>,
@@ -129,14 +129,14 @@ impl Faults {
         match (done, self.take()) {
             (Ok(Ok(done)), None) => Ok(done),
             (_, Some(noted)) => Err(noted),
-            // What was read makes no sense.
+            // No I/O error was recorded, so the data itself is invalid.
             (Ok(Err(error)), None) => Err(Fault::Damaged(brief(&error))),
             (Err(_panic), None) => Err(Fault::Failed("it was given up half way".to_owned())),
         }
     }
 }
 
-/// The library's message without its frame for bug reports.
+/// The library's error message without the bug-report boilerplate.
 pub(crate) fn brief(error: &RusticError) -> String {
     let text = error.display_log();
     let text = text.strip_prefix("Error: ").unwrap_or(&text);

@@ -1,4 +1,4 @@
-//! Questions over HTTP/1.1, from threads that may wait.
+//! A blocking HTTP/1.1 client.
 
 mod moving;
 
@@ -28,16 +28,16 @@ use self::moving::{Counted, Moved};
 use crate::address::Url;
 use crate::{Connect, Connection, Network};
 
-/// Time to reach a server, with its name looked up and its certificate checked.
+/// Connect timeout, including the DNS lookup and the TLS handshake.
 const REACH: Duration = Duration::from_secs(20);
-/// Bytes of an answer. Other programs write larger files than this one, but no such ones.
+/// Maximum response size in bytes. Other programs write larger files than Dunlin does, but none this large.
 const MAX_ANSWER: usize = 512 << 20;
-/// Milliseconds in which a server that is gone without a word is noticed.
+/// Milliseconds until a server that vanished without closing the connection is detected.
 const SILENCE_MS: u32 = 60_000;
-/// Connections that are kept for further questions.
+/// Maximum number of idle connections kept for reuse.
 const IDLE: usize = 8;
 
-/// A body in several pieces, which are not copied together.
+/// A body made of several buffers, which avoids copying them into one.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Pieces {
     pieces: VecDeque<Bytes>,
@@ -82,7 +82,7 @@ struct Open {
     _driver: AbortOnDropHandle<()>,
 }
 
-/// A server, with its idle connections.
+/// A client for one server, with its idle connections.
 pub(crate) struct Http {
     runtime: Handle,
     connect: Connect,
@@ -98,7 +98,7 @@ impl Http {
         }
     }
 
-    /// Reaches the server of an address.
+    /// Creates a client for the server of `url`.
     pub(crate) fn to(url: &Url, network: &Network) -> io::Result<Self> {
         let tls = match url.tls {
             true => Some(network.tls.clone().map_err(io::Error::other)?),
@@ -123,7 +123,7 @@ impl Http {
         Ok(Self::new(network.runtime.clone(), connect))
     }
 
-    /// Asks, and reads the whole answer.
+    /// Sends a request and reads the whole response.
     pub(crate) fn ask(&self, request: Request<Pieces>) -> io::Result<Response<Bytes>> {
         self.runtime.block_on(self.converse(request))
     }
@@ -169,7 +169,7 @@ impl Http {
             .await
             .map_err(io::Error::other)?;
         let driver = self.runtime.spawn(async move {
-            // What breaks it, the question hears too.
+            // A connection error also fails the pending request, which reports it.
             let _ended = connection.await;
         });
         Ok(Open {
@@ -191,14 +191,14 @@ pub(crate) fn kind(status: StatusCode) -> Option<io::ErrorKind> {
         401 | 403 => Some(io::ErrorKind::PermissionDenied),
         404 => Some(io::ErrorKind::NotFound),
         507 => Some(io::ErrorKind::StorageFull),
-        // A file is shorter than it was.
+        // The file has been truncated.
         416 => Some(io::ErrorKind::InvalidData),
         408 | 429 | 500..=599 => Some(io::ErrorKind::Other),
         _ => Some(io::ErrorKind::InvalidInput),
     }
 }
 
-/// Encodes a part of a path or a query; slashes stay if they are to.
+/// Percent-encodes a part of a path or query. Slashes are kept if `slashes` is set.
 pub(crate) fn encoded(text: &str, slashes: bool) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {

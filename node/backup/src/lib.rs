@@ -1,11 +1,10 @@
 //! Backups of directories in restic's format, so that people can read them without Dunlin.
 //!
-//! [`rustic_core`] knows the format: it cuts files into pieces, encrypts them, and finds what a repository has
-//! already. Here are the places where a repository can be (`store`), the walk over the data (`source`), and the
-//! few operations that a node needs ([`Repository`]). The library logs what it cannot read or write and goes on;
-//! here each such fault is noted, and an operation with a fault fails.
+//! [`rustic_core`] implements the format: chunking, encryption and deduplication. This crate adds the storage backends
+//! (`store`), the directory walk (`source`), and the few operations that a node needs ([`Repository`]). The library
+//! logs read and write errors and continues; this crate records each one and fails the operation.
 //!
-//! Everything here waits for disks and networks: call it on threads that may.
+//! All functions block on disk or network I/O: call them on threads that may block.
 
 mod address;
 mod fault;
@@ -33,18 +32,18 @@ pub use repository::{Backup, Keep, Repository, Subject};
 pub use restore::Restored;
 pub use serve::serve;
 
-/// What opens a repository: it is kept as a secret.
+/// The credentials of a repository. They are stored as a secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Access {
-    /// Opens the repository, for Dunlin as for `restic`.
+    /// The repository's passphrase, the same for Dunlin and `restic`.
     pub passphrase: String,
-    /// The user of a REST server, or the id of an access key of S3.
+    /// The user of a REST server, or the S3 access key id.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub user: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub password: String,
-    /// Of S3.
+    /// The S3 region.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub region: String,
 }
@@ -59,29 +58,30 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// A connection to something that speaks HTTP.
+/// A connection to an HTTP server.
 pub type Connection = Box<dyn Duplex>;
 
 /// Opens a connection.
 pub type Connect = Arc<dyn Fn() -> BoxFuture<'static, io::Result<Connection>> + Send + Sync>;
 
-/// What reaches other hosts.
+/// The means to connect to other hosts.
 #[derive(Clone)]
 pub struct Network {
     pub runtime: Handle,
-    /// Whom to trust; or why nobody can be trusted.
+    /// The TLS client configuration, or the reason why none is available.
     pub tls: Result<Arc<ClientConfig>, String>,
-    /// Reaches the member with the repository, for [`Address::Node`].
+    /// Connects to the member that has the repository, for [`Address::Node`].
     pub member: Option<Connect>,
-    /// Whether questions are asked again for 20 s, and not for a second: nobody waits for the answer.
+    /// Whether failed requests are retried for 20 s instead of one second. Set when no client is waiting for the
+    /// result.
     pub patient: bool,
     pub stop: Stop,
 }
 
-/// 160 random bits, in groups that people can copy.
+/// 160 random bits, grouped so that they are easy to copy.
 ///
 /// # Errors
-/// When the system gives no random numbers.
+/// When the system's random number generator fails.
 pub fn new_passphrase() -> io::Result<String> {
     let mut bytes = [0; 20];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! What a node does with a repository.
+//! The repository operations that a node uses.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -17,13 +17,12 @@ use crate::source::{Source, Text};
 use crate::store::{self, Backend};
 use crate::{Access, Address, Network};
 
-/// The host of all backups: a volume is the same one wherever its data is.
+/// The host name recorded in all backups: a volume keeps its identity when its data moves to another node.
 const HOST: &str = "dunlin";
-/// Size of a file with data, and the largest in a repository that grows. Several are in memory while a backup is
-/// written.
+/// Size of a pack file, and its upper limit as the repository grows. Several packs are in memory during a backup.
 const FILE_SIZE: &str = "16MiB";
 const MAX_FILE_SIZE: &str = "64MiB";
-/// Faults that a check names.
+/// Maximum number of errors that a check lists.
 const FINDINGS: usize = 20;
 
 /// An open repository.
@@ -33,15 +32,15 @@ pub struct Repository {
     place: Arc<Backend>,
 }
 
-/// What is backed up, whatever node has it.
+/// Identifies the data that is backed up, independently of the node that has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
     /// An absolute path in the repository.
     pub name: String,
-    /// What is noted with the backup.
+    /// A tag that is stored with the backup.
     pub tag: Option<String>,
-    /// What has changed before this time, in milliseconds since the Unix epoch, can be told by its times from what
-    /// changes later, and is not read again by the next backup. Without one, all is read.
+    /// In milliseconds since the Unix epoch. The timestamps of a file modified before this time reveal any later
+    /// change, so the next backup need not read it again. With `None`, all files are read.
     pub settled: Option<u64>,
 }
 
@@ -55,7 +54,7 @@ pub struct Backup {
     pub tag: Option<String>,
     pub files: u64,
     pub bytes: u64,
-    /// What it has added to the repository.
+    /// Bytes that the backup added to the repository.
     pub added: u64,
 }
 
@@ -72,10 +71,10 @@ pub struct Keep {
 }
 
 impl Repository {
-    /// Opens the repository at an address, or makes one if there is none.
+    /// Opens the repository at an address, or creates one if there is none.
     ///
     /// # Errors
-    /// When the place cannot be used, or has a repository that the passphrase does not open.
+    /// When the location cannot be used, or has a repository that the passphrase does not open.
     pub fn create(address: &Address, access: &Access, network: &Network) -> Result<Self, Fault> {
         match Self::open(address, access, network) {
             Err(Fault::Absent(_)) => {}
@@ -131,10 +130,10 @@ impl Repository {
         Ok(found)
     }
 
-    /// Saves a folder, and checks that the repository has all of it.
+    /// Saves a folder, and verifies that the repository has all of it.
     ///
     /// # Errors
-    /// When any of it could not be read or written: then there is no such backup.
+    /// When any part could not be read or written. No backup is left in that case.
     pub fn save(self, folder: &Path, subject: &Subject) -> Result<Backup, Fault> {
         let source = Source {
             folder: folder.to_owned(),
@@ -145,7 +144,7 @@ impl Repository {
         let faults = &self.faults;
         let open = faults.run(|| self.open.to_indexed_ids())?;
         let saved = match archive(&open, faults, &source, subject) {
-            // What is missing is written again when the index does not name it any more.
+            // Repairing the index removes the missing data from it, so the second attempt writes that data again.
             Err(Fault::Damaged(_)) => {
                 let options = RepairIndexOptions::default();
                 faults.run(|| open.repair_index(&options, false))?;
@@ -160,7 +159,7 @@ impl Repository {
         saved
     }
 
-    /// Saves a text as a single file, which is on no disk before it is encrypted.
+    /// Saves a text as a single file. The plaintext never touches a disk.
     ///
     /// # Errors
     /// When it could not be written.
@@ -170,7 +169,7 @@ impl Repository {
         archive(&open, &self.faults, &Text { name, text }, subject)
     }
 
-    /// Reads what was saved as a text.
+    /// Reads a backup that was saved as a text.
     ///
     /// # Errors
     /// When there is no such backup, or it could not be read.
@@ -201,10 +200,10 @@ impl Repository {
         })
     }
 
-    /// Reads the repository's lists and folders, and with `all` every byte. Returns what is wrong.
+    /// Checks the repository's indexes and trees, and with `all` every byte of data. Returns the errors found.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// When the repository cannot be read.
     pub fn check(&self, all: bool) -> Result<Vec<String>, Fault> {
         let mut options = CheckOptions::default();
         options.read_data = all;
@@ -215,8 +214,8 @@ impl Repository {
         }
     }
 
-    /// Forgets backups of this name that are not to be kept, and frees their space: what nothing has used for a day.
-    /// Returns how many are forgotten.
+    /// Forgets the backups of this name that `keep` does not retain, and frees data that has been unused for a day.
+    /// Returns the number of backups forgotten.
     ///
     /// # Errors
     /// When the repository cannot be read or written.
@@ -289,7 +288,7 @@ where
     if checked.is_err()
         && let Some(half) = written
     {
-        // A backup that is not whole must not be taken for one. What it has written is removed in time.
+        // An incomplete backup must not pass for a complete one. Its data is pruned later.
         faults.run(|| open.delete_snapshots(&[half]))?;
     }
     let saved = checked?;
@@ -311,7 +310,7 @@ fn connect(address: &Address, access: &Access, network: &Network) -> Result<Clos
         loose: Mutex::default(),
     });
     let mut options = RepositoryOptions::default();
-    // What is kept on this host would have to be looked after.
+    // A local cache would need maintenance.
     options.no_cache = true;
     let backends = RepositoryBackends::new(Arc::<Backend>::clone(&place), None);
     let repository = rustic_core::Repository::new(&options, &backends);
@@ -320,7 +319,7 @@ fn connect(address: &Address, access: &Access, network: &Network) -> Result<Clos
 }
 
 fn findings(found: &rustic_core::CheckResults) -> Vec<String> {
-    // The levels have no name outside of the library. Warnings are about other backups under way.
+    // The library does not export the level type. Warnings are about other backups in progress.
     let errors = found
         .0
         .iter()
@@ -330,7 +329,7 @@ fn findings(found: &rustic_core::CheckResults) -> Vec<String> {
 }
 
 impl Backup {
-    /// `None` for what other programs have saved from several places.
+    /// `None` for a snapshot with several paths, which other programs may write.
     fn of(snapshot: &SnapshotFile) -> Option<Self> {
         let mut paths = snapshot.paths.iter();
         let (name, None) = (paths.next()?.clone(), paths.next()) else {
@@ -356,7 +355,7 @@ impl Keep {
         }
         let number = |count: Option<u32>| count.map(|n| i32::try_from(n).unwrap_or(i32::MAX));
         let mut options = KeepOptions::default();
-        // The newest one always stays.
+        // Always keep the newest backup.
         options.keep_last = Some(number(self.last).unwrap_or(1).max(1));
         options.keep_hourly = number(self.hourly);
         options.keep_daily = number(self.daily);

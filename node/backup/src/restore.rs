@@ -1,4 +1,4 @@
-//! Brings a backup, or a part of it, into an empty folder.
+//! Restores a backup, or a part of it, into an empty folder.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -17,7 +17,7 @@ use crate::fault::Fault;
 use crate::repository::Repository;
 use crate::source::permissions;
 
-/// What was restored.
+/// Summary of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Restored {
     pub files: u64,
@@ -25,10 +25,10 @@ pub struct Restored {
 }
 
 impl Repository {
-    /// Writes what a backup has below a path into an empty folder. A single file gets its name there.
+    /// Restores the files under `path` into an empty folder. A single file keeps its name.
     ///
     /// # Errors
-    /// When there is no such backup or path, or any of it could not be read or written.
+    /// When there is no such backup or path, or any part could not be read or written.
     pub fn restore(self, id: &str, path: &Path, to: &Path) -> Result<Restored, Fault> {
         let faults = self.faults;
         let unknown = || faults.unknown(format!("there is no backup '{id}'"));
@@ -51,7 +51,7 @@ impl Repository {
             .ok_or_else(|| Fault::Failed("a name there is no text".to_owned()))?;
         let mut options = RestoreOptions::default();
         options.numeric_id = true;
-        // The type of this option has no name outside of the library.
+        // The library does not export this option's type.
         options.sparse = serde_json::from_str("\"ByContent\"").ok();
         let all = LsOptions::default();
         let restored = faults.run(|| {
@@ -74,8 +74,8 @@ impl Repository {
     }
 }
 
-/// Whoever can write to the repository chooses the names in it. None may lead out of the volume: neither by itself, nor
-/// through a link that another entry of the same name makes.
+/// Validates entry names, which any writer of the repository controls. No entry may escape the volume, either by its
+/// own name or through a link created by another entry of the same name.
 #[derive(Default)]
 struct Sound {
     seen: RefCell<HashSet<u64>>,
@@ -84,7 +84,7 @@ struct Sound {
 
 impl Sound {
     fn check(&self, (path, node): (PathBuf, Node)) -> RusticResult<(PathBuf, Node)> {
-        // A name with a slash, or `..`, is not the last part of its path.
+        // A name that contains a slash, or is `..`, differs from the last component of its path.
         let is_name = path.file_name() == Some(&*node.name());
         let is_new = self.seen.borrow_mut().insert(self.hashes.hash_one(&path));
         match is_name && is_new {
@@ -97,7 +97,7 @@ impl Sound {
     }
 }
 
-/// Devices lead out of the volume.
+/// Skips device files, which would give access outside the volume.
 fn is_kept(entry: &RusticResult<(PathBuf, Node)>) -> bool {
     !matches!(
         entry,
@@ -105,7 +105,7 @@ fn is_kept(entry: &RusticResult<(PathBuf, Node)>) -> bool {
     )
 }
 
-/// The path in the repository of a path in a backup.
+/// Maps a path within a backup to its path in the repository.
 fn below(snapshot: &SnapshotFile, path: &Path) -> Result<String, Fault> {
     let mut place = snapshot.paths.iter().next().cloned().unwrap_or_default();
     for part in path.components() {
@@ -127,7 +127,7 @@ fn below(snapshot: &SnapshotFile, path: &Path) -> Result<String, Fault> {
     Ok(place)
 }
 
-/// Gives the folder itself the owner and permissions that it had: databases insist on them.
+/// Restores the owner and permissions of the folder itself: databases require them.
 fn dress(folder: &Path, node: &Node) -> io::Result<()> {
     if rustix::process::geteuid().is_root() {
         chown(folder, node.meta.uid, node.meta.gid)?;

@@ -1,4 +1,4 @@
-//! A folder with a repository, for other members of the cluster: restic's REST protocol over a stream.
+//! Serves a repository folder to other cluster members, using restic's REST protocol over a stream.
 
 use std::convert::Infallible;
 use std::io;
@@ -20,13 +20,13 @@ use tokio::task::spawn_blocking;
 use crate::Connection;
 use crate::store::{Folder, LIST_TYPE, Listed, Store, is_content_of};
 
-/// Bytes of a file: four times what this program writes.
+/// Maximum file size in bytes: four times the largest file that Dunlin writes.
 const MAX_FILE: usize = 256 << 20;
 
-/// Bytes that backups of others leave free on this disk.
+/// Bytes that must stay free on this disk when other nodes write backups to it.
 const RESERVE: u64 = 256 << 20;
 
-/// Answers until the other side closes the stream.
+/// Serves requests until the peer closes the stream.
 ///
 /// # Errors
 /// When the stream breaks.
@@ -63,7 +63,7 @@ enum Place {
     File(FileType, Id),
 }
 
-/// What a path names. Ids are read as such, so that no path leads elsewhere.
+/// Parses a request path. Ids are parsed as ids, which prevents path traversal.
 fn place(path: &str) -> Option<Place> {
     match path.trim_start_matches('/') {
         "" => Some(Place::Whole),
@@ -80,7 +80,7 @@ fn place(path: &str) -> Option<Place> {
     }
 }
 
-/// The offset and length that a header asks for.
+/// The offset and length of the `Range` header.
 fn part(request: &Request<Incoming>) -> Option<(u32, u32)> {
     let text = request.headers().get(RANGE)?.to_str().ok()?;
     let (first, last) = text.strip_prefix("bytes=")?.split_once('-')?;
@@ -129,7 +129,7 @@ async fn answer(request: Request<Incoming>, folder: PathBuf) -> io::Result<Respo
                     let text = "a file came damaged";
                     return Err(io::Error::other(text));
                 }
-                // What frees space writes as well, but no data.
+                // Only packs need free space: pruning also writes, but no data.
                 if kind == FileType::Pack {
                     room_in(&folder)?;
                 }

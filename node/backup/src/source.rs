@@ -1,5 +1,5 @@
-//! The walk over the data of a backup. Nothing on the way is followed: folders are opened one below the other,
-//! never by a path, since a replica may start and write to them.
+//! Walks the data of a backup without following symlinks. Each folder is opened relative to its parent, never by path,
+//! since a replica may start and write to the folders.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -22,15 +22,15 @@ use serde_json::{Value, json};
 
 use crate::fault::Faults;
 
-/// Folders below each other, at most: each holds a file descriptor open while it is read.
+/// Maximum nesting depth: each level holds a file descriptor open while it is read.
 const MAX_DEPTH: usize = 128;
 
 /// A folder that is saved under another name.
 pub(crate) struct Source {
     pub(crate) folder: PathBuf,
-    /// Absolute.
+    /// An absolute path.
     pub(crate) name: PathBuf,
-    /// As [`crate::Subject`] has it.
+    /// See [`crate::Subject`].
     pub(crate) settled: Option<u64>,
     pub(crate) faults: Faults,
 }
@@ -73,7 +73,7 @@ impl ReadSource for Source {
 
 /// A text that is saved as a file.
 pub(crate) struct Text {
-    /// Absolute.
+    /// An absolute path.
     pub(crate) name: PathBuf,
     pub(crate) text: Vec<u8>,
 }
@@ -106,7 +106,7 @@ impl ReadSource for Text {
 struct Open {
     folder: Arc<OwnedFd>,
     path: PathBuf,
-    /// Names that are left, the last one first.
+    /// The remaining names, in reverse order.
     names: Vec<OsString>,
 }
 
@@ -158,7 +158,7 @@ impl Walk {
         path: &Path,
     ) -> io::Result<Option<ReadSourceEntry<Content>>> {
         let about = match statat(&**folder, name, AtFlags::SYMLINK_NOFOLLOW) {
-            // Where nothing is frozen, files may go meanwhile.
+            // If the data is not frozen, files may be deleted during the walk.
             Err(Errno::NOENT) => return Ok(None),
             about => about?,
         };
@@ -185,7 +185,7 @@ impl Walk {
                 NodeType::from_link(Path::new(std::ffi::OsStr::from_bytes(target.as_bytes())))
             }
             FileType::Fifo => NodeType::Fifo,
-            // Whatever needs them makes them anew, and devices would lead out of the volume.
+            // Programs recreate such special files as needed, and devices would give access outside the volume.
             _ => return Ok(None),
         };
         let mut node = node(path, kind, &about);
@@ -202,8 +202,8 @@ impl Walk {
 }
 
 impl Walk {
-    /// The next backup takes a file for unchanged that has the same size and times. What has changed just before it is
-    /// read may change again within the same tick of the clock: it gets a time that no later backup has.
+    /// The next backup treats a file with the same size and times as unchanged. A file modified just before it is read
+    /// may change again within the same clock tick, so it gets a time that no later backup will match.
     fn stamp(&self, changed: Option<Timestamp>) -> Option<Timestamp> {
         match changed < self.settled {
             true => changed,
@@ -235,8 +235,8 @@ impl Iterator for Walk {
     }
 }
 
-/// What the repository keeps of a file. The inode is left out, and the time of change is another: what is saved may be a
-/// copy, in which both are new although the content is not.
+/// The metadata stored for a file. The inode and the real ctime are left out: the source may be a copy, in which both
+/// are new although the content is not.
 fn node(path: &Path, kind: NodeType, about: &Stat) -> Node {
     let nanoseconds = i32::try_from(about.st_mtime_nsec).unwrap_or(0);
     let time = Timestamp::new(about.st_mtime, nanoseconds).ok();
@@ -257,10 +257,10 @@ fn node(path: &Path, kind: NodeType, about: &Stat) -> Node {
     Node::new_node(path.file_name().unwrap_or_default(), kind, meta)
 }
 
-/// Special permissions, and the bits that Go has for them.
+/// The setuid, setgid and sticky bits, each with its equivalent in Go.
 const SPECIAL: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
-/// Permissions and kinds as Go has them, and thus restic.
+/// Converts permissions and file type to Go's representation, which restic uses.
 fn mode(mode: u32) -> u32 {
     let special = SPECIAL.iter().filter(|(own, _)| mode & own != 0);
     let special: u32 = special.map(|(_, other)| *other).sum();
@@ -273,15 +273,15 @@ fn mode(mode: u32) -> u32 {
     (mode & 0o777) | special | kind
 }
 
-/// The same the other way round, without the kind.
+/// The inverse of `mode`, without the file type.
 pub(crate) fn permissions(mode: u32) -> u32 {
     let special = SPECIAL.iter().filter(|(_, other)| mode & other != 0);
     let special: u32 = special.map(|(own, _)| *own).sum();
     (mode & 0o777) | special
 }
 
-/// What programs keep there, access lists, and the capabilities of programs, in the form of the repository. Others
-/// belong to the host.
+/// Reads user attributes, ACLs and file capabilities, in the repository's format. Other extended attributes are
+/// specific to the host.
 fn attributes(folder: &OwnedFd, name: &OsString) -> io::Result<Vec<Value>> {
     let path = Path::new("/proc/self/fd")
         .join(folder.as_raw_fd().to_string())

@@ -1,4 +1,4 @@
-//! Places with the files of a repository.
+//! Storage backends for the files of a repository.
 
 mod folder;
 mod rest;
@@ -24,7 +24,7 @@ pub(crate) use rest::{LIST_TYPE, Listed};
 use s3::S3;
 use sftp::Sftp;
 
-/// Pauses before a question is asked again that failed for a reason that may pass.
+/// Delays between retries after a transient error.
 const PAUSES: [Duration; 4] = [
     Duration::from_millis(100),
     Duration::from_secs(1),
@@ -32,24 +32,24 @@ const PAUSES: [Duration; 4] = [
     Duration::from_secs(15),
 ];
 
-/// Where the files of a repository are. Each has a kind and an id, and never changes.
+/// Stores the files of a repository. Each file has a kind and an id, and is immutable.
 pub(crate) trait Store: Send + Sync + 'static {
-    /// Makes what a new repository needs.
+    /// Prepares the store for a new repository.
     fn create(&self) -> io::Result<()>;
 
-    /// The files of a kind, with their sizes. None if there is no repository.
+    /// Lists the files of a kind, with their sizes. Empty if there is no repository.
     fn list(&self, kind: FileType) -> io::Result<Vec<(Id, u32)>>;
 
-    /// Reads a file, or so many bytes from an offset.
+    /// Reads a whole file, or the range given as offset and length.
     fn read(&self, kind: FileType, id: &Id, part: Option<(u32, u32)>) -> io::Result<Bytes>;
 
-    /// Writes a file; when this returns, it outlives a power cut there.
+    /// Writes a file durably: once this returns, the file survives a power loss.
     fn write(&self, kind: FileType, id: &Id, content: Vec<Bytes>) -> io::Result<()>;
 
     fn remove(&self, kind: FileType, id: &Id) -> io::Result<()>;
 }
 
-/// Opens the place of an address.
+/// Opens the store at an address.
 pub(crate) fn open(
     address: &Address,
     access: &Access,
@@ -68,13 +68,13 @@ pub(crate) fn open(
     })
 }
 
-/// Whether a file is whole: its id is the hash of its content.
+/// Whether a file is intact: its id is the hash of its content.
 pub(crate) fn is_content_of(id: &Id, content: &[u8]) -> bool {
     let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, content);
     id.to_hex().as_str() == data_encoding::HEXLOWER.encode(hash.as_ref())
 }
 
-/// Where a file is below the repository, except on REST servers.
+/// The path of a file within the repository, except on REST servers.
 pub(crate) fn path(kind: FileType, id: &Id) -> String {
     let hex = id.to_hex();
     let name = hex.as_str();
@@ -87,13 +87,13 @@ pub(crate) fn path(kind: FileType, id: &Id) -> String {
     }
 }
 
-/// A place as the library wants it: patient, and every fault is noted.
+/// Adapts a store to the library's backend traits, retrying requests and recording every fault.
 pub(crate) struct Backend {
     pub(crate) store: Box<dyn Store>,
     pub(crate) place: String,
     pub(crate) patient: bool,
     pub(crate) faults: Faults,
-    /// Files with data that this has written, and that no list names yet.
+    /// Packs written through this backend that no index references yet.
     pub(crate) loose: Mutex<Vec<Id>>,
 }
 
@@ -102,11 +102,10 @@ impl Backend {
         self.loose.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes what a backup has written that came to nothing: where the disk is full, that would keep it so. No other
-    /// backup can use it.
+    /// Removes the packs of a failed backup. No other backup can use them, and they would keep a full disk full.
     pub(crate) fn take_back(&self) {
         for id in std::mem::take(&mut *self.loose()) {
-            // What stays takes room until old backups are removed.
+            // If this fails, the pack takes up space until old backups are removed.
             let _left = self.store.remove(FileType::Pack, &id);
         }
     }
@@ -121,7 +120,7 @@ impl Backend {
                 Err(error) => error,
             };
             let pause = match error.kind() {
-                // That has taken long already.
+                // A timeout has already taken long, so skip some retries.
                 io::ErrorKind::TimedOut => pauses.nth(2),
                 _ => pauses.next(),
             };
@@ -141,7 +140,7 @@ impl Backend {
     }
 }
 
-/// What is said of a file that ends too early.
+/// The error for a truncated file.
 fn short() -> io::Error {
     let text = "a file there is shorter than it was";
     io::Error::new(io::ErrorKind::InvalidData, text)
@@ -223,7 +222,7 @@ impl WriteBackend for Backend {
 
     fn remove(&self, kind: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
         self.tried("written to", |store| match store.remove(kind, id) {
-            // Another node was faster, or the answer to an earlier try was lost.
+            // Another node removed it first, or the response to an earlier attempt was lost.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         })

@@ -17,7 +17,7 @@ fn access() -> Access {
     }
 }
 
-/// Reaches a member whose folder this is, without a network.
+/// Simulates a member that serves `folder`, without a real network.
 fn network(runtime: &Runtime, folder: &Path) -> Network {
     let (handle, folder) = (runtime.handle().clone(), folder.to_owned());
     let connect: Connect = Arc::new(move || {
@@ -43,7 +43,7 @@ fn data() -> TempDir {
     fs::write(at("base/empty"), "").unwrap();
     fs::write(at("note"), "first").unwrap();
     symlink("/etc/shadow", at("link")).unwrap();
-    // Some file systems of tests have none.
+    // Some file systems that tests run on have no extended attributes.
     let _unsupported = setxattr(at("note"), "user.kept", b"yes", XattrFlags::empty());
     fs::set_permissions(at("base"), fs::Permissions::from_mode(0o700)).unwrap();
     fs::set_permissions(data.path(), fs::Permissions::from_mode(0o750)).unwrap();
@@ -105,7 +105,7 @@ fn attribute(path: &Path) -> Vec<u8> {
     value
 }
 
-/// What a node does over months, in a folder and on another member.
+/// Months of a node's backup operations, against a folder and against another member.
 #[test]
 fn data_goes_into_a_repository_and_comes_back() {
     let runtime = Runtime::new().unwrap();
@@ -200,7 +200,7 @@ fn restic_reads_what_is_written_here() {
     let target = to.path().to_str().unwrap();
     restic(kept.path(), &["restore", "latest", "--target", target]);
     same(data.path(), &to.path().join("shop/data"));
-    // What restic writes does not disturb, and what it has written is read.
+    // Dunlin tolerates and lists a backup that restic wrote.
     restic(kept.path(), &["backup", data.path().to_str().unwrap()]);
     let repository = Repository::open(&address, &access(), &network).unwrap();
     assert_eq!(repository.backups().unwrap().len(), 2);
@@ -233,7 +233,7 @@ fn a_backup_is_whole_or_absent() {
     let to = tempdir().unwrap();
     let lost = open().restore(&saved.id, Path::new(""), to.path());
     assert!(matches!(lost, Err(Fault::Damaged(_))), "{lost:?}");
-    // The next backup writes again what is missing.
+    // The next backup rewrites the missing data.
     let again = open().save(data.path(), &subject(None)).unwrap();
     open().restore(&again.id, Path::new(""), to.path()).unwrap();
     same(data.path(), to.path());
@@ -246,7 +246,7 @@ fn a_backup_is_whole_or_absent() {
     assert!(matches!(refused, Err(Fault::Passphrase(_))));
 }
 
-/// As when a disk is full: what was written until then must not keep it so.
+/// On a full disk, for example, the partial data must not keep the disk full.
 #[test]
 fn a_backup_that_fails_leaves_nothing_behind() {
     let runtime = Runtime::new().unwrap();
@@ -258,7 +258,7 @@ fn a_backup_that_fails_leaves_nothing_behind() {
     let data = data();
     let index = kept.path().join("index");
     fs::remove_dir(&index).unwrap();
-    // It can be listed, and takes no file.
+    // `/proc` can be listed but not written to.
     symlink("/proc", &index).unwrap();
     let failed = open().save(data.path(), &subject(None));
     assert!(failed.is_err(), "{failed:?}");

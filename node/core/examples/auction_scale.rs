@@ -26,7 +26,7 @@ const LATENCY: u64 = 2;
 /// Milliseconds for which a node collects changes before it publishes its register, as
 /// replication does.
 const PUBLISH: u64 = 50;
-/// Milliseconds from the order to start until it runs.
+/// Milliseconds from a start command until the replica runs.
 const START: u64 = 20;
 
 enum Delivery {
@@ -277,7 +277,7 @@ impl Bus {
         }
     }
 
-    /// Brings what has been reported since the last time to everyone.
+    /// Delivers all reports made since the last call to every node.
     fn publish(&mut self) {
         let reports = std::mem::take(&mut self.reports);
         let batch: Vec<Arc<NodeRegister>> = reports

@@ -1,7 +1,6 @@
-//! What scaling by load does with weeks of load: `cargo run --release -p dunlin-core --example
-//! autoscale_load` prints how long replicas had more to do than they should and how many hours of
-//! replicas that took, for a load that is made up and for one that was recorded; `… -- generate`
-//! prints the first.
+//! Simulates autoscaling over weeks of load. `cargo run --release -p dunlin-core --example autoscale_load` prints how
+//! long replicas were overloaded and how many replica hours were used, for a synthetic and a recorded load. `… --
+//! generate` prints the synthetic load.
 
 mod autoscaling;
 

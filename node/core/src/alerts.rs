@@ -1,16 +1,15 @@
-//! Who notifies people when something is wrong, so that they hear of it once, whichever node dies.
+//! Decides which node sends an alert, so that people get it once even if a node dies.
 //!
-//! Every node derives from the same registers and desired state what is wrong ([`conditions`]). For each receiver
-//! the living nodes have an order. The first one writes the message, and notes in its register that it does, and
-//! then that the receiver has it; the next one takes over after [`TURN_MS`] without such a note, or when the node
-//! that made it is gone or has failed. So a message comes twice only if its sender dies before others hear that it
-//! was sent, and then it has the same id. Two sides of a divided cluster know nothing of each other, and each sends
-//! its own.
+//! Every node derives the alert conditions from the same registers and desired state ([`conditions`]). The live nodes
+//! are ranked for each receiver. The first one sends the message, and records in its register first that it is sending
+//! and then that the message was delivered. The next one takes over after [`TURN_MS`] without such a notice, or when
+//! the sender is gone or has failed. So a message is duplicated only if its sender dies before other nodes learn of the
+//! delivery, and the duplicate has the same id. The sides of a partitioned cluster each send their own messages.
 //!
-//! When what was wrong is solved, whoever ranks first then says so to those who had the message.
+//! When a condition is resolved, the node that then ranks first notifies the receivers that got the alert.
 //!
-//! Without receivers, this machine does nothing at all. Only the nodes that rank first for one look at all services,
-//! and only after something has changed.
+//! Without receivers, this state machine is idle. Only the nodes that rank highest for a receiver scan all services,
+//! and only after a change.
 
 mod conditions;
 mod notices;
@@ -30,48 +29,49 @@ use crate::io::{Effect, Event, Outbox};
 use conditions::{Condition, Conditions};
 use notices::{Next, before, id, last, topic};
 
-/// Milliseconds from a change until this node looks what is wrong: what belongs together arrives within them.
+/// Milliseconds from a change until this node evaluates the conditions, so that related changes are batched.
 const GATHER_MS: u64 = 500;
 
-/// Milliseconds that a node gives each one before it to begin a message: several times what news takes to arrive.
+/// Milliseconds that a node allows each higher-ranked node to start sending: several times the propagation delay.
 const TURN_MS: u64 = 2_000;
 
-/// Nodes that stand ready to send: others need not look.
+/// Number of nodes that stand by to send. Other nodes do not evaluate conditions.
 const SENDERS: usize = 4;
 
-/// Milliseconds between two messages of one node to a receiver. What happens meanwhile is one message.
+/// Minimum milliseconds between two messages from a node to a receiver. Alerts in between are batched.
 const BETWEEN_MS: u64 = 5_000;
 
-/// Milliseconds after which a message counts as failed of which the shell has said nothing. It gives up earlier.
+/// Milliseconds after which a message counts as failed if the shell has not reported a result. The shell's own timeout
+/// is shorter.
 const PATIENCE_MS: u64 = 60_000;
 
-/// Milliseconds until a node tries again what it could not deliver, doubled each time up to the longest.
+/// Milliseconds until a node retries a failed delivery. Doubles with each failure, up to the maximum.
 const RETRY_MS: u64 = 30_000;
 const LONGEST_RETRY_MS: u64 = 960_000;
 
-/// Milliseconds since the start in which registers of others may be missing, so that what is wrong looks solved.
+/// Milliseconds after startup in which other nodes' registers may be missing, so that conditions wrongly look resolved.
 const SETTLING_MS: u64 = 10_000;
 
-/// Milliseconds for which a note outlives what it is about: longer than registers of nodes that are gone.
+/// Milliseconds for which a notice outlives its condition: longer than the registers of gone nodes are kept.
 const KEEP_MS: u64 = 25 * 3_600_000;
 
-/// Alerts in one message; others follow in the next one.
+/// Maximum alerts in one message; the rest follow in the next one.
 const MAX_IN_MESSAGE: usize = 50;
 
 /// A message to a receiver, for the shell to deliver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// Comes back in the answer.
+    /// Echoed in the shell's response.
     pub id: u64,
-    /// The secret with its address.
+    /// The secret that holds the receiver's address.
     pub receiver: ItemKey,
     pub alerts: Vec<Alert>,
 }
 
-/// A part of a message.
+/// One alert in a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Alert {
-    /// The same, whichever node sends it, and when it is solved.
+    /// The same on every node, and in the message that reports the resolution.
     pub id: String,
     /// `RULE/SUBJECT`.
     pub name: String,
@@ -79,12 +79,12 @@ pub struct Alert {
     pub solved: bool,
 }
 
-/// Something wrong, as long as this node looks.
+/// An active condition, tracked for as long as this node evaluates conditions.
 #[derive(Debug)]
 struct Firing {
     condition: Condition,
     since: u64,
-    /// Since when it is not there any more.
+    /// When the condition stopped holding.
     gone: Option<u64>,
 }
 
@@ -95,10 +95,10 @@ struct Underway {
     until: u64,
 }
 
-/// Something that a receiver should be notified of.
+/// A receiver and the name of an alert.
 type Topic = (ItemKey, String);
 
-/// What nodes have noted about one receiver, by alert.
+/// All nodes' notices for one receiver, by alert.
 type Known = BTreeMap<String, Vec<(NodeId, Notice)>>;
 
 #[derive(Debug)]
@@ -106,28 +106,28 @@ pub(crate) struct Alerts {
     me: NodeId,
     firing: BTreeMap<String, Firing>,
     notices: BTreeMap<Topic, Notice>,
-    /// Since when this node sees that something has to be sent.
+    /// When this node first saw that each topic needs a message.
     pending: BTreeMap<Topic, u64>,
-    /// When this node may try again, and how often it has failed.
+    /// The time of the next retry, and the number of failures.
     retries: BTreeMap<Topic, (u64, u32)>,
     underway: BTreeMap<u64, Underway>,
-    /// When each receiver may have the next message.
+    /// The earliest time for each receiver's next message.
     next: BTreeMap<ItemKey, u64>,
-    /// The nodes before this one, for each receiver, and since when it is these.
+    /// For each receiver, the nodes that rank before this one, and when that list last changed.
     ahead: BTreeMap<ItemKey, (Vec<NodeId>, u64)>,
     look_at: Option<u64>,
     settled_at: u64,
     next_id: u64,
-    /// Whether people were told that there is too much to remember.
+    /// Whether the warning about too many open alerts has been issued.
     is_full: bool,
     has_receivers: bool,
 }
 
 impl Alerts {
-    /// `notices` are those of an earlier life.
+    /// `notices` were saved before the restart.
     pub(crate) fn new(me: NodeId, notices: Vec<Notice>, now: Now) -> Self {
         let known = notices.into_iter().filter_map(|notice| {
-            // Nobody knows what has become of one that was on its way.
+            // The outcome of a delivery that was in progress is unknown.
             let notice = match notice.stage {
                 NoticeStage::Sent => Some(notice),
                 NoticeStage::Sending | NoticeStage::Failed => before(&notice),
@@ -151,7 +151,7 @@ impl Alerts {
         }
     }
 
-    /// What this node's register says, and its disk.
+    /// The notices to publish in this node's register and to save to disk.
     pub(crate) fn notices(&self) -> Vec<Notice> {
         self.notices.values().cloned().collect()
     }
@@ -161,7 +161,7 @@ impl Alerts {
         self.look_at
     }
 
-    /// Whether there is anybody to notify, or to forget.
+    /// Whether there are receivers to notify or notices to expire.
     pub(crate) fn is_active(&self) -> bool {
         self.has_receivers || !self.notices.is_empty()
     }
@@ -171,7 +171,7 @@ impl Alerts {
         self.changed(now);
     }
 
-    /// Something is different that alerts may be about.
+    /// Schedules an evaluation after a change that may affect alerts.
     pub(crate) fn changed(&mut self, now: u64) {
         if self.is_active() {
             self.look_by(now.saturating_add(GATHER_MS));
@@ -182,7 +182,8 @@ impl Alerts {
         self.look_at = Some(self.look_at.map_or(at, |known| known.min(at)));
     }
 
-    /// Looks what is wrong and sends what is this node's to send. Whether the notices have changed.
+    /// Evaluates the conditions and sends the messages that this node is responsible for. Returns whether the notices
+    /// changed.
     pub(crate) fn handle_timeout(
         &mut self,
         view: &ClusterView,
@@ -215,7 +216,7 @@ impl Alerts {
         before != self.notices
     }
 
-    /// The shell has delivered a message, or given it up.
+    /// Handles the shell's report that it delivered a message or gave up.
     pub(crate) fn answered(&mut self, id: u64, delivered: bool, now: Now) -> bool {
         let Some(underway) = self.underway.remove(&id) else {
             return false;
@@ -256,7 +257,7 @@ impl Alerts {
         }
     }
 
-    /// Receivers for which this node is among the first, with the nodes before it.
+    /// The receivers for which this node is among the top ranks, each with the nodes that rank before it.
     fn my_receivers(&mut self, view: &ClusterView, now: Now) -> Vec<(ItemKey, Vec<NodeId>)> {
         let mut mine = Vec::new();
         for receiver in receivers(&view.desired) {
@@ -273,7 +274,7 @@ impl Alerts {
             let weight = |node: NodeId| (mix(seed, node_hash(node)), node);
             let own = weight(self.me);
             let nodes = view.cluster.nodes();
-            // One in doubt may have sent it already.
+            // A suspect node may have sent the message already.
             let nodes = nodes.filter(|(_, node)| node.health.holds_claims());
             let ahead = nodes.map(|(id, _)| id).filter(|id| weight(*id) > own);
             let ahead: Vec<NodeId> = ahead.take(SENDERS).collect();
@@ -284,7 +285,7 @@ impl Alerts {
         mine
     }
 
-    /// Takes note of what is wrong now.
+    /// Updates the firing conditions.
     fn observe(&mut self, found: Conditions, now: u64) {
         let mut again = Vec::new();
         for (name, firing) in &mut self.firing {
@@ -313,7 +314,7 @@ impl Alerts {
         }
     }
 
-    /// Sends a receiver what this node has to send. Returns what somebody has to.
+    /// Sends a receiver the alerts that are this node's turn. Returns all topics that some node has to send.
     fn notify(
         &mut self,
         receiver: &ItemKey,
@@ -326,7 +327,7 @@ impl Alerts {
         if ahead.is_empty() {
             self.adopt(&known, view, now);
         }
-        // When one before them is gone, the turns of all others begin anew: else two would have theirs at once.
+        // Restart all turns when a higher-ranked node disappears. Otherwise two nodes would have their turn at once.
         let order = self.ahead.entry(receiver.clone());
         let order = order.or_insert_with(|| (ahead.to_vec(), 0));
         if order.0 != ahead {
@@ -367,7 +368,7 @@ impl Alerts {
         wanted
     }
 
-    /// Remembers what others have sent and are about to forget, as long as it lasts.
+    /// Copies other nodes' notices of still firing alerts before those notices expire.
     fn adopt(&mut self, known: &Known, view: &ClusterView, now: Now) {
         let lasting = known
             .iter()
@@ -390,7 +391,7 @@ impl Alerts {
         }
     }
 
-    /// What all nodes have noted about a receiver, by alert.
+    /// All nodes' notices for a receiver, by alert.
     fn known(&self, receiver: &ItemKey, view: &ClusterView) -> Known {
         let others = view.cluster.registers().filter(|r| r.node != self.me);
         let others = others.flat_map(|r| r.report.notices.iter().map(move |n| (r.node, n)));
@@ -403,7 +404,7 @@ impl Alerts {
         known
     }
 
-    /// What a receiver has to be notified of, and nobody does.
+    /// The alerts that a receiver needs and that no node is sending.
     fn outstanding(
         &self,
         receiver: &ItemKey,
@@ -480,7 +481,7 @@ impl Alerts {
         if alerts.is_empty() {
             return;
         }
-        // The numbers of an earlier life may still be on their way.
+        // Messages with ids from before a restart may still be in flight.
         let id = mix(now.wall, self.next_id);
         self.next_id += 1;
         let until = now.mono.saturating_add(PATIENCE_MS);
@@ -504,7 +505,7 @@ impl Alerts {
         })));
     }
 
-    /// Forgets the oldest that is solved. Whether there was one.
+    /// Drops the oldest resolved notice. Returns whether there was one.
     fn make_room(&mut self) -> bool {
         let solved = self.notices.iter().filter(|(_, n)| n.solved);
         let oldest = solved
@@ -522,7 +523,8 @@ impl Alerts {
         }
     }
 
-    /// Drops notes of what is long over, of receivers that are removed, and of what others have solved.
+    /// Drops notices that have expired, that belong to removed receivers, or that other nodes have reported as
+    /// resolved.
     fn forget(&mut self, view: &ClusterView, now: Now) {
         if self.notices.is_empty() {
             return;

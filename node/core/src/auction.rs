@@ -1,13 +1,13 @@
 //! Placement by auction, with no master.
 //!
-//! The [`Auctioneer`] of a service is the living node that ranks first for it; it holds nothing
-//! that others lack, and the next in rank takes over when a slot stays vacant. It calls for bids,
-//! the [`Bidder`] on each candidate answers with a score for each further replica it could take,
-//! or with every reason why it takes none, and the best scores win. A bidder holds what it has
-//! offered until the award or until the offer lapses, so nothing is sold twice. The winner writes
-//! a claim in its own register; until others can see it there the slot counts as pending.
+//! The [`Auctioneer`] of a service is the live node that ranks first for it. It has no state that other nodes lack, and
+//! the next in rank takes over when a slot stays vacant. The auctioneer calls for bids. The [`Bidder`] on each
+//! candidate answers with a score for each further replica that it could take, or with all its reasons for refusing,
+//! and the best scores win. A bidder reserves the offered capacity until the award or until the offer expires, so
+//! capacity is never awarded twice. The winner writes a claim in its own register; the slot counts as pending until
+//! other nodes see that claim.
 //!
-//! Every message names its round, and an answer to a round that is over changes nothing.
+//! Every message names its round, and an answer to a closed round is ignored.
 
 mod auctioneer;
 mod bidder;
@@ -28,16 +28,16 @@ pub(crate) use bidder::Bidder;
 pub use message::Message;
 pub use round::LastRound;
 
-/// Milliseconds that a bidder waits for a revision it was asked about and has not seen: the push of
-/// a change needs a few hops, and asking again would need another round.
+/// Milliseconds that a bidder waits for a revision that a call names and that it has not received yet. A change needs a
+/// few hops to propagate, and a refusal would cost another round.
 pub const BID_WINDOW_MS: u64 = 300;
 
-/// Milliseconds that a bidder waits for desired state when it has none at all: its node has just joined, and may
-/// still be busy with its start.
+/// Milliseconds that a bidder waits for desired state when it has none at all: its node has just joined and may still
+/// be starting up.
 pub const FIRST_STATE_MS: u64 = 1_500;
 
-/// Milliseconds for which an offer holds. Twice what the slowest round takes.
+/// Milliseconds for which an offer is valid: twice the duration of the slowest round.
 pub const OFFER_MS: u64 = 3_000;
 
-/// Milliseconds that the next in rank waits before it takes over a vacancy that nobody fills.
+/// Milliseconds that the next node in rank waits before it takes over an unfilled vacancy.
 pub const TAKEOVER_MS: u64 = 1_500;

@@ -1,10 +1,10 @@
-//! What this node knows of the others, indexed for its own decisions.
+//! This node's knowledge of the other nodes, indexed for its own decisions.
 //!
-//! Every node sees every register, but has to act on few services: those it holds replicas of,
-//! those for which it ranks among the first `TOP_RANKS` by rendezvous hashing, those whose update
-//! may have to be undone, and what these depend on. Only these are *watched*: their claims are indexed by slot, and their vacant slots kept as a set. So a
-//! changed register costs a comparison with the one before, and no input costs work proportional
-//! to nodes times services.
+//! Every node sees every register, but acts on few services: those that it holds replicas of, those for which it is
+//! among the first `TOP_RANKS` by rendezvous hashing, those with an update that may have to be rolled back, and the
+//! dependencies of all these. Only these are *watched*: their claims are indexed by slot, and their vacant slots are
+//! kept in a set. So a changed register costs one comparison with its previous version, and no input costs work
+//! proportional to nodes times services.
 
 mod filter;
 pub(crate) mod isolation;
@@ -36,7 +36,7 @@ use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::Atlas;
 use crate::hashing::node_hash;
 
-/// The nodes, their registers, and the index of the services that matter here.
+/// The nodes, their registers, and the index of the watched services.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     me: NodeId,
@@ -44,9 +44,9 @@ pub(crate) struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     /// Every node that is alive, with its hash.
     alive: BTreeMap<NodeId, u64>,
-    /// The hashes of the living nodes but this one, in no order, for counting.
+    /// The hashes of the other live nodes, unordered, for counting ranks.
     others: Vec<u64>,
-    /// Living nodes whose registers have not arrived.
+    /// Live nodes for which no register has arrived.
     missing: BTreeSet<NodeId>,
     ranks: BTreeMap<ServiceKey, Rank>,
     watched: BTreeMap<ServiceKey, Watch>,
@@ -61,13 +61,12 @@ pub(crate) struct Cluster {
 pub(crate) struct Node {
     pub(crate) health: NodeHealth,
     pub(crate) register: Option<Arc<NodeRegister>>,
-    /// Whether the register is up to date. That of a node that was gone, or has started
-    /// anew, is older than that.
+    /// Whether the register is up to date. It is stale after the node was gone or has restarted.
     pub(crate) trusted: bool,
-    /// Since when it does not answer, in milliseconds since the Unix epoch; `None` when it answers,
-    /// and when it has not done so since this node started.
+    /// When the node stopped responding, in milliseconds since the Unix epoch. `None` if it responds, or has never
+    /// responded since this node started.
     pub(crate) silent_since: Option<u64>,
-    /// The life that membership knows of; registers of earlier ones are history.
+    /// The boot epoch according to membership. Registers of earlier epochs are stale.
     boot: u64,
     hash: u64,
 }
@@ -90,13 +89,13 @@ impl Node {
     }
 }
 
-/// What a changed register means for others than its service's slots.
+/// The consequences of a changed register.
 #[derive(Debug, Default)]
 pub(crate) struct RegisterChange {
     pub(crate) services: BTreeSet<ServiceKey>,
-    /// Whether the node may now take what it refused before.
+    /// Whether the node may now accept replicas that it refused before.
     pub(crate) roomier: bool,
-    /// Whether nothing was known of the node before.
+    /// Whether this is the node's first register.
     pub(crate) first: bool,
     /// Whether the node reports other volumes than before.
     pub(crate) volumes: bool,
@@ -130,19 +129,19 @@ impl Cluster {
         &self.atlas
     }
 
-    /// Takes what is known of a node's volumes from elsewhere than its present register.
+    /// Learns a node's volumes from a source other than its current register.
     pub(crate) fn learn_volumes(&mut self, register: &NodeRegister) -> bool {
         let NodeReport { name, volumes, .. } = &register.report;
         self.atlas
             .set(register.node, register.version, name, volumes)
     }
 
-    /// These volumes of a node are on the disk of this one.
+    /// Records that this list of a node's volumes is saved on the local disk.
     pub(crate) fn note_saved(&mut self, node: NodeId, volumes: &[HeldVolume]) {
         self.atlas.note_saved(node, volumes);
     }
 
-    /// Forgets what a node has said of its volumes. Returns whether it had any.
+    /// Forgets a node's reported volumes. Returns whether it had any.
     pub(crate) fn forget_volumes(&mut self, node: NodeId) -> bool {
         self.atlas.forget(node)
     }
@@ -161,12 +160,12 @@ impl Cluster {
         self.nodes.get(&node).and_then(|n| n.register.as_ref())
     }
 
-    /// Since when a node does not answer, by the wall clock, if it ever did.
+    /// The wall-clock time at which a node stopped responding, if it ever responded.
     pub(crate) fn silent_since(&self, node: NodeId) -> Option<u64> {
         self.nodes.get(&node)?.silent_since
     }
 
-    /// A node answers from now on, or does not. Said before [`Self::set_health`].
+    /// Records that a node has started or stopped responding. Call this before [`Self::set_health`].
     pub(crate) fn note_silence(&mut self, node: NodeId, health: NodeHealth, wall: u64) {
         let Some(entry) = self.nodes.get_mut(&node) else {
             return;
@@ -182,29 +181,28 @@ impl Cluster {
         self.nodes.iter().map(|(id, node)| (*id, node))
     }
 
-    /// The registers of all nodes, ordered; this node's is as fresh as its decisions.
+    /// The registers of all nodes, ordered. This node's register reflects its latest decisions.
     pub(crate) fn registers(&self) -> impl Iterator<Item = &Arc<NodeRegister>> {
         self.nodes.values().filter_map(|n| n.register.as_ref())
     }
 
-    /// How many nodes there are, but for those that have left.
+    /// The number of nodes, excluding those that have left.
     pub(crate) fn known(&self) -> usize {
         let nodes = self.nodes.values();
         nodes.filter(|node| node.health != NodeHealth::Left).count()
     }
 
-    /// Nodes that answer, ordered; this one among them.
+    /// The live nodes, ordered, including this one.
     pub(crate) fn alive(&self) -> impl ExactSizeIterator<Item = NodeId> + '_ {
         self.alive.keys().copied()
     }
 
-    /// Whether every node that answers has reported what it holds: before that, slots look vacant
-    /// that are not.
+    /// Whether every live node has reported its claims. Until then, filled slots may look vacant.
     pub(crate) fn is_complete(&self) -> bool {
         self.missing.is_empty()
     }
 
-    /// So high an epoch of a slot was given away: the next one is higher, whoever has it.
+    /// Records that this epoch of a slot was awarded, so that the next award to any node uses a higher one.
     pub(crate) fn note_epoch(&mut self, slot: &SlotId, epoch: u64) {
         if let Some(watch) = self.watched.get_mut(&slot.service) {
             watch.note_epoch(slot.slot, epoch);
@@ -233,12 +231,12 @@ impl Cluster {
         })
     }
 
-    /// This node's place in the order of those who auction the service, if it is among the first.
+    /// This node's rank among the service's auctioneers, if it is one of them.
     pub(crate) fn my_rank(&self, service: &ServiceKey) -> Option<usize> {
         self.ranks.get(service)?.top()
     }
 
-    /// How many living nodes rank before this one; of very many, some.
+    /// How many live nodes rank before this one. A lower bound if there are very many.
     pub(crate) fn ahead_of_me(&self, service: &ServiceKey) -> Option<usize> {
         Some(self.ranks.get(service)?.ahead())
     }
@@ -260,7 +258,7 @@ impl Cluster {
         top.into_iter().map(|(_, node)| node).collect()
     }
 
-    /// Takes note of a node's health. Returns the watched services that it concerns.
+    /// Updates a node's health. Returns the affected watched services.
     pub(crate) fn set_health(
         &mut self,
         node: NodeId,
@@ -319,8 +317,8 @@ impl Cluster {
         self.nodes.get(&node).is_some_and(|n| n.trusted)
     }
 
-    /// Nothing newer has come from a node that is back for long enough: what it said before it
-    /// was gone still holds. Returns the watched services that it concerns.
+    /// Trusts the old register of a node that has been back for long enough without sending a newer one. Returns the
+    /// affected watched services.
     pub(crate) fn trust(&mut self, node: NodeId) -> BTreeSet<ServiceKey> {
         let Some(entry) = self.nodes.get_mut(&node) else {
             return BTreeSet::new();
@@ -333,7 +331,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Changes this node's rank for every service; returns those for which it matters.
+    /// Updates this node's rank for every service; returns the services for which the change matters.
     fn rerank(&mut self, change: impl Fn(&mut Rank) -> bool) -> Vec<ServiceKey> {
         let ranks = self.ranks.iter_mut();
         ranks
@@ -341,7 +339,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Takes in a register. Whether the node has more room now is found out only if asked for.
+    /// Stores a register. Whether the node has more free capacity now is computed only if `ask_roomier` is set.
     pub(crate) fn set_register(
         &mut self,
         register: &Arc<NodeRegister>,
@@ -383,7 +381,7 @@ impl Cluster {
         let mut olds = old.iter().peekable();
         for claim in new {
             let mut before = None;
-            // Most claims are those of before at the same place: equality is asked first.
+            // Most claims keep their position, so test for equality first.
             while let Some(known) = olds.peek() {
                 if known.slot == claim.slot {
                     before = olds.next();
@@ -394,11 +392,11 @@ impl Cluster {
                 }
                 gone.extend(olds.next());
             }
-            // Few services are watched, and claims are long: the cheap question comes first.
+            // Few services are watched and claims are large, so run the cheap filter first.
             if self.filter.may_contain(&claim.slot.service) && before != Some(claim) {
                 came.push(claim);
             } else if has_completed(claim) && !before.is_some_and(has_completed) {
-                // Only some nodes may record it.
+                // Only some nodes are allowed to record a completion.
                 change.services.insert(claim.slot.service.clone());
             }
         }
@@ -406,8 +404,8 @@ impl Cluster {
         change.roomier |= !gone.is_empty();
         let nodes = &self.nodes;
         let health = |n| health_in(nodes, n);
-        // Reports list claims by slot. If one does not, some claims are both gone and come, which
-        // is why the gone ones go first.
+        // Reports sort their claims by slot. If one does not, a claim can be both removed and added, so removals go
+        // first.
         for claim in gone {
             let service = &claim.slot.service;
             if self.filter.may_contain(service)
@@ -432,8 +430,8 @@ impl Cluster {
         let Some(entry) = self.nodes.get_mut(&node) else {
             return BTreeSet::new();
         };
-        // Gone before its health changes: a service that is watched from then on, because this
-        // node's rank rises, is indexed from the registers that are there.
+        // Remove the register before changing the health. This node's rank may rise, and a newly watched service is
+        // indexed from the remaining registers.
         let old = entry.register.take();
         let mut change = RegisterChange::default();
         if let Some(old) = old {
@@ -458,8 +456,7 @@ impl Cluster {
         holding.map(|(node, _)| *node)
     }
 
-    /// Takes note of a service that is new, changed or removed. Returns whether this node has
-    /// anything to do with it.
+    /// Updates the index for a new, changed or removed service. Returns whether the service concerns this node.
     pub(crate) fn set_service(&mut self, service: &ServiceKey, desired: &Desired) -> bool {
         let before = self.watched.contains_key(service);
         let known = desired.services.get(service);
@@ -544,7 +541,7 @@ fn has_completed(claim: &Claim) -> bool {
     claim.phase == Phase::Completed
 }
 
-/// Slots of a replicated service that should be filled by auctions, and which of them not.
+/// The number of slots that auctions should fill for a replicated service, and the closed slots among them.
 fn wanted_slots(service: Option<&Service>) -> (u32, BTreeSet<u32>) {
     match service {
         Some(service) if service.spec.mode == Mode::Replicated => {
@@ -554,7 +551,7 @@ fn wanted_slots(service: Option<&Service>) -> (u32, BTreeSet<u32>) {
     }
 }
 
-/// Finds a claim in a report, which lists claims by slot; if it does not, by searching all.
+/// Finds a claim by binary search, and falls back to a linear search in case the report is not sorted by slot.
 fn find_claim<'a>(claims: &'a [Claim], service: &ServiceKey, slot: Slot) -> Option<&'a Claim> {
     let wanted = (service, slot);
     let found = claims.binary_search_by(|c| (&c.slot.service, c.slot.slot).cmp(&wanted));
@@ -580,8 +577,8 @@ fn conditions_differ(old: &NodeReport, new: &NodeReport) -> bool {
         || old.name != new.name
 }
 
-/// Whether the end of an update, or of a run, has to be recorded. Only some nodes may write that, so
-/// all watch for it.
+/// Whether the end of an update or a run has to be recorded. Only some nodes may write that, so all nodes watch the
+/// service.
 fn concerns_all(service: &Service) -> bool {
     let rollout = &service.rollout;
     let underway = rollout.previous.is_some() && !rollout.done && !service.is_job();

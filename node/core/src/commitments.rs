@@ -1,11 +1,10 @@
-//! What this node has promised: the only account of its capacity.
+//! This node's commitments: the single record of how its capacity is used.
 //!
-//! Resources and host ports are taken by what the node holds (claims, until their replicas have really
-//! ended), by what it has offered in auctions that are not over, and by slots for which it is ending
-//! replicas of a lower priority. Whoever asks whether one more replica fits asks with a
-//! [`Commitments::node_view`], which has all three, so that nothing is promised twice.
+//! Resources and host ports are taken by claims (until their replicas have really exited), by offers in open auctions,
+//! and by slots for which the node is evicting replicas of lower priority. Every check of whether another replica fits
+//! uses a [`Commitments::node_view`], which includes all three, so that nothing is committed twice.
 //!
-//! As a voter a node promises something else: that nobody gets what it has given away ([`lease`]).
+//! As a voter, a node also commits not to give the same vote to two nodes ([`lease`]).
 
 mod evictions;
 pub mod lease;
@@ -24,14 +23,14 @@ pub(crate) use evictions::{Evicted, Evictions, Pending};
 pub use offers::RoundId;
 pub(crate) use offers::{Offer, Offers};
 
-/// `C` is what the node knows of a slot that it holds, beside the claim.
+/// `C` is the node's state for a slot that it holds, in addition to the claim.
 #[derive(Debug)]
 pub(crate) struct Commitments<C> {
     pub(crate) claims: BTreeMap<SlotId, C>,
     pub(crate) offers: Offers,
     pub(crate) evictions: Evictions,
-    /// What the last attempts of slots have left that nobody here holds now: it takes no room, but is a
-    /// reason to come back.
+    /// Leftovers of the last attempts of slots that this node no longer holds. They use no capacity, but favour placing
+    /// the slot here again.
     pub(crate) kept: BTreeMap<SlotId, WorkloadId>,
 }
 
@@ -75,13 +74,13 @@ impl<C: AsRef<Claim>> Commitments<C> {
         of_service(&self.kept, service)
     }
 
-    /// What claims take.
+    /// The resources that claims reserve.
     pub(crate) fn committed(&self) -> Resources {
         let claims = self.claims();
         claims.fold(Resources::ZERO, |sum, claim| sum.plus(claim.resources))
     }
 
-    /// This node with everything that it has promised, but for the claim to `except`.
+    /// This node with all its commitments, except the claim to `except`.
     pub(crate) fn node_view(&self, view: &ClusterView, except: Option<&SlotId>) -> NodeView {
         let mut node = conditions(view);
         for (slot, held) in &self.claims {
@@ -98,8 +97,8 @@ impl<C: AsRef<Claim>> Commitments<C> {
         node
     }
 
-    /// Who would have to go for further replicas of a service's revision, up to `slots` of them, or what
-    /// stands in the way that no priority removes.
+    /// The evictions needed to fit up to `slots` further replicas of a revision, or the obstacles that preemption
+    /// cannot remove.
     pub(crate) fn victims(
         &self,
         service: &ServiceKey,
@@ -131,7 +130,7 @@ impl<C: AsRef<Claim>> Commitments<C> {
     }
 }
 
-/// This node without anything that it has promised.
+/// This node without any commitments.
 fn conditions(view: &ClusterView) -> NodeView {
     NodeView::conditions(view.me(), &view.host, NodeHealth::Alive, &view.desired)
 }

@@ -1,10 +1,10 @@
-//! The engine: all machines of one node behind one verb.
+//! The engine: all state machines of one node behind one entry point.
 //!
-//! Four machines do the work: membership says who lives, the overlay which connections to keep,
-//! replication brings desired state and registers, and the [`Controller`] decides. The engine carries
-//! the effects of each to the others, encodes what travels between nodes, and keeps the disk's
-//! requests of replication and controller apart. It decides nothing itself but when this process stood
-//! still and when a departed node is forgotten.
+//! Four state machines do the work: membership tracks which nodes are alive, the overlay chooses the connections to
+//! keep, replication delivers desired state and registers, and the [`Controller`] makes the decisions. The engine
+//! routes the effects of each to the others, encodes messages between nodes, and keeps the disk requests of replication
+//! and the controller apart. It decides only two things itself: when this process has stalled, and when to forget a
+//! departed node.
 
 pub(crate) mod controller;
 mod holders;
@@ -33,8 +33,8 @@ use holders::Holders;
 use recall::Recall;
 pub use views::Member;
 
-/// Milliseconds by which a deadline must be missed before the engine concludes that the process
-/// stood still. Schedulers of healthy hosts are late by tens of milliseconds.
+/// Milliseconds by which a deadline must be missed before the engine concludes that the process stalled. Schedulers of
+/// healthy hosts are late by tens of milliseconds.
 const STALL_MS: u64 = 1_000;
 
 /// Milliseconds between two writes of the known addresses; losing the last one costs nothing as
@@ -44,17 +44,17 @@ const PEERS_INTERVAL_MS: u64 = 5_000;
 /// Addresses remembered across a restart: enough that some still answer after months.
 const MAX_PEERS: usize = 64;
 
-/// Milliseconds from a node's goodbye until it is forgotten.
+/// Milliseconds from a node's graceful leave until it is forgotten.
 const FORGET_LEFT_MS: u64 = 600_000;
 
-/// Milliseconds after which a node that is gone without a goodbye is forgotten: until then people
-/// see it in lists, and its labels' owner may bring it back.
+/// Milliseconds until a node that vanished without leaving is forgotten. Until then it appears in lists, and the owner
+/// of its labels may bring it back.
 const FORGET_GONE_MS: u64 = 24 * 3_600_000;
 
 /// Marks the disk requests of the engine itself; replication numbers its own from zero.
 const OWN_PERSIST: u64 = 1 << 63;
 
-/// Marks proposals of the engine itself; the shell numbers those of people from zero.
+/// Marks proposals of the engine itself; the shell numbers users' proposals from zero.
 const OWN_PROPOSAL: u64 = 1 << 63;
 
 /// Why a node cannot start. Nothing has been changed.
@@ -78,22 +78,23 @@ pub struct Engine {
     changed: Changed,
     next_persist: u64,
     next_proposal: u64,
-    /// The request by which the claims are being written, to repeat it if it fails.
+    /// The pending write of the claims, to retry it if it fails.
     claims_request: Option<PersistId>,
-    /// The same for the volumes; what needs one waits for it.
+    /// The pending write of the volumes. Replicas that need a volume wait for it.
     volumes_request: Option<PersistId>,
-    /// The same for what this node has given away as a voter.
+    /// The pending write of this node's grants as a voter.
     parts_request: Option<PersistId>,
     holders: Holders,
-    /// While others are asked what this node had, which it has forgotten.
+    /// Set while this node asks its peers for the state that it has lost.
     recall: Option<Recall>,
     seal: Arc<dyn Seal>,
     peers: KnownPeers,
     addresses: BTreeMap<NodeId, SocketAddr>,
-    /// When all connections that membership has opened would be, at one a second, mono ms.
+    /// Rate limit for the connections that membership opens: the time by which all of them would have been opened at
+    /// one per second, in monotonic milliseconds.
     membership_dials: u64,
     forget: BTreeMap<NodeId, u64>,
-    /// When there may be another complaint about what a node sends.
+    /// The earliest time for another warning about a peer's messages.
     next_complaint: u64,
     removed: BTreeSet<NodeId>,
 }
@@ -107,11 +108,11 @@ struct KnownPeers {
 }
 
 impl Engine {
-    /// A node that starts. The effects are to be carried out before the first input. `seal` signs
-    /// what this node reports and checks what others do.
+    /// Starts a node. The caller must carry out the effects before the first input. `seal` signs this node's reports
+    /// and verifies those of other nodes.
     ///
     /// # Errors
-    /// When what was saved cannot be read.
+    /// When the saved state cannot be read.
     pub fn new(
         config: NodeConfig,
         seal: Arc<dyn Seal>,
@@ -124,7 +125,7 @@ impl Engine {
         let desired_known = recovered.document.is_some();
         let mut out = Vec::new();
         let rules = recovered.rules;
-        // Before the document, which shows the next start that this was not the first.
+        // Write this before the document, which makes the next start look like a normal restart.
         out.extend(forgot.then(|| recall::note(true)));
         let document = open_document(recovered.document, rules.clone(), actor, &mut out)?;
         let start = Start {
@@ -206,7 +207,7 @@ impl Engine {
         times.into_iter().flatten().min()
     }
 
-    /// Notifies readers of what has changed, once for everything that one input caused.
+    /// Notifies readers of changes, once per input.
     fn finish(&mut self, out: &mut Vec<Effect>) {
         let changed = std::mem::take(&mut self.changed);
         if changed != Changed::default() {

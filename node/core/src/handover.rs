@@ -1,14 +1,14 @@
-//! How the data of a service goes to another node, and the service with it. The node that has the data decides.
+//! Moves a service and its data to another node. The node that has the data drives the move.
 //!
-//! | step | the service | a crash of this node |
+//! | step | the service | after a crash of this node |
 //! |---|---|---|
-//! | copying | runs here | it runs on here |
-//! | stopping, finishing | ends, and stands still while what changed last travels | it starts here |
-//! | giving | stands still until the disk knows that the data is given away | it starts here, or the next step goes on |
-//! | handing | starts there as soon as that node has taken the data | this goes on |
+//! | copying | runs here | it keeps running here |
+//! | stopping, finishing | stops, and is down while the last changes are copied | it starts here |
+//! | giving | is down until the handover is recorded on disk | it starts here, or the next step resumes |
+//! | handing | starts on the target as soon as that has taken the data | this step resumes |
 //!
-//! Two nodes never write to one volume: until the record is on the disk the other one has only a copy, which counts
-//! nowhere, and from then on nothing is started here. Only a refusal of the other node gives the data back.
+//! Two nodes never write to one volume. Until the record is on disk the target has only a copy that is not
+//! authoritative, and from then on nothing is started here. Only a refusal by the target gives the data back.
 
 #[cfg(test)]
 mod tests;
@@ -17,34 +17,34 @@ use std::collections::BTreeSet;
 
 use dunlin_state::model::{NodeId, SlotId, VolumeId};
 
-/// A copying round this short leaves little for the time in which the service stands still.
+/// A copy round this short leaves little to copy while the service is down.
 const SHORT_MS: u64 = 1_000;
-/// Rounds before the service is stopped. What changes faster than it travels never gets short.
+/// Maximum rounds before the service is stopped. Rounds never get short if the data changes faster than it is copied.
 const ROUNDS: u32 = 8;
-/// The longest that the last round may take, by the one before.
+/// The longest acceptable final round, estimated from the round before.
 const LONGEST_MS: u64 = 20_000;
-/// Milliseconds for a replica to stop beyond its own grace, and then for the last round.
+/// Timeouts in milliseconds: for the replicas to stop, and for the final round.
 const STOP_MS: u64 = 120_000;
 const FINISH_MS: u64 = 60_000;
-/// Milliseconds until a node that did not answer is asked again to take the data: after it failed, and after
-/// nothing was heard of that at all.
+/// Milliseconds until an unresponsive target is asked again to take the data: after a failed request, and after a
+/// request with no result at all.
 const AGAIN_MS: u64 = 1_000;
 const UNHEARD_MS: u64 = 60_000;
 
-/// What is to go where.
+/// The volumes to move and their target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
-    /// Comes back in every [`Task`].
+    /// Included in every [`Task`].
     pub id: u64,
-    /// All that the services need which go with them.
+    /// All volumes that the moving services need.
     pub volumes: BTreeSet<VolumeId>,
     pub to: NodeId,
 }
 
-/// When a round of copying begins.
+/// The phase in which a copy round starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Round {
-    /// While what writes to the data runs.
+    /// While the replicas that write to the data are running.
     Live,
     /// While the service stops: a database flushes its memory then, and copying need not wait until it has exited.
     Stopping,
@@ -52,35 +52,35 @@ pub enum Round {
     Last,
 }
 
-/// What has happened outside the engine.
+/// An event from outside the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     Begin(Order),
-    /// The copy is as the data was at the end of the last round.
+    /// The copy matches the data as of the end of the last round.
     Copied {
         id: u64,
         round: Round,
         took_ms: u64,
     },
-    /// Nothing was changed that counts.
+    /// The step failed without changing authoritative data.
     Failed {
         id: u64,
         why: String,
     },
-    /// The other node has the data, and it is on its disk.
+    /// The target has taken the data and saved it to disk.
     Taken {
         id: u64,
     },
-    /// The other node has not taken any of it, and will not.
+    /// The target has taken none of the data, and will not.
     Refused {
         id: u64,
         why: String,
     },
-    /// Nobody knows whether the other node has taken it.
+    /// It is unknown whether the target has taken the data.
     Unanswered {
         id: u64,
     },
-    /// The user has changed their mind.
+    /// The user has cancelled the move.
     Cancel {
         id: u64,
     },
@@ -100,10 +100,10 @@ impl Change {
     }
 }
 
-/// What is to be done outside the engine; answered by [`Change`].
+/// A task for the shell; answered by [`Change`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Task {
-    /// Send what differs between the data and its copy, after an earlier round has ended.
+    /// Send the differences between the data and its copy, after any earlier round has ended.
     Copy { order: Order, round: Round },
     /// Ask the other node to take the copies, each with the generation of its original.
     Hand {
@@ -112,10 +112,11 @@ pub enum Task {
     },
     /// Move a replica of this node with its data, to even out nodes; answered by [`Change::Begin`], or not at all.
     Move { slot: SlotId, to: NodeId },
-    /// Put the copy of this node in the place of data that is lost, whose generation this is; answered by
-    /// [`VolumeEvent::TakenOver`](crate::io::VolumeNews::TakenOver).
+    /// Replace lost data of this generation with this node's copy; answered by
+    /// [`VolumeEvent::TakenOver`](crate::io::VolumeEvent::TakenOver).
     TakeOver { volume: VolumeId, generation: u64 },
-    /// It is over: the data counts there, or the service goes on here for this reason.
+    /// The move is over: either the data is authoritative on the target, or the service stays here for the given
+    /// reason.
     End { id: u64, result: Result<(), String> },
 }
 
@@ -137,7 +138,7 @@ pub(crate) enum Event {
     Failed(String),
     /// No replica writes to the data any more.
     Stopped,
-    /// The disk knows that the data is given away.
+    /// The handover is recorded on disk.
     Saved,
     Taken,
     Refused(String),
@@ -151,14 +152,14 @@ pub(crate) enum Event {
 pub(crate) enum Action {
     Wait,
     Copy(Round),
-    /// Stop what writes to the data, and start nothing with it. Copying goes on.
+    /// Stop the replicas that write to the data, and start no new ones. Copying continues.
     Stop,
-    /// Note that the data is given away.
+    /// Record that the data is handed over.
     Give,
     Hand,
-    /// The data is there.
+    /// The target has the data.
     Done,
-    /// The service goes on here, with its data.
+    /// The service stays here with its data.
     Return(String),
 }
 
@@ -177,7 +178,7 @@ impl Handover {
         Self { order, step }
     }
 
-    /// Goes on with data that was given away before this node was restarted.
+    /// Resumes a handover that was recorded before this node restarted.
     pub(crate) fn resumed(order: Order) -> Self {
         let step = Step::Handing { again: 0 };
         Self { order, step }

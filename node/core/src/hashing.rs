@@ -1,8 +1,7 @@
-//! Hashes that every node computes alike.
+//! Hashes that every node computes identically.
 //!
-//! Ranking a thousand nodes for a thousand services takes a million hashes, so names are hashed
-//! once with BLAKE3, and pairs are mixed by folding one 128-bit product (the core of Wang Yi's
-//! wyhash), which costs a nanosecond.
+//! Ranking a thousand nodes for a thousand services takes a million hashes, so names are hashed once with BLAKE3, and
+//! pairs are mixed by folding one 128-bit product (the core of Wang Yi's wyhash), which costs a nanosecond.
 
 use dunlin_state::model::{NodeId, ServiceKey};
 

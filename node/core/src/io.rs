@@ -1,4 +1,4 @@
-//! What goes into a node's engine and what comes out.
+//! The inputs and effects of a node's engine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -41,26 +41,26 @@ pub struct NodeConfig {
     pub vips: VipRange,
 }
 
-/// What a node has saved before its restart.
+/// The state that a node saved before its restart.
 #[derive(Debug, Clone, Default)]
 pub struct Recovered {
     /// The saved document and the changes after it; `None` on a first start.
     pub document: Option<(Bytes, Vec<Bytes>)>,
     pub claims: Vec<Claim>,
     pub volumes: Vec<HeldVolume>,
-    /// Whether the list of volumes was lost, and what there is of it was found on disk, of generation
-    /// 0: other nodes are asked what this one had before it reports anything.
+    /// Whether the volume list was lost and rebuilt from the data on disk, with generation 0. The node then asks its
+    /// peers for its previous report before it reports anything.
     pub forgot: bool,
     /// Registers of other nodes that reported volumes, as they were signed.
     pub holders: Vec<Bytes>,
-    /// What this node has granted as a voter.
+    /// This node's grants as a voter.
     pub parts: Memory,
-    /// Messages about what is wrong that this node has sent.
+    /// Alerts that this node has sent.
     pub notices: Vec<Notice>,
     /// Membership addresses of other nodes.
     pub peers: Vec<SocketAddr>,
-    /// Whom it believes, and in whose name it writes. A daemon always has some; a machine without
-    /// them believes everybody.
+    /// The trust rules, and the identity that this node writes as. A daemon always has rules; an engine without them
+    /// trusts every writer.
     pub rules: Option<Rules>,
 }
 
@@ -80,7 +80,7 @@ pub enum Input {
         from: NodeId,
         bytes: Bytes,
     },
-    /// The same from a peer in this process, where nothing needs to be encoded: a simulator's.
+    /// An already decoded message from a peer in the same process, as in the simulator.
     Decoded {
         from: NodeId,
         message: PeerMessage,
@@ -91,9 +91,9 @@ pub enum Input {
     },
     /// A user's change to desired state.
     Propose {
-        /// Comes back in the answer.
+        /// Echoed in the answer.
         id: ProposalId,
-        /// Applied all together or not at all.
+        /// Applied atomically.
         commands: Vec<Command>,
         author: String,
     },
@@ -106,28 +106,26 @@ pub enum Input {
     Runtime(RuntimeEvent),
     /// Join through this membership address.
     Join(SocketAddr),
-    /// A stranger was seen at this membership address. It is called once and not remembered: it may
+    /// An unknown peer was seen at this membership address. It is contacted once and not remembered, since it may
     /// belong to another cluster.
     Seen(SocketAddr),
-    /// Others reach this node at this membership address from now on. The same one again says that the
-    /// network is back.
+    /// This node's new membership address. Repeating the current address signals that the network is back.
     Moved(SocketAddr),
-    /// Whom to believe from now on, and in whose name to write.
+    /// Trust rules that replace the current ones.
     Rules(Box<Rules>),
-    /// What a person has made of a volume's data on this node.
+    /// A user's operation on a volume's data on this node.
     Volume(VolumeEvent),
-    /// The whole copies that this node has of volumes whose data counts elsewhere, ordered.
+    /// This node's complete standby copies of volumes that are authoritative elsewhere, ordered.
     Copies(Vec<StandbyCopy>),
-    /// What has become of data that goes to another node; answers [`Effect::Handover`].
+    /// The progress of a data transfer to another node; answers [`Effect::Handover`].
     Handover(handover::Change),
     /// The answer to [`Effect::Secret`].
     Secret(Answer),
-    /// This node was removed from its cluster, and whoever said so has proven it: its replicas
-    /// end, and it falls silent.
+    /// This node's removal from its cluster has been verified. It stops its replicas and goes silent.
     Removed,
-    /// Hand over what this node runs: its daemon is about to be stopped.
+    /// Hand over this node's replicas: its daemon is about to be stopped.
     Pause,
-    /// Say goodbye and end all replicas: the daemon stops for good on this cluster.
+    /// Announce the leave and stop all replicas: the daemon is leaving this cluster permanently.
     Leave,
     /// The runtimes on offer or the disk's health have changed.
     Host {
@@ -137,22 +135,21 @@ pub enum Input {
         /// Version of the container engine, if one answers.
         engine: Option<String>,
     },
-    /// The host has other devices than before: how many of each kind, and which ones by their paths.
+    /// The host's devices have changed: the count for each kind, and individual devices by path.
     Devices(BTreeMap<String, u32>),
-    /// What this node's proxies and replicas do for services that follow their load
-    /// ([`crate::engine::Engine::followed`]).
+    /// The load on this node's proxies and replicas, for autoscaled services ([`crate::engine::Engine::followed`]).
     Measured(BTreeMap<ServiceKey, Load>),
-    /// Which of the replicas that are to stop ([`crate::engine::Engine::draining`]) have connections
-    /// now. Sent before the time, since they are asked to stop by the time; without it they have none.
+    /// The draining replicas ([`crate::engine::Engine::draining`]) that still have connections. Send this before
+    /// [`Input::Timeout`], which is what stops them. Without this input they count as idle.
     InUse(BTreeSet<SlotId>),
     /// The published ports that this node cannot open.
     ClosedPorts(Vec<ClosedPort>),
-    /// What this node finds wrong at itself, for whoever notifies people.
+    /// Problems that this node has detected locally, for the node that sends alerts.
     Problems(Vec<Problem>),
     /// The answer to [`Effect::Notify`].
     Notified {
         id: u64,
-        /// Whether the receiver has the message. If not, it was tried for a while.
+        /// Whether the receiver got the message. False only after a period of retries.
         delivered: bool,
     },
     /// Timers may be due; an early timeout is harmless.
@@ -161,14 +158,14 @@ pub enum Input {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VolumeEvent {
-    /// It has come from elsewhere, or been begun anew by a person.
+    /// The data was brought from elsewhere, or a user started the volume empty.
     Put(VolumeId),
-    /// A copy of data of this generation counts from now on, in place of its original.
+    /// A copy of this generation replaces its original as the authoritative data.
     Taken(VolumeId, u64),
-    /// The same for [`handover::Task::TakeOver`], if this node still has the votes for it.
+    /// Like `Taken`, for [`handover::Task::TakeOver`], provided that this node still has the votes.
     TakenOver(VolumeId, u64),
     Dropped(VolumeId),
-    /// A backup of it was made, or it was restored from one.
+    /// The volume was backed up, or restored from a backup.
     Saved(VolumeId, BackupMark),
 }
 
@@ -182,10 +179,10 @@ pub enum Effect {
     /// Send over the control plane; connect first if needed. Losing it is harmless.
     SendMessage {
         to: NodeId,
-        /// Its membership address: the control plane listens on the next port. `0.0.0.0:0` when
-        /// nobody knows it: then only a connection that the peer has opened can be used.
+        /// The peer's membership address; the control plane listens on the next port. `0.0.0.0:0` if it is unknown:
+        /// then only a connection that the peer has opened can be used.
         address: SocketAddr,
-        /// The message; [`crate::wire::encode`] makes bytes of it.
+        /// The message; [`crate::wire::encode`] serialises it.
         message: PeerMessage,
     },
     /// Keep a control connection with this peer.
@@ -195,8 +192,7 @@ pub enum Effect {
         address: SocketAddr,
     },
     Disconnect(NodeId),
-    /// Ask the peer over the reliable path whether it lives; answer with [`Input::ProbeDone`]
-    /// within a second.
+    /// Probe the peer over the reliable path; answer with [`Input::ProbeDone`] within a second.
     Probe {
         node: NodeId,
         /// Its membership address.
@@ -205,7 +201,7 @@ pub enum Effect {
     /// Write in order, sync, answer with the id.
     Persist {
         id: PersistId,
-        /// What to write, atomically.
+        /// Written atomically.
         writes: Vec<Write>,
     },
     Proposed {
@@ -214,13 +210,13 @@ pub enum Effect {
         result: Result<bool, Rejection>,
     },
     Runtime(RuntimeCommand),
-    /// Something for the holder of the keys of secrets; answered by [`Input::Secret`].
+    /// A request to the component that holds the secret keys; answered by [`Input::Secret`].
     Secret(Order),
     /// Deliver a message to a receiver of alerts; answered by [`Input::Notified`].
     Notify(Box<alerts::Message>),
-    /// Something for data that goes to another node; answered by [`Input::Handover`].
+    /// A step in transferring data to another node; answered by [`Input::Handover`].
     Handover(handover::Task),
-    /// What readers see has changed: publish new views.
+    /// State that readers see has changed: publish new views.
     Changed(Changed),
     /// A line for the operator's log and the event stream.
     Event(Event),
@@ -246,14 +242,13 @@ pub enum Write {
     Peers(Vec<SocketAddr>),
     /// Replace the list of volumes that this node has data of.
     Volumes(Vec<HeldVolume>),
-    /// Whether that list is not whole before others were asked.
+    /// Whether the volume list is incomplete until peers have been asked.
     Forgot(bool),
-    /// Replace what this node has granted as a voter.
+    /// Replace this node's grants as a voter.
     Parts(Memory),
     /// Replace the list of alerts that this node has sent. Nothing waits for this one.
     Notices(Vec<Notice>),
-    /// Replace what another node has said of its volumes: its register as it was signed. Nothing
-    /// waits for this one.
+    /// Replace another node's saved volume report, which is its signed register. Nothing waits for this one.
     Holder(NodeId, Bytes),
 }
 
@@ -277,86 +272,79 @@ pub struct Workload {
     /// Name of this node, for the environment.
     pub node_name: String,
     pub node: NodeId,
-    /// Those of its volumes that have data here: it must not be started without them.
+    /// The workload's volumes that have data on this node. It must not start without them.
     pub volumes: BTreeSet<VolumeId>,
     /// Files of bind mounts without which it must not be started.
     pub files: Vec<NeededFiles>,
-    /// Outputs of the jobs that it waits for, as variables of its environment.
+    /// Outputs of the jobs that it depends on, as environment variables.
     pub given: BTreeMap<String, String>,
     /// Whether it may report outputs itself, as a part of a job.
     pub reports_outputs: bool,
-    /// Milliseconds from now after which it has to be dead, unless the time is extended by
-    /// [`RuntimeCommand::Extend`]; it may run for ever when absent.
+    /// Milliseconds from now by which the replica must be dead, unless [`RuntimeCommand::Extend`] extends the deadline.
+    /// `None` means no deadline.
     pub lease_ms: Option<u64>,
 }
 
-/// Files that a replica has written to by a bind mount.
+/// Files that a replica has written through a bind mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NeededFiles {
     pub path: String,
-    /// Where they were last, if that is another node, and what to do. They may have been brought here since;
-    /// an empty folder is not them.
+    /// If the files were last on another node: that node, and advice for the user. They may have been copied here
+    /// since, but an empty folder does not count.
     pub elsewhere: Option<String>,
 }
 
-/// What the runtimes are asked to do. Every command is answered by an event, and repeating one is
-/// harmless.
+/// Commands to the runtimes. Every command is idempotent, and is answered by an event unless noted otherwise.
 #[derive(Debug, Clone)]
 pub enum RuntimeCommand {
-    /// List what runs from an earlier life: answered by [`RuntimeEvent::Adopted`].
+    /// List the replicas that survived the daemon's restart; answered by [`RuntimeEvent::Adopted`].
     Adopt,
-    /// Make ready what an attempt needs, while the one before it runs on, and start nothing: answered by
+    /// Prepare an attempt without starting it, while the previous one keeps running; answered by
     /// [`RuntimeEvent::Prepared`].
     Prepare(Box<Workload>),
-    /// Fetch what is needed and start.
+    /// Fetch the prerequisites and start.
     Start(Box<Workload>),
-    /// Ask to stop, wait for the grace, kill; answered by [`RuntimeEvent::Exited`] or
+    /// Send the stop signal, wait for the grace period, then kill; answered by [`RuntimeEvent::Exited`] or
     /// [`RuntimeEvent::Lost`].
     Stop {
-        /// Which.
         id: WorkloadId,
         /// Signal name; `SIGTERM` when absent.
         signal: Option<String>,
         /// Milliseconds between the signal and `SIGKILL`.
         grace_ms: u64,
     },
-    /// The content of its secrets or configs may have changed: bring the files of a living attempt
-    /// up to date, and notify it by the signal that the specification names if they were not. Not
-    /// answered.
+    /// Secrets or configs may have changed: update the files of a running attempt and, if they changed, send it the
+    /// signal that the specification names. Not answered.
     Refresh {
-        /// Which.
         id: WorkloadId,
-        /// Its specification.
         spec: Arc<ServiceSpec>,
     },
-    /// A living attempt may run for so long from now, whatever its time was before. What has not ended
-    /// by then is killed, as far as the runtime can also when no daemon lives. Not answered.
+    /// Replace the deadline of a running attempt. The runtime kills it at the deadline, if possible even when the
+    /// daemon is dead. Not answered.
     Extend {
-        /// Which.
         id: WorkloadId,
-        /// Milliseconds.
+        /// Milliseconds from now until the deadline.
         lease_ms: u64,
     },
     /// Delete what a dead attempt left behind (container, files). Not answered.
     Remove {
-        /// Which.
         id: WorkloadId,
     },
-    /// Try whether this replica is well: answered by [`RuntimeEvent::Probed`]. A later probe of the
-    /// same check takes the place of one that is still under way.
+    /// Run a health probe; answered by [`RuntimeEvent::Probed`]. A later probe of the same check replaces one that is
+    /// still in progress.
     Probe(Box<ProbeOrder>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeOrder {
-    /// Comes back in the answer.
+    /// Echoed in the answer.
     pub id: ProbeId,
     pub probe: Probe,
-    /// Milliseconds after which it has failed, and whatever was started for it is killed.
+    /// Milliseconds until the probe times out. Any process started for it is then killed.
     pub timeout_ms: u64,
 }
 
-/// Identifies a probe, so that an answer which comes too late is known as such.
+/// Identifies a probe, so that a late answer can be recognised.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProbeId {
     pub workload: WorkloadId,
@@ -383,7 +371,7 @@ pub enum RuntimeEvent {
     Adopted(Vec<Adopted>),
     /// The image is being fetched.
     Preparing(WorkloadId),
-    /// What an attempt needs is there, or why not.
+    /// The result of preparing an attempt.
     Prepared {
         id: WorkloadId,
         /// Hash of its specification.
@@ -394,8 +382,8 @@ pub enum RuntimeEvent {
     StartFailed {
         id: WorkloadId,
         reason: String,
-        /// Whether trying the same again on this node is pointless (no such image, no such
-        /// program), so that another node should have the slot.
+        /// Whether retrying on this node is pointless (no such image, no such program), so that the slot should go to
+        /// another node.
         permanent: bool,
     },
     Exited {
@@ -408,12 +396,12 @@ pub enum RuntimeEvent {
         /// The outputs that the job has written, or why they are invalid.
         outputs: Result<Outputs, BadOutputs>,
     },
-    /// It is not there any more and nobody knows how it ended.
+    /// The attempt has disappeared, and its exit status is unknown.
     Lost(WorkloadId),
     /// The ports that a running replica listens on have changed.
     Listening {
         id: WorkloadId,
-        /// Where the ports of its specification answer, as in [`Running`].
+        /// The endpoints of the ports in its specification, as in [`Running`].
         declared: Vec<Endpoint>,
         /// Endpoints on ports that the specification does not name.
         learned: Vec<Endpoint>,
@@ -438,23 +426,23 @@ pub struct Running {
     /// The container's or process group's id.
     pub workload: String,
     pub endpoints: Vec<Endpoint>,
-    /// The health check that its image defines, if there is one and the specification says nothing.
+    /// The health check that its image defines, if any, unless the specification configures one.
     pub image_health: Option<HealthCheck>,
-    /// Volumes that it has beside those of its specification, because its image says where.
+    /// Volumes that its image declares in addition to those of its specification.
     pub volumes: Vec<VolumeId>,
-    /// Where the TCP ports would answer that its image says it serves.
+    /// The endpoints of the TCP ports that its image exposes.
     pub exposes: Vec<Endpoint>,
 }
 
-/// What a runtime found from an earlier life of the daemon.
+/// A replica that a runtime found from before the daemon's restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Adopted {
     pub running: Running,
     /// Hash of the specification it was started with.
     pub revision: String,
-    /// Its exit code and whether memory was the reason, when it has ended meanwhile.
+    /// If it has exited meanwhile, its exit code and whether it ran out of memory.
     pub exited: Option<(i32, bool)>,
-    /// Its outputs, or why they cannot be taken.
+    /// Its outputs, or why they are invalid.
     pub outputs: Result<Outputs, BadOutputs>,
 }
 
@@ -479,18 +467,18 @@ impl Event {
     }
 }
 
-/// What the deciding parts of a node want done.
+/// A request from one of a node's deciding components.
 #[derive(Debug, Clone)]
 pub enum Request {
-    /// Something for the shell.
+    /// An effect for the shell.
     Effect(Effect),
-    /// Send to another node, wherever it is.
+    /// Send to another node; the engine finds its address.
     Send { to: NodeId, message: PeerMessage },
-    /// Write this, to find it after a restart.
+    /// Persist this across restarts.
     Save(Write),
     /// Send this node's report to all nodes.
     Report(Box<NodeReport>),
-    /// Change desired state; nobody waits for the answer.
+    /// Change desired state without waiting for the result.
     Propose(Command),
     /// The route table may have changed although no register has.
     RoutesChanged,
@@ -498,8 +486,8 @@ pub enum Request {
     NodeHealth { node: NodeId, health: NodeHealth },
 }
 
-/// Collects in order what the deciding parts want done. The engine passes on what is for the shell, and
-/// does the rest with replication and membership.
+/// Collects the requests of the deciding components in order. The engine passes effects to the shell, and handles the
+/// rest with replication and membership.
 #[derive(Debug)]
 #[must_use]
 pub struct Outbox {

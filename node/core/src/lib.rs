@@ -1,10 +1,9 @@
-//! Everything one node decides, as one deterministic machine.
+//! All decisions of one node, as one deterministic state machine.
 //!
-//! [`engine::Engine`] takes events and returns effects, and owns the parts that decide: what the
-//! [`cluster`] is like, which [`services`] should run, who gets a slot in an [`auction`], what this node
-//! has promised ([`commitments`]) and runs (`replicas`). [`planning`] makes the same decisions without
-//! effects. The daemon and the simulator run this very engine; nothing here reads a clock, opens a
-//! socket or draws a random number of its own.
+//! [`engine::Engine`] takes events and returns effects. It owns the deciding components: the view of the [`cluster`],
+//! the [`services`] that should run, the [`auction`] that assigns slots, this node's [`commitments`], and its
+//! `replicas`. [`planning`] makes the same decisions without effects. The daemon and the simulator run the same engine;
+//! nothing here reads a clock, opens a socket or uses its own source of randomness.
 
 pub mod alerts;
 pub mod auction;

@@ -1,10 +1,9 @@
-//! May this node take a replica of that service, and how well would it sit there?
+//! Decides whether a node may take a replica of a service, and scores how well it fits.
 //!
-//! [`judge`] is a pure function of a specification and a [`NodeView`]. Hard conditions decide
-//! *whether*: all that fail are reported, not only the first, because a person who fixes one thing
-//! at a time loses patience. Soft ones decide *how well* as one integer, so that every machine
-//! computes the same order. The same function answers calls for bids on a node and `explain` for
-//! all nodes.
+//! [`judge`] is a pure function of a specification and a [`NodeView`]. Hard conditions decide *whether*. All failed
+//! conditions are reported, not only the first, so that the user can fix them in one go. Soft conditions decide *how
+//! well*, as one integer, so that every machine computes the same order. The same function answers calls for bids on a
+//! node and `explain` for all nodes.
 
 pub(crate) mod devices;
 mod facts;

@@ -1,5 +1,5 @@
-//! The same decisions without effects: what a change would do, why a service is as it is, and which
-//! replicas would be better off elsewhere.
+//! The engine's decisions without their effects: what a change would do, why a service is in its state, and which
+//! replicas would be better placed elsewhere.
 
 pub mod explain;
 pub mod plan;

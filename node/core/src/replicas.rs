@@ -1,13 +1,12 @@
-//! From this node's claims to running replicas.
+//! Turns this node's claims into running replicas.
 //!
-//! Each claim is a small machine of its own, [`replica::LocalReplica`]. What concerns several of them has an owner
-//! each ([`surroundings::Shared`]): volumes and their handovers, votes, keys, refused revisions. The [`Reconciler`]
-//! holds both. It
-//! routes events to the replicas, and decides whenever something has changed on which a replica's fate depends.
+//! Each claim has its own small state machine, [`replica::LocalReplica`]. State that concerns several replicas is in
+//! [`surroundings::Shared`]: volumes and their handovers, votes, keys and refused revisions. The [`Reconciler`] owns
+//! both. It routes events to the replicas, and re-evaluates a replica whenever an input that affects it has changed.
 //!
-//! The order of things keeps the service up: a replica that serves is stopped only because nobody wants it,
-//! because its successor runs and is ready, or because its turn in a rolling update has come. What a claim takes
-//! from the node stays taken until its replica has really ended.
+//! The order of operations keeps the service up: a serving replica is stopped only when it is no longer wanted, when
+//! its successor is running and ready, or when its turn in a rolling update has come. A claim's resources stay reserved
+//! until its replica has really exited.
 
 mod boot;
 mod events;
@@ -47,18 +46,18 @@ use surroundings::{Shared, Surroundings};
 pub(crate) use volumes::Volumes;
 use votes::Votes;
 
-/// What has changed since the last [`Reconciler::take_changes`].
+/// The changes since the last [`Reconciler::take_changes`].
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// Whether the reported claims have changed.
     pub(crate) report: bool,
-    /// Whether the claims have changed in what is saved to disk.
+    /// Whether the persisted part of the claims has changed.
     pub(crate) durable: bool,
     /// Whether the list of volumes with data here has changed.
     pub(crate) volumes: bool,
     /// Services of which slots were taken or released.
     pub(crate) held: BTreeSet<ServiceKey>,
-    /// Services to look at again, since voters have said something new about them.
+    /// Services to re-evaluate because their votes have changed.
     pub(crate) voted: BTreeSet<ServiceKey>,
 }
 
@@ -73,7 +72,7 @@ pub(crate) struct Reconciler {
 }
 
 impl Reconciler {
-    /// `parts` is what this node had granted as a voter before it was restarted.
+    /// `parts` holds this node's grants as a voter from before its restart.
     pub(crate) fn new(me: NodeId, boot: u64, seed: u64, parts: Memory, now: u64) -> Self {
         Self {
             me,
@@ -84,7 +83,7 @@ impl Reconciler {
         }
     }
 
-    /// A replica of this node, and the node around it.
+    /// A local replica and its surroundings.
     fn find<'a>(
         &'a mut self,
         slot: &SlotId,
@@ -105,14 +104,14 @@ impl Reconciler {
         Some((claims.get_mut(slot)?, around))
     }
 
-    /// The slots whose replicas are such.
+    /// The slots of the replicas that match a predicate.
     fn slots_with(&self, is_such: impl Fn(&LocalReplica) -> bool) -> Vec<SlotId> {
         let claims = self.commitments.claims.iter();
         let found = claims.filter(|(_, replica)| is_such(replica));
         found.map(|(slot, _)| slot.clone()).collect()
     }
 
-    /// Whether this node has to follow what becomes of a service.
+    /// Whether this node has to watch a service.
     pub(crate) fn cares_for(&self, service: &ServiceKey) -> bool {
         let Commitments { evictions, .. } = &self.commitments;
         self.commitments.holds_any(service)
@@ -125,12 +124,12 @@ impl Reconciler {
         replica.is_up().then(|| replica.id())
     }
 
-    /// What that attempt was started with, as far as that is known.
+    /// The specification that the slot's running attempt was started with, if known.
     pub(crate) fn running_spec(&self, slot: &SlotId) -> Option<Arc<ServiceSpec>> {
         self.commitments.claims.get(slot)?.spec.clone()
     }
 
-    /// Whether a replica was given to this node to take another one's place, and is not ready yet.
+    /// Whether a replica is moving to this node and is not ready yet.
     pub(crate) fn is_moving(&self) -> bool {
         let mut replicas = self.commitments.claims.values();
         replicas.any(LocalReplica::is_to_move)
@@ -143,7 +142,7 @@ impl Reconciler {
         draining.map(|(slot, _)| slot)
     }
 
-    /// Which of them still have connections.
+    /// Sets the draining replicas that still have connections.
     pub(crate) fn set_in_use(&mut self, slots: BTreeSet<SlotId>) {
         self.shared.in_use = slots;
     }
@@ -160,7 +159,7 @@ impl Reconciler {
         &self.shared.handovers
     }
 
-    /// The slots of this node that have the volume, and of which anything may be running.
+    /// The slots of this node that use the volume and may be running.
     pub(crate) fn users_of(&self, volume: &VolumeId) -> Vec<SlotId> {
         self.slots_with(|replica| replica.may_use(volume))
     }
@@ -170,7 +169,7 @@ impl Reconciler {
         self.shared.refusals.reason(service, revision, now)
     }
 
-    /// What could not be started here and is not tried for a while, for all nodes to know.
+    /// The failed starts that this node is backing off from, for its register.
     pub(crate) fn failed_starts(&self) -> Vec<FailedStart> {
         self.shared.refusals.failed_starts()
     }
@@ -189,7 +188,7 @@ impl Reconciler {
         changes
     }
 
-    /// Claims a slot that was won, and starts its replica as soon as that may be.
+    /// Claims a slot that was won, and starts its replica as soon as possible.
     pub(crate) fn take(
         &mut self,
         slot: SlotId,
@@ -202,7 +201,7 @@ impl Reconciler {
         let Some(service) = view.desired.services.get(&slot.service) else {
             return;
         };
-        // The award may have waited for desired state that says that the part was done meanwhile.
+        // While the award waited for desired state, that state may have marked the part as done.
         let is_held = self.commitments.claims.contains_key(&slot);
         if is_held || replica::done(slot.slot, service).is_some() {
             return;
@@ -219,7 +218,7 @@ impl Reconciler {
         }
     }
 
-    /// Looks at all claims of a service again, because something about it has changed.
+    /// Re-evaluates all claims of a service after a change.
     pub(crate) fn review(
         &mut self,
         service: &ServiceKey,
@@ -255,7 +254,7 @@ impl Reconciler {
         self.go_on(slot, next, view, now, out);
     }
 
-    /// Does what is left to do after a transition.
+    /// Carries out the follow-up of a transition.
     fn go_on(&mut self, slot: &SlotId, next: Next, view: &ClusterView, now: Now, out: &mut Outbox) {
         match next {
             Next::Nothing => {}
@@ -301,7 +300,7 @@ impl Reconciler {
         }
     }
 
-    /// Takes the surge of a service when an update here waits for it.
+    /// Claims a service's surge slot when a local update needs it.
     fn claim_surge(&mut self, key: &ServiceKey, view: &ClusterView, now: Now, out: &mut Outbox) {
         let service = view.desired.services.get(key);
         let Some(service) = service.filter(|_| self.is_adopted()) else {
@@ -316,7 +315,7 @@ impl Reconciler {
         }
     }
 
-    /// Claims a slot that no auctioneer gives away, if it fits here.
+    /// Claims a slot that is not auctioned, if it fits here.
     fn claim_by_itself(
         &mut self,
         key: &ServiceKey,
@@ -344,14 +343,14 @@ impl Reconciler {
         }
     }
 
-    /// Time has passed. Returns the services that want a new look.
+    /// Handles due timers. Returns the services to re-evaluate.
     pub(crate) fn handle_timeout(
         &mut self,
         view: &ClusterView,
         now: Now,
         out: &mut Outbox,
     ) -> Vec<ServiceKey> {
-        // What is still awaited then sets the next one.
+        // A replica that is still waiting then sets its next timer.
         let looks = self.shared.looks.take_due(now.mono);
         if self.boot.is_to_ask(now.mono) {
             out.runtime(RuntimeCommand::Adopt);
@@ -370,7 +369,7 @@ impl Reconciler {
         revisits
     }
 
-    /// When something is due, in milliseconds of the monotonic clock.
+    /// The next deadline, in milliseconds of the monotonic clock.
     pub(crate) fn poll_timeout(&self) -> Option<u64> {
         let times = [
             self.shared.timers.next(),

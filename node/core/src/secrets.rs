@@ -1,21 +1,23 @@
-//! Which secrets this node should be able to open, whom it asks for their keys, and whom it answers.
+//! Decides which secrets this node should be able to open, which peers it asks for their keys, and which requests it
+//! answers.
 //!
-//! A secret travels in desired state, sealed with a key of its own. A node opens it with that key,
-//! which it finds sealed to itself beside the secret, or gets from a node that has it. Who may have
-//! it is decided here, on the node that is asked, and from what it knows itself:
+//! A secret is replicated in desired state, encrypted with its own key. A node finds that key sealed to itself beside
+//! the secret, or gets it from a node that has it. The node that is asked decides from its own knowledge whether the
+//! requester is entitled:
 //!
-//! - a node that proves by its certificate that it may write in the secret's namespace: it could
-//!   deploy something that sends it the secret anyway;
-//! - a node that holds a slot of a service that uses the secret: the slot exists, the node matches
-//!   the placement constraints, and nobody alive has a better claim to it;
-//! - every member, if a route of the HTTP proxy names the secret as its certificate: each of them answers;
-//! - every member, if the secret is the address of a receiver of alerts: each of them may have to send some.
-//! - every member, if the secret opens backups: each may have the data, or be the last one.
+//! - a node that proves by its certificate that it may write in the secret's namespace, since it could deploy a service
+//!   that sends it the secret anyway;
+//! - a node that holds a slot of a service that uses the secret, if the slot exists, the node matches the placement
+//!   constraints, and no live node has a better claim to it;
+//! - every member, if a route of the HTTP proxy names the secret as its certificate, since each member serves that
+//!   route;
+//! - every member, if the secret is the address of an alert receiver, since each may have to send alerts;
+//! - every member, if the secret opens backups, since each may have the data or be the last node left.
 //!
-//! Logins to registries are secrets as well, and a service uses those that open the registry of its image. Its
-//! replicas wait for their keys, but not for ever: most images can be had without.
+//! Registry logins are secrets too, and a service uses those for the registry of its image. Its replicas wait for these
+//! keys only until a timeout, since most images need no login.
 //!
-//! Keys themselves are never seen here: this machine orders them opened, sealed and forgotten.
+//! This state machine never sees the keys: it only requests that they be opened, sealed and forgotten.
 
 mod entitled;
 mod message;
@@ -41,8 +43,8 @@ pub(crate) use entitled::recipients;
 use entitled::{certificates, leads_outside, opens_backups, register_key, users};
 pub use message::{Answer, Message, Order};
 
-/// Nodes asked at a time: one that holds the key answers within a round trip, and asking all at
-/// once would have each of them seal it.
+/// Number of nodes asked at a time. A node that has the key answers within a round trip, and asking all at once would
+/// make each of them seal it.
 const FANOUT: usize = 3;
 
 /// Milliseconds until others are asked after the first ones did not answer; doubles each time.
@@ -51,25 +53,25 @@ const FIRST_WAIT_MS: u64 = 250;
 /// The longest wait between two rounds of requests, in milliseconds.
 const LONGEST_WAIT_MS: u64 = 4_000;
 
-/// Milliseconds after which an order to open that was not answered is repeated.
+/// Milliseconds after which an unanswered request to open a secret is repeated.
 const OPEN_PATIENCE_MS: u64 = 5_000;
 
-/// Milliseconds for which a replica waits for the key of a login: twice what several rounds of asking take.
-/// Then its image may be there already, or be had by anybody.
+/// Milliseconds for which a replica waits for the key of a registry login: twice the time of several rounds of
+/// requests. After that it tries anyway, since its image may be cached or public.
 const LOGIN_PATIENCE_MS: u64 = 8_000;
 
-/// Milliseconds in which one node is answered once for one secret: sealing takes 0.1 ms of CPU, and
-/// a peer may ask as fast as it likes.
+/// Minimum milliseconds between two answers to one node for one secret. Sealing takes 0.1 ms of CPU, and a peer can
+/// send requests at any rate.
 const ANSWER_INTERVAL_MS: u64 = 200;
 
-/// Answers that are remembered for that; when there are more, the asking nodes wait.
+/// Maximum answers tracked for that rate limit. When the table is full, requesters have to wait.
 const MAX_ANSWERED: usize = 4_096;
 
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) desired: &'a Desired,
-    /// The secrets of what this node runs or is about to run.
+    /// The secrets of the replicas that this node runs or is about to run.
     pub(crate) used: &'a BTreeSet<ItemKey>,
 }
 
@@ -181,7 +183,7 @@ impl SecretKeys {
         }
     }
 
-    /// What a replica lacks before it can be started here; `None` when all of its files are there.
+    /// Describes the secret or config that a replica is waiting for; `None` if all are available.
     pub(crate) fn lacks(
         &self,
         spec: &ServiceSpec,
@@ -206,7 +208,7 @@ impl SecretKeys {
         self.lacks_login(spec, service, desired, now)
     }
 
-    /// The same for the login to the registry of its image.
+    /// Like [`Self::lacks`], for the registry login of its image.
     fn lacks_login(
         &self,
         spec: &ServiceSpec,
@@ -282,7 +284,7 @@ impl SecretKeys {
         wanted.rounds = wanted.rounds.saturating_add(1);
         let wait = FIRST_WAIT_MS << wanted.rounds.min(5).saturating_sub(1);
         wanted.at = now.saturating_add(wait.min(LONGEST_WAIT_MS));
-        // Round and round: who was asked too early, or has come back, is asked again.
+        // Cycle through the candidates, so that a node that was asked too early or has come back is asked again.
         let chosen = candidates
             .iter()
             .cycle()
@@ -314,7 +316,7 @@ impl SecretKeys {
                 (false, true) => 1,
                 (false, false) => 2,
             };
-            // Another order on every node, so that not all ask the same.
+            // Use a different order on every node, so that not all ask the same peer.
             (class, mix(seed ^ node_hash(self.me), node_hash(node)), node)
         };
         let alive = view.cluster.alive().filter(|node| *node != self.me);
@@ -364,7 +366,7 @@ impl SecretKeys {
                 let Some(wanted) = self.wanted.get_mut(&secret) else {
                     return;
                 };
-                // Only who was asked, and once: each try costs a key agreement.
+                // Accept only one answer per node that was asked: each attempt costs a key agreement.
                 if wanted.content != content || !wanted.asked.remove(&from) {
                     return;
                 }
@@ -375,7 +377,7 @@ impl SecretKeys {
         }
     }
 
-    /// Takes an answer of the holder of keys. Returns the secret that can be opened since now.
+    /// Handles an answer from the key store. Returns the secret that has just become readable, if any.
     pub(crate) fn answer(&mut self, answer: Answer, now: u64, out: &mut Outbox) -> Option<ItemKey> {
         match answer {
             Answer::Opened {

@@ -1,10 +1,8 @@
-//! What should run: how a service moves from one specification to the next, what it waits for, which
-//! runs a job has, and how many replicas its load asks for.
+//! Derives what should run: rollouts, dependencies, job runs and autoscaled replica counts.
 //!
-//! People write desired state, and every node derives the same from it: [`Services::derive`] adds the runs
-//! of jobs, puts in the numbers of replicas that follow load, and drains nodes that are worked on. What
-//! has become of rollouts and runs is written back by the node that ranks first for the service, and by
-//! the next ones when nothing has come of that.
+//! Users write desired state, and every node derives the same result from it: [`Services::derive`] adds the runs of
+//! jobs, fills in autoscaled replica counts, and drains nodes in maintenance. The outcomes of rollouts and runs are
+//! written back by the node that ranks first for the service, or by the next ones if no write appears.
 
 pub mod autoscale;
 pub mod backups;
@@ -27,11 +25,10 @@ use depend::Dependents;
 use jobs::{Ahead, Ends, Expanded, Recorder, expand};
 use rollout::Steering;
 
-/// Milliseconds after which it is looked again what the clock says, since it may be put forward or
-/// back.
+/// Maximum milliseconds until the wall clock is read again, since it may be set forward or back.
 const LOOK_AGAIN_MS: u64 = 60_000;
 
-/// What people have written, and what this node does so that it is followed.
+/// Desired state as users wrote it, and this node's part in carrying it out.
 #[derive(Debug)]
 pub(crate) struct Services {
     written: Arc<Desired>,
@@ -39,9 +36,9 @@ pub(crate) struct Services {
     jobs: BTreeSet<ServiceKey>,
     /// Job records dated in the future, left by a node with a wrong clock.
     ahead: Ahead,
-    /// When something else follows, because the time has come.
+    /// When the derived state next changes with the passing of time.
     due: Option<u64>,
-    /// Whether this node hands over what it has, since its daemon is about to be stopped.
+    /// Whether this node is handing over its replicas because its daemon is about to be stopped.
     pausing: bool,
     recorder: Recorder,
     ends: Ends,
@@ -51,7 +48,7 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// `claims` are those of an earlier life.
+    /// `claims` are from before the restart.
     pub(crate) fn new(claims: &[Claim]) -> Self {
         Self {
             written: Arc::default(),
@@ -76,9 +73,8 @@ impl Services {
         self.jobs.iter()
     }
 
-    /// Hands over what this node runs, for the rest of its life, as if it were drained. Nobody has to write
-    /// that down, which takes the rights of an operator: the others go by its claims, and its next life
-    /// knows nothing of it.
+    /// Hands over this node's replicas as if it were drained, until it restarts. This is not written to desired state,
+    /// which would need operator rights: other nodes follow its claims, and a restart clears it.
     pub(crate) fn pause(&mut self) {
         self.pausing = true;
     }
@@ -87,8 +83,8 @@ impl Services {
         self.pausing
     }
 
-    /// What follows from what people have written, from the time, and from the load. `held` says whether
-    /// this node holds a slot of a service.
+    /// Derives the effective desired state from the written state, the time and the load. `held` says whether this node
+    /// holds a slot of a service.
     pub(crate) fn derive(
         &mut self,
         written: Arc<Desired>,
@@ -113,12 +109,12 @@ impl Services {
         self.scaling.apply(desired, view, now)
     }
 
-    /// Whether something else may follow now from what people have written.
+    /// Whether the derived state may have changed with the passing of time.
     pub(crate) fn is_due(&self, now: Now) -> bool {
         self.due.is_some_and(|at| at <= now.mono)
     }
 
-    /// When something is due, in milliseconds of the monotonic clock.
+    /// The next deadline, in milliseconds of the monotonic clock.
     pub(crate) fn poll_timeout(&self) -> Option<u64> {
         let times = [
             self.due,
@@ -130,7 +126,7 @@ impl Services {
         times.into_iter().flatten().min()
     }
 
-    /// Services of which something is to be written now.
+    /// Services for which a write is due.
     pub(crate) fn take_due(&mut self, now: Now) -> Vec<ServiceKey> {
         let mut due = self.steering.take_due(now);
         due.extend(self.recorder.take_due(now));
@@ -138,8 +134,8 @@ impl Services {
         due
     }
 
-    /// Has written what a rollout or the runs of a job have come to. Returns the services that wait for
-    /// this one, if it may be what they wait for since now.
+    /// Proposes recording the outcome of a rollout or of a job's runs. Returns the services that depend on this one, if
+    /// its conditions have changed.
     pub(crate) fn review(
         &mut self,
         service: &ServiceKey,
@@ -155,7 +151,7 @@ impl Services {
     }
 }
 
-/// Drains nodes whose windows are open. Returns when that has to be looked at again.
+/// Drains nodes that have an open maintenance window. Returns when to check again.
 fn with_windows(mut desired: Arc<Desired>, wall: u64) -> (Arc<Desired>, Option<u64>) {
     if desired.nodes.values().all(|n| n.windows.is_empty()) {
         return (desired, None);

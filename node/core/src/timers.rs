@@ -33,7 +33,7 @@ impl<K: Ord + Clone> Timers<K> {
         }
     }
 
-    /// Takes out every key whose deadline has come, earliest first.
+    /// Removes and returns every key that is due, earliest first.
     pub(crate) fn take_due(&mut self, now: u64) -> Vec<K> {
         let mut due = Vec::new();
         while let Some((at, _)) = self.by_time.first()

@@ -1,8 +1,8 @@
-//! What nodes say to each other over the control plane, as bytes.
+//! The wire format of control-plane messages between nodes.
 //!
-//! One version byte, then CBOR (RFC 8949). A peer of another version, or one that sends rubbish,
-//! gets an error here and nothing else happens. Sizes are checked before anything is decoded;
-//! CBOR's lengths are hints that the decoder does not trust with memory.
+//! A message is one version byte followed by CBOR (RFC 8949). Another version or malformed input produces an error and
+//! has no other effect. Sizes are checked before decoding, and the decoder does not trust CBOR's length hints when it
+//! allocates memory.
 
 use bytes::Bytes;
 use dunlin_gossip::replication;
@@ -15,14 +15,14 @@ use crate::{auction, secrets};
 /// The version of this format. Fields can be added within a version; meanings cannot change.
 pub const WIRE_VERSION: u8 = 1;
 
-/// Bytes of a message at most: a saved document of a large cluster, and some room.
+/// Maximum message size in bytes: the saved document of a large cluster, plus a margin.
 pub const MAX_MESSAGE_BYTES: usize = 9 * 1024 * 1024;
 
-/// Bytes of a membership message at most. Most fit a datagram; a whole member list, which is sent
-/// when two views differ for long, holds up to 256 members of less than 80 bytes.
+/// Maximum size of a membership message in bytes. Most fit in a datagram. A whole member list, which is sent when two
+/// views differ for long, holds up to 256 members of less than 80 bytes each.
 pub const MAX_SWIM_BYTES: usize = 24 * 1024;
 
-/// Nesting of a message at most; honest ones need less than half of it.
+/// Maximum nesting depth of a message; legitimate ones need less than half of it.
 const MAX_DEPTH: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub enum PeerMessage {
     Secrets(secrets::Message),
     /// Votes on leases of replicas that must never run twice.
     Lease(lease::Message),
-    /// The register of a node that has volumes and cannot report them itself, as it signed it.
+    /// The signed register of a node that has volumes and cannot report them itself.
     Holder(Bytes),
 }
 
@@ -57,7 +57,7 @@ pub enum WireError {
 /// Encodes a message.
 ///
 /// # Errors
-/// When it is larger than any receiver would take.
+/// When it is larger than any receiver would accept.
 pub fn encode(message: &PeerMessage) -> Result<Bytes, WireError> {
     let mut bytes = vec![WIRE_VERSION];
     ciborium::into_writer(message, &mut bytes)

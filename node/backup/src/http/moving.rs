@@ -1,4 +1,4 @@
-//! Tells a connection that is slow from one that stands still.
+//! Distinguishes a slow connection from a stalled one.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,11 +12,11 @@ use tokio::time::{Instant, timeout};
 
 use crate::Connection;
 
-/// How long nothing may move while an answer is awaited. A server that is stopped keeps its connections open.
+/// How long a connection may be idle while a response is pending. A suspended server keeps its connections open.
 const STILL: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Bytes that have moved over a connection, in either direction.
+/// Bytes transferred over a connection, in either direction.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Moved(Arc<AtomicU64>);
 
@@ -25,7 +25,7 @@ impl Moved {
         self.0.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// The result of `work`; `None` when the connection stood still for too long.
+    /// The result of `work`; `None` if the connection stalls.
     pub(super) async fn or_still<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = std::pin::pin!(work);
         let mut last = (0, Instant::now());
@@ -38,7 +38,7 @@ impl Moved {
         }
     }
 
-    /// Whether nothing has moved for too long. `last` is what had moved when that was seen to change.
+    /// Whether the connection has stalled. `last` holds the byte count and the time of the last observed progress.
     fn stands_still(&self, last: &mut (u64, Instant), now: Instant) -> bool {
         let moved = self.0.load(Ordering::Relaxed);
         if moved != last.0 {

@@ -1,4 +1,4 @@
-//! A repository in a folder, as `restic` has it.
+//! A repository in a folder, in `restic`'s layout.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice, Write as _};
@@ -11,7 +11,7 @@ use rustic_core::{FileType, Id};
 
 use super::{Store, path, short};
 
-/// Begins the names of files that are being written. `restic` does not look at them.
+/// Name prefix of files that are still being written. `restic` ignores them.
 const PART: &str = ".dunlin-part-";
 
 pub(crate) struct Folder {
@@ -115,7 +115,7 @@ impl Store for Folder {
             File::open(folder)?.sync_all()
         });
         if written.is_err() {
-            // It may not be there.
+            // The temporary file may not exist.
             let _gone = fs::remove_file(&part);
         }
         written

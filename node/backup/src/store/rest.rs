@@ -16,7 +16,7 @@ use crate::address::Url;
 use crate::http::{Http, Pieces, encoded, kind as error_of};
 use crate::{Access, Network};
 
-/// Answers of this type have the sizes of files.
+/// Responses of this media type include file sizes.
 pub(crate) const LIST_TYPE: &str = "application/vnd.x.restic.rest.v2";
 
 /// An entry of a list of files.
@@ -47,7 +47,7 @@ impl Rest {
         })
     }
 
-    /// A member that keeps the repository: [`crate::serve()`] answers there.
+    /// Connects to the member that has the repository, where [`crate::serve()`] handles the requests.
     pub(super) fn of_member(name: &str, network: &Network) -> io::Result<Self> {
         let connect = network.member.as_ref().ok_or_else(|| {
             let text = format!("node {name} cannot be reached from here");
@@ -95,7 +95,7 @@ impl Rest {
     }
 }
 
-/// Where a file is on a REST server.
+/// The path of a file on a REST server.
 fn path(kind: FileType, id: &Id) -> String {
     match kind {
         FileType::Config => "config".to_owned(),

@@ -1,4 +1,4 @@
-//! A repository in a bucket of S3, or of what speaks like it. Requests are signed as version 4 has it.
+//! A repository in an S3 or S3-compatible bucket. Requests are signed with Signature Version 4.
 
 use std::io;
 
@@ -71,7 +71,7 @@ impl S3 {
             "" => format!("/{}", encoded(&self.bucket, false)),
             key => format!("/{}/{}", encoded(&self.bucket, false), encoded(key, true)),
         };
-        // In the order of names, as signing wants it.
+        // Sorted by name, as signing requires.
         let query = query
             .iter()
             .map(|(name, value)| format!("{}={}", encoded(name, false), encoded(value, false)));
@@ -123,7 +123,7 @@ impl S3 {
         }
     }
 
-    /// The keys that begin so, below the repository, with their sizes.
+    /// Lists the keys with this prefix within the repository, with their sizes.
     fn below(&self, prefix: &str) -> io::Result<Vec<(String, u64)>> {
         let prefix = format!("{}{prefix}", self.prefix);
         let mut found = Vec::new();
@@ -156,7 +156,7 @@ impl S3 {
     }
 }
 
-/// The region that a host name of Amazon has.
+/// Extracts the region from an AWS host name.
 fn region_of(host: &str) -> Option<&str> {
     let rest = host.strip_suffix(".amazonaws.com")?;
     rest.strip_prefix("s3.")
@@ -208,7 +208,7 @@ impl Store for S3 {
     }
 }
 
-/// The text of the first element of a name, which has no elements in it.
+/// The text of the first element with this name. The element must have no children.
 fn element(xml: &str, name: &str) -> Option<String> {
     let (_, rest) = xml.split_once(&format!("<{name}>"))?;
     let (text, _) = rest.split_once(&format!("</{name}>"))?;
@@ -217,7 +217,7 @@ fn element(xml: &str, name: &str) -> Option<String> {
     Some(text.replace("&amp;", "&"))
 }
 
-/// What a signature covers.
+/// The parts of a request that the signature covers.
 struct Signed<'a> {
     method: &'a str,
     path: &'a str,

@@ -12,7 +12,7 @@ use self::session::{Entry, Session};
 use super::folder::size;
 use super::{Store, path};
 
-/// Given to `ssh`: it asks nobody for a password, and notices a host that is gone.
+/// Options for `ssh`: never prompt for a password, and detect a dead host.
 const OPTIONS: [&str; 8] = [
     "-o",
     "BatchMode=yes",
@@ -27,7 +27,7 @@ const OPTIONS: [&str; 8] = [
 pub(super) struct Sftp {
     command: Vec<String>,
     root: String,
-    /// One at a time: it has many questions under way at once.
+    /// One session is enough, because it pipelines requests.
     session: Mutex<Option<Session>>,
 }
 
@@ -58,7 +58,7 @@ impl Sftp {
         };
         let open = session.insert(open);
         let done = act(open);
-        // What the other side has refused leaves the connection as it was.
+        // The session stays usable if the server merely refused the request.
         if done.is_err() && !open.is_in_order() {
             *session = None;
         }
@@ -125,7 +125,7 @@ impl Store for Sftp {
                 .write(&part, &content)
                 .and_then(|()| session.rename(&part, &path));
             if written.is_err() && session.is_in_order() {
-                // It may not be there.
+                // The temporary file may not exist.
                 let _gone = session.remove(&part);
             }
             written
@@ -157,7 +157,7 @@ mod tests {
         store.create().unwrap();
         assert!(store.list(FileType::Config).unwrap().is_empty());
         assert!(store.list(FileType::Pack).unwrap().is_empty());
-        // More than what is under way at once.
+        // More data than can be in flight at once.
         let content: Vec<u8> = (0..5_000_000_u32).map(|i| (i % 251) as u8).collect();
         let pieces = vec![
             Bytes::from(content[..7].to_vec()),

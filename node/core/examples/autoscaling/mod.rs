@@ -1,12 +1,11 @@
-//! Weeks of load on a service that people use during the day, and what scaling makes of it.
+//! Simulates autoscaling for weeks of load on a service that people use during the day.
 //!
-//! One load is made up: `made-up.txt` holds what [`generate`] makes with its seed, the open
-//! connections every five minutes. Working days have a steep morning, a dip at noon and an evening,
-//! weekends are quieter, days differ from each other, and now and then many come at once.
+//! One load is synthetic: `made-up.txt` holds the output of [`generate`] for its seed, the open connections every five
+//! minutes. Working days have a steep morning, a dip at noon and an evening. Weekends are quieter, days differ from
+//! each other, and there are occasional bursts.
 //!
-//! The other was recorded: `nasa-1995-07.csv` says where and by whom. A request of that time took a
-//! connection of its own. It was one request in a second or two, so every count is taken a hundred
-//! times.
+//! The other was recorded: `nasa-1995-07.csv` names the source. At that time each request used its own connection. The
+//! rate was one request every second or two, so every count is multiplied by 100.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,14 +25,14 @@ const LEARNING: u64 = 7;
 /// Seconds between two samples.
 const EVERY: u64 = 300;
 
-/// Seconds between two looks of the scaler, as the engine has it.
+/// Seconds between two evaluations by the scaler, as in the engine.
 const LOOK: u64 = LOOK_STEP as u64;
 const LOOK_STEP: usize = 5;
 
-/// Seconds that what the scaler sees is old: half of what is averaged, and the way.
+/// Age in seconds of the measurements that the scaler sees: half the averaging window, plus transit.
 const DELAY: u64 = 10;
 
-/// Seconds from a decision to a replica that serves.
+/// Seconds from a scaling decision until the new replica serves.
 const STARTS: u64 = 60;
 
 pub(crate) struct Load {
@@ -41,7 +40,7 @@ pub(crate) struct Load {
     metric: Metric,
     /// One value per five minutes, in units of the metric.
     values: Vec<u64>,
-    /// What one replica shall have to do; a tenth more is tolerated, as the scaler has it.
+    /// The target load per replica. Like the scaler, the simulation tolerates 10% more.
     target: u64,
 }
 
@@ -103,7 +102,7 @@ impl Load {
 
 const DAY: u64 = 86_400;
 
-/// What is compared: a name, and the length of the season in seconds.
+/// The cases to compare: a name, and the length of the season in seconds.
 pub(crate) const CASES: [(&str, Option<u64>); 3] = [
     ("reactive", None),
     ("forecast, season of a day", Some(DAY)),
@@ -145,10 +144,9 @@ pub(crate) fn generate() -> Vec<u64> {
 /// The outcome of one simulated scaling run.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// Ten-thousandths of the time in which replicas had more to do than their target and the tenth
-    /// that is tolerated.
+    /// The share of time, in ten-thousandths, in which replicas were more than 10% over their target load.
     pub(crate) under_permyriad: u64,
-    /// Seconds in which replicas were loaded beyond the tolerated tenth.
+    /// Seconds in which replicas were more than 10% over their target load.
     pub(crate) under_seconds: u64,
     /// The longest such period, in seconds.
     pub(crate) longest_seconds: u64,

@@ -1,6 +1,6 @@
-//! How much of a demand that hardly fits do auctions place? Random clusters of a hundred nodes of
-//! mixed sizes are filled by the nodes, and the same replicas by best-fit-decreasing, which sees all
-//! nodes and all replicas at once and takes the largest first.
+//! Measures how much of a demand that barely fits the auctions place. Random clusters of 100 nodes of mixed sizes are
+//! filled once by auctions and once by best-fit-decreasing, which sees all nodes and replicas at once and places the
+//! largest first.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use super::{Bus, config};
 
 const NODES: usize = 100;
 
-/// Milliseconds, simulated, that the nodes have: the longest pause between two rounds of an
-/// auction nobody bids in is 5 s, and room that is offered elsewhere is free again after 3 s.
+/// Simulated milliseconds allowed for placement. The longest backoff of an auction without bids is 5 s, and capacity
+/// reserved for another bid is released after 3 s.
 const PATIENCE: u64 = 40_000;
 
 /// Cores and GiB of nodes.
@@ -38,7 +38,7 @@ struct Instance {
     services: Vec<(Resources, u32)>,
 }
 
-/// Prints the share of the demand that each way places, of `instances` clusters.
+/// Prints the share of the demand that each method places, for `instances` clusters.
 pub(super) fn run(instances: u64) {
     let mut sums = [0.0; 3];
     let mut worst = [f64::MAX; 2];
@@ -72,8 +72,7 @@ pub(super) fn run(instances: u64) {
 }
 
 impl Instance {
-    /// Services are added until they want between 0.95 and 1.05 of what there is, of the resource
-    /// that is scarcer.
+    /// Adds services until they request between 0.95 and 1.05 of the capacity of the scarcer resource.
     fn random(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut draw = |below: u64| rng.next_u64() % below;
@@ -118,7 +117,7 @@ impl Instance {
         cpu.max(wanted.memory as f64 / total.memory as f64)
     }
 
-    /// How much so many replicas of each service take: the mean of the shares of CPU and memory.
+    /// The share of the cluster that the given replicas of each service use: the mean of the CPU and memory shares.
     fn share(&self, replicas: impl Fn(&(Resources, u32)) -> u32) -> f64 {
         let total = self.total();
         let each = self.services.iter().map(|service| {
@@ -131,8 +130,8 @@ impl Instance {
     }
 }
 
-/// The share that best-fit-decreasing places: by size, each replica onto the node on which it leaves
-/// the least free.
+/// The share that best-fit-decreasing places: largest replica first, each on the node where it leaves the least
+/// capacity free.
 fn best_fit_decreasing(instance: &Instance) -> f64 {
     let total = instance.total();
     let size = |r: &Resources| {

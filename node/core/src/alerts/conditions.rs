@@ -1,4 +1,4 @@
-//! What is wrong by what this node knows of the cluster.
+//! Derives alert conditions from this node's view of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,30 +11,30 @@ use dunlin_state::model::{
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 
-/// Milliseconds for which a service may be not as wanted before people hear of it: most of that passes by itself.
+/// Milliseconds for which a service may be unready before it raises an alert: most such cases are transient.
 const UNREADY_MS: u64 = 60_000;
 
-/// Milliseconds without the fault before it counts as solved.
+/// Milliseconds without the fault before it counts as resolved.
 const CALM_MS: u64 = 10_000;
 
-/// The same for what comes and goes: a replica that crashes runs between two crashes, for minutes at the end.
+/// Like `CALM_MS`, for crash loops: a crashing replica runs between two crashes, eventually for minutes.
 const CALM_CRASHES_MS: u64 = 300_000;
 
-/// Milliseconds for which a failed run of a job is news.
+/// Milliseconds for which a failed job run is recent enough for an alert.
 const JOB_RECENT_MS: u64 = 24 * 3_600_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Condition {
     pub(super) text: String,
-    /// Of the service that it is about.
+    /// The namespace of the affected service.
     pub(super) namespace: Option<String>,
-    /// Milliseconds that it has to last.
+    /// Milliseconds for which the condition must hold before an alert is sent.
     pub(super) after: u64,
-    /// Milliseconds that it has to be gone.
+    /// Milliseconds for which the condition must be absent to count as resolved.
     pub(super) calm: u64,
 }
 
-/// Everything that is wrong, by name: `RULE/SUBJECT`.
+/// All current conditions, by name: `RULE/SUBJECT`.
 pub(super) type Conditions = BTreeMap<String, Condition>;
 
 pub(super) fn all(view: &ClusterView, now: Now) -> Conditions {
@@ -43,7 +43,7 @@ pub(super) fn all(view: &ClusterView, now: Now) -> Conditions {
     replicas(view, &mut found);
     failed_jobs(&view.desired, now, &mut found);
     for register in view.cluster.registers() {
-        // What a node that is gone has said last still needs somebody.
+        // The problems that a gone node reported last still need attention.
         for problem in &register.report.problems {
             let condition = Condition {
                 text: alert_text(&problem.text),
@@ -57,7 +57,7 @@ pub(super) fn all(view: &ClusterView, now: Now) -> Conditions {
     found
 }
 
-/// Whether nobody has to hear any more of what was wrong: its subject was removed or stopped.
+/// Whether an alert is obsolete because its subject was removed or stopped.
 pub(super) fn is_pointless(alert: &str, view: &ClusterView) -> bool {
     let (rule, subject) = alert.split_once('/').unwrap_or((alert, ""));
     match rule {
@@ -71,7 +71,7 @@ pub(super) fn is_pointless(alert: &str, view: &ClusterView) -> bool {
     }
 }
 
-/// Whether what was wrong, and is not seen any more, is known to be solved.
+/// Whether an alert that no longer fires is known to be resolved.
 pub(super) fn is_solved(alert: &str, view: &ClusterView) -> bool {
     let (rule, subject) = alert.split_once('/').unwrap_or((alert, ""));
     match rule {
@@ -123,10 +123,10 @@ fn lost_nodes(view: &ClusterView, found: &mut Conditions) {
     }
 }
 
-/// What the claims of living nodes say of a service.
+/// Summarises the live nodes' claims for a service.
 #[derive(Default)]
 struct Tally<'a> {
-    /// Slots that serve, or have done their work.
+    /// Slots that serve or have completed.
     well: BTreeSet<u32>,
     unready: u32,
     crashing: Option<(&'a str, &'a Claim)>,
@@ -229,7 +229,7 @@ fn failed_jobs(desired: &Desired, now: Now, found: &mut Conditions) {
     }
 }
 
-/// How the last run that has ended did so, when, and why.
+/// The outcome, end time and reason of the last finished run.
 fn last_end(job: &Service) -> Option<(Outcome, u64, Option<&str>)> {
     let ends = job.jobs.runs.values().filter_map(|run| run.result.as_ref());
     let ends = ends.filter(|end| end.outcome != Outcome::Cancelled);

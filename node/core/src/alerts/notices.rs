@@ -1,4 +1,4 @@
-//! What nodes have noted about messages, and what follows from it.
+//! Derives the state of an alert from the nodes' notices.
 
 use dunlin_state::model::{NodeId, Notice, NoticeStage};
 
@@ -6,7 +6,7 @@ use super::Topic;
 use crate::cluster::ClusterView;
 use crate::hashing::{mix, text_hash};
 
-/// What is to be said next about an alert.
+/// The next message to send about an alert.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Next {
     pub(super) episode: u32,
@@ -20,8 +20,8 @@ impl Next {
     }
 }
 
-/// The last message of those that the receiver has or is about to get. Of what a node was sending when it was given
-/// up, only what was before it is certain.
+/// The last message that the receiver has got or is about to get. If a node was marked gone while sending, only the
+/// message before that one is certain.
 pub(super) fn last(notes: Option<&Vec<(NodeId, Notice)>>, view: &ClusterView) -> Option<Notice> {
     let certain = |(node, notice): &(NodeId, Notice)| match notice.stage {
         NoticeStage::Sent => Some(notice.clone()),
@@ -51,7 +51,7 @@ pub(super) fn topic(notice: &Notice) -> Topic {
     (notice.receiver.clone(), notice.alert.clone())
 }
 
-/// Names one time that something is wrong, alike on every node.
+/// Identifies one episode of an alert, identically on every node.
 pub(super) fn id(name: &str, episode: u32) -> String {
     format!("{:016x}", mix(text_hash(name), episode.into()))
 }

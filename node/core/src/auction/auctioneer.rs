@@ -1,4 +1,4 @@
-//! The side that has slots to fill.
+//! The auctioneer, which finds nodes for vacant slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,15 +23,15 @@ use crate::placement::{Reason, reserves_anything};
 use crate::services::depend::Gate;
 use crate::timers::Timers;
 
-/// Rounds that one node has in flight. Each waits for one round trip, so this allows thousands of
-/// rounds a second, and bounds what bidders hold in offers for one auctioneer.
+/// Maximum rounds that one node has in flight. Each takes one round trip, so this allows thousands of rounds a second,
+/// and it limits the capacity that bidders reserve for one auctioneer.
 const MAX_ROUNDS: usize = 64;
 
-/// Milliseconds between two rounds that a change in the cluster brings forward.
+/// Minimum milliseconds between two early retries triggered by changes in the cluster.
 const RETRY_MS: u64 = 250;
 
-/// Milliseconds after its join for which a node's first bid is given more time. Later, one that does not answer
-/// has probably died, and what it ran has to be replaced soon.
+/// Milliseconds after a node joins in which its first bid gets extra time. After that, a silent node has probably died,
+/// and its replicas must be replaced soon.
 pub(super) const NEWCOMER_MS: u64 = 10_000;
 
 /// Auctions the vacant slots of the services for which this node ranks first.
@@ -50,7 +50,7 @@ pub(crate) struct Auctioneer {
     /// Services with slots that no node takes.
     unplaced: BTreeSet<ServiceKey>,
     turns: Turns,
-    /// Until when the first bid of each other node is given more time; 0 when it has answered, or had that time.
+    /// For each other node, until when its first bid gets extra time; 0 once it has answered or used that time.
     new_until: BTreeMap<NodeId, u64>,
 }
 
@@ -77,7 +77,7 @@ impl Auctioneer {
         self.auctions.get(service)?.last.as_ref()
     }
 
-    /// Slots awarded to nodes whose claims have not shown up yet.
+    /// Slots that were awarded and for which no claim has arrived yet.
     pub(crate) fn pending(&self, service: &ServiceKey) -> Vec<(Slot, NodeId)> {
         let pending = self.auctions.get(service).map(|a| &a.pending);
         let pending = pending.into_iter().flatten();
@@ -88,7 +88,7 @@ impl Auctioneer {
         !self.unplaced.is_empty()
     }
 
-    /// Another node called for bids: if its rank is better, this node need not take over.
+    /// Records that another node called for bids. If that node ranks higher, this one need not take over.
     pub(crate) fn heard_call(&mut self, service: &ServiceKey, from: NodeId, now: u64) {
         if from != self.me
             && let Some(auction) = self.auctions.get_mut(service)
@@ -97,7 +97,7 @@ impl Auctioneer {
         }
     }
 
-    /// Something changed that may let a service find a place that had none.
+    /// Cuts short the backoff of unplaced services after a change that may let them fit.
     pub(crate) fn retry_now(&mut self, now: u64) {
         for service in &self.unplaced {
             let jitter = self.rng.next_u64() % TRANSIENT_MS;
@@ -113,7 +113,7 @@ impl Auctioneer {
         }
     }
 
-    /// Looks at a service whose specification, claims or ranks have changed.
+    /// Re-evaluates a service after its specification, claims or ranks have changed.
     pub(crate) fn review(
         &mut self,
         service: &ServiceKey,
@@ -143,7 +143,7 @@ impl Auctioneer {
             self.unplaced.remove(service);
             auction.failed_rounds = 0;
         }
-        // Whoever takes the first slot makes the volume that the others need.
+        // The winner of the first slot creates the volume that the other slots need.
         let first = !auction.pending.is_empty()
             && volumes::begins_shared(&view.cluster, service, &known.spec);
         let closed = !view.allows_auctions(now);
@@ -167,7 +167,7 @@ impl Auctioneer {
         self.open_round(service, known, &need, view, now, out);
     }
 
-    /// When a round may start that could start now, but for other services that should go first.
+    /// The start time of an otherwise ready round, after yielding to services that should go first.
     fn in_turn(
         &mut self,
         service: &ServiceKey,
@@ -197,7 +197,7 @@ impl Auctioneer {
         out: &mut Outbox,
     ) {
         let cluster = &view.cluster;
-        // Slots that a held rollout has not reached get the specification before: another round.
+        // Slots that a held rollout has not reached use the previous specification and need a separate round.
         let target = |slot: &u32| known.target(Slot::Replica(*slot));
         let Some((revision, spec)) = need.first().map(target) else {
             return;
@@ -286,7 +286,7 @@ impl Auctioneer {
         }
     }
 
-    /// A node does not take what it was awarded. Returns the services that have vacant slots again.
+    /// Handles a node's refusal of an award. Returns the services that have vacant slots again.
     fn award_refused(
         &mut self,
         from: NodeId,
@@ -294,7 +294,7 @@ impl Auctioneer {
         reason: &Reason,
         now: Now,
     ) -> Vec<ServiceKey> {
-        // The message names a round that is over; slots are found by who was to have them.
+        // The round in the message is already closed, so find the slots by their winner.
         let mut touched = Vec::new();
         for (service, auction) in &mut self.auctions {
             let before = auction.pending.len();
@@ -314,7 +314,7 @@ impl Auctioneer {
         touched
     }
 
-    /// A node answers: if it has just joined, its first bid is waited for.
+    /// Records that a node is alive. If it has just joined, rounds wait longer for its first bid.
     pub(crate) fn node_came(&mut self, node: NodeId, now: Now) {
         if node != self.me {
             let until = now.mono.saturating_add(NEWCOMER_MS);
@@ -334,7 +334,7 @@ impl Auctioneer {
         }
     }
 
-    /// A node does not answer any more: no round waits for it, unless it has just joined and may only be busy.
+    /// Stops waiting for an unresponsive node, unless it has just joined and may only be busy.
     pub(crate) fn node_lost(
         &mut self,
         node: NodeId,
@@ -477,14 +477,14 @@ impl Auctioneer {
     }
 }
 
-/// The service, what is known of its claims, and this node's rank, if it auctions it at all.
+/// The service, its indexed claims and this node's rank, if this node is one of its auctioneers.
 fn lot<'a>(service: &ServiceKey, view: &'a ClusterView) -> Option<(&'a Service, &'a Watch, usize)> {
     let known = view.desired.services.get(service)?;
     let rank = view.cluster.my_rank(service)?;
     Some((known, view.cluster.watch(service)?, rank))
 }
 
-/// Said once, until something changes.
+/// The warning for unplaced slots. It is emitted once, until something changes.
 fn unplaced(service: &ServiceKey, slots: usize) -> Event {
     let text = format!(
         "no node takes {slots} replica(s) of {service}; `dunlin explain {service}` says why"
@@ -492,7 +492,7 @@ fn unplaced(service: &ServiceKey, slots: usize) -> Event {
     Event::general(true, text)
 }
 
-/// Whether some other service has a lower priority, so that its replicas may have to make way.
+/// Whether another service has a lower priority, so that its replicas could be preempted.
 fn outranks(service: &ServiceKey, desired: &Desired) -> bool {
     let priority = |service: &Service| service.spec.policy.priority;
     let Some(mine) = desired.services.get(service).map(priority) else {

@@ -1,4 +1,4 @@
-//! The side that has room to offer.
+//! The bidder, which offers this node's free capacity.
 
 use std::collections::BTreeMap;
 
@@ -14,25 +14,25 @@ use crate::placement::{Reason, Verdict, judge, marginal_scores};
 use crate::replicas::Reconciler;
 use crate::timers::Timers;
 
-/// Scores in one bid: more replicas of one service on one node than this take another round.
+/// Maximum scores in one bid. Placing more replicas of a service on one node takes another round.
 pub(super) const MAX_SCORES: u32 = 256;
 
-/// Calls and offers that a node keeps in mind. Each is a few hundred bytes, and an auctioneer has
-/// at most 64 rounds in flight, so this serves dozens of auctioneers at once.
+/// Maximum calls and offers that a node tracks. Each is a few hundred bytes, and an auctioneer has at most 64 rounds in
+/// flight, so this serves dozens of auctioneers at once.
 const MAX_OPEN: usize = 2_048;
 
-/// Those of one auctioneer: eight times what an honest one has in flight, so that one that calls
-/// without an end leaves room for others.
+/// The limit per auctioneer: eight times what an honest one has in flight. An auctioneer that floods calls cannot crowd
+/// out the others.
 const MAX_OPEN_OF_ONE: usize = MAX_OPEN / 4;
 
 type Key = (NodeId, RoundId);
 
-/// Answers calls for bids on behalf of one node. What it has offered stands in the node's commitments.
+/// Answers calls for bids on behalf of one node. Its offers are recorded in the node's commitments.
 #[derive(Debug, Default)]
 pub(crate) struct Bidder {
     /// Calls about revisions that have not arrived yet.
     waiting: BTreeMap<Key, Call>,
-    /// When offers lapse, and when calls are refused that wait.
+    /// Deadlines of offers and of waiting calls.
     timers: Timers<Key>,
 }
 
@@ -106,7 +106,7 @@ impl Bidder {
         }
     }
 
-    /// Time has passed: offers lapse, and calls that nobody can answer are refused.
+    /// Expires offers, and refuses calls for a revision that has not arrived in time.
     pub(crate) fn handle_timeout(&mut self, replicas: &mut Reconciler, now: Now, out: &mut Outbox) {
         for key in self.timers.take_due(now.mono) {
             replicas.commitments.offers.remove(&key);
@@ -168,7 +168,7 @@ impl Bidder {
         out.bid(to, Message::Bid { round, scores });
     }
 
-    /// Claims the slots that this node has won, as far as they are still wanted and fit.
+    /// Claims the slots that this node has won, if they are still wanted and still fit.
     fn on_award(
         &mut self,
         key: Key,
@@ -203,7 +203,7 @@ impl Bidder {
             let slots = slots.into_iter().map(|(slot, _)| slot).collect();
             return refuse_award(key, slots, Reason::StaleSpec, out);
         };
-        // The offer held the room until now, so this refuses only what has changed meanwhile.
+        // The offer reserved the capacity until now, so a slot is refused only if something has changed since.
         let mut node = replicas.commitments.node_view(view, None);
         for (index, (slot, epoch)) in slots.into_iter().enumerate() {
             let refusal = refusal_of(slot, index, &offer, service, spec, replicas, view);
@@ -239,7 +239,7 @@ fn scores(
         return Err(lacks.into_iter().map(Reason::from).collect());
     }
     let commitments = &replicas.commitments;
-    // One at a time, so that what was reckoned with when it was decided is still so.
+    // Allow one move at a time, so that the assumptions behind the move still hold.
     if call.moved_from.is_some() && (commitments.offers.has_move() || replicas.is_moving()) {
         return Err(vec![Reason::Busy]);
     }
@@ -272,7 +272,7 @@ fn refusal(call: &Call, replicas: &Reconciler, view: &ClusterView, now: Now) -> 
     replicas.refusal(&call.service, &call.revision, now.mono)
 }
 
-/// Why this node does not take the n-th slot of an award, apart from the room on it.
+/// Why this node refuses the n-th slot of an award, for reasons other than capacity.
 fn refusal_of(
     slot: Slot,
     index: usize,
@@ -286,8 +286,8 @@ fn refusal_of(
         _ if index >= offer.replicas => Some(Reason::Lapsed),
         Slot::Node(_) => Some(Reason::Lapsed),
         Slot::Replica(n) if n >= service.wanted_replicas() => Some(Reason::StaleSpec),
-        // It would start with another revision, for which the slot was not given away: what
-        // that one has to wait for may not be there yet.
+        // The slot would start with a different revision than the one awarded, and that revision's dependencies may not
+        // be ready yet.
         _ if service.target(slot).0 != offer.revision => Some(Reason::StaleSpec),
         _ if replicas.commitments.holds(&offer.service, slot) => Some(Reason::HoldsSlot),
         Slot::Replica(_) => {
@@ -297,7 +297,7 @@ fn refusal_of(
     }
 }
 
-/// The service and a revision's specification, if this node has heard of both.
+/// The service and a revision's specification, if this node knows both.
 fn known<'a>(
     service: &ServiceKey,
     revision: &str,

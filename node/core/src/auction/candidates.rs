@@ -1,4 +1,4 @@
-//! Whom to ask for bids.
+//! Chooses the nodes to ask for bids.
 
 use std::collections::BTreeSet;
 
@@ -9,17 +9,17 @@ use rand::Rng;
 use crate::cluster::Cluster;
 use crate::placement::{NodeView, devices, matches_constraints};
 
-/// Up to so many living nodes all are asked: the round trip costs the same, and the choice is best.
+/// With up to this many live nodes, all are asked: the round trip costs the same, and the choice is optimal.
 const ASK_ALL: usize = 64;
 
 /// Nodes asked in larger clusters for a few slots: the best of 32 random nodes is among the best
 /// nine percent with 95 % probability (1 - 0.91^32).
 const SAMPLE: usize = 32;
 
-/// Nodes asked at most when many slots are vacant, so that they spread.
+/// Maximum sample size. The sample grows with the number of vacant slots, so that they spread.
 const MAX_SAMPLE: usize = 256;
 
-/// The most slots in a round that asks all nodes.
+/// Maximum slots in a round that asks all nodes.
 const MAX_SLOTS: usize = 1_024;
 
 pub(super) struct Invitation {
@@ -27,9 +27,8 @@ pub(super) struct Invitation {
     pub(super) slots: usize,
 }
 
-/// All living nodes when they are few; else a sample that prefers nodes with much free capacity
-/// (with little when packing), drawn among those that satisfy the constraints and have room. This
-/// node is always among them.
+/// Invites all live nodes in a small cluster. In a large one, samples the nodes that satisfy the constraints and have
+/// capacity, preferring those with much free capacity (little when packing). This node is always invited.
 pub(super) fn invite(
     cluster: &Cluster,
     desired: &Desired,
@@ -50,12 +49,12 @@ pub(super) fn invite(
         .filter(|node| may_match(cluster, desired, (service, spec), *node));
     let (roomy, full): (Vec<NodeId>, Vec<NodeId>) =
         matching.partition(|node| has_room(cluster, spec, *node));
-    // Registers are some milliseconds old: where none has room, all are asked about it.
+    // Registers lag by some milliseconds, so if none shows free capacity, sample from the full nodes.
     let pool = if roomy.is_empty() { full } else { roomy };
     let size = vacant.clamp(SAMPLE, MAX_SAMPLE).min(pool.len());
     let mut nodes = BTreeSet::from([cluster.me()]);
-    // Two random nodes, the better one of them: the power of two choices. The bound on draws only
-    // matters when the pool is nearly exhausted.
+    // Take the better of two random nodes (the power of two choices). The limit on draws only matters when the pool is
+    // nearly exhausted.
     for _ in 0..size * 4 {
         if nodes.len() > size {
             break;
@@ -71,13 +70,13 @@ pub(super) fn invite(
         };
         nodes.insert(if better { b } else { a });
     }
-    // The next in rank hear the call and know that they need not take over.
+    // The call shows the next nodes in rank that they need not take over.
     nodes.extend(cluster.auctioneers(service));
     let slots = vacant.min(nodes.len());
     Invitation { nodes, slots }
 }
 
-/// Of these nodes, those that bid although they lack a device which the service needs: earlier releases do not look.
+/// Finds the nodes that bid although they lack a device that the service needs. Earlier releases do not check devices.
 pub(super) fn without_devices(
     nodes: impl Iterator<Item = NodeId>,
     spec: &ServiceSpec,
@@ -98,7 +97,7 @@ pub(super) fn without_devices(
     lacking.collect()
 }
 
-/// Whether the node's register admits the constraints; without a register it is asked.
+/// Whether the node's register satisfies the constraints. True if there is no register.
 fn may_match(
     cluster: &Cluster,
     desired: &Desired,
@@ -114,7 +113,7 @@ fn may_match(
     })
 }
 
-/// Whether a replica fits by what the node has reported.
+/// Whether a replica fits according to the node's register.
 fn has_room(cluster: &Cluster, spec: &ServiceSpec, node: NodeId) -> bool {
     spec.reservation == Resources::ZERO || spec.reservation.fits_in(free(cluster, node).0)
 }
@@ -125,7 +124,7 @@ fn draw(pool: &[NodeId], rng: &mut impl Rng) -> Option<NodeId> {
     pool.get(usize::try_from(index).ok()?).copied()
 }
 
-/// What a node has free and how many replicas it has, by its register.
+/// A node's free resources and number of replicas, according to its register.
 fn free(cluster: &Cluster, node: NodeId) -> (Resources, usize) {
     cluster.register(node).map_or((Resources::ZERO, 0), |r| {
         let taken = r.report.claims.iter();

@@ -1,10 +1,9 @@
-//! Auctions of services whose data is to be on one node with that of their project.
+//! Auctions for services that should keep their data on the same node as the rest of their project.
 //!
-//! Of several such services at the same moment, each would find a node without knowledge of the others. So they
-//! follow the first of them ([`together::leaders`]), and what they wait for is a state that every node knows, not a
-//! time: the first one has no node yet and may still find one, or the node with the data has not answered yet. On a
-//! busy machine that takes longer, and the outcome is the same. [`PATIENCE_MS`] only ends it where something is
-//! broken.
+//! If several such services were auctioned at once, each would be placed without regard to the others. So they follow
+//! the first of them ([`together::leaders`]). They wait on a state that every node can see, not for a fixed time: the
+//! leader has no node yet and may still find one, or the node with the data has not answered yet. On a busy machine
+//! that takes longer, but the outcome is the same. [`PATIENCE_MS`] ends the wait only when something is broken.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +18,8 @@ use crate::placement::together::{self, ProjectData};
 use crate::placement::{NodeView, Verdict, judge};
 use crate::services::depend::Gate;
 
-/// Milliseconds for which a service lets its project's data decide, in one vacancy. The others need less to take
-/// over an auction from a node that is lost, and to agree that it is.
+/// Milliseconds per vacancy for which a service waits for the location of its project's data. Other nodes need less
+/// time to agree that a node is lost and to take over its auctions.
 pub(super) const PATIENCE_MS: u64 = 10_000;
 
 type Auctions = BTreeMap<ServiceKey, Auction>;
@@ -45,7 +44,7 @@ pub(super) fn is_early(auctions: &Auctions, service: &ServiceKey, view: &Cluster
     })
 }
 
-/// Whether some node would take the service, by what all know of it.
+/// Whether some node would take the service, according to the registers.
 fn has_place(key: &ServiceKey, service: &Service, view: &ClusterView) -> bool {
     let mut nodes = view.cluster.alive();
     nodes.any(|node| {
@@ -54,7 +53,7 @@ fn has_place(key: &ServiceKey, service: &Service, view: &ClusterView) -> bool {
     })
 }
 
-/// Nodes that have data of the project: they should be asked for bids, and waited for.
+/// The live nodes that have data of the project. A round should invite them and wait for them.
 pub(super) fn nodes(
     auctions: &Auctions,
     service: &ServiceKey,
@@ -66,11 +65,11 @@ pub(super) fn nodes(
     nodes
 }
 
-/// Adds to the bids of nodes that have data of the project, or room for it. Returns whether none of the former has
-/// bid, and one still might.
+/// Adds a bonus to the bids of nodes that have the project's data or capacity for it. Returns whether no node with the
+/// data has bid and one still might.
 pub(super) fn favour(round: &mut Round, auctions: &Auctions, view: &ClusterView) -> bool {
     let service = round.service.clone();
-    // Nobody has to make way for mere company.
+    // Co-location alone never justifies preemption.
     let Some(data) = data(auctions, &service, view).filter(|_| !round.by_force) else {
         return false;
     };
@@ -90,7 +89,7 @@ fn node_view(node: NodeId, view: &ClusterView) -> Option<NodeView> {
     Some(NodeView::of_report(node, report, health, &view.desired))
 }
 
-/// Nothing for a service whose place is known, since it has data itself or names its node.
+/// `None` if the service's node is already fixed, because it has data of its own or names its node.
 fn data<'a>(
     auctions: &Auctions,
     service: &'a ServiceKey,
@@ -103,7 +102,7 @@ fn data<'a>(
     }
     ProjectData::of(&view.desired, service, |key, spec| {
         let mut nodes = together::nodes_of(&view.cluster, key, spec);
-        // Those whose claims are on their way.
+        // Include winners that have not published their claims yet.
         let pending = auctions
             .get(key)
             .into_iter()

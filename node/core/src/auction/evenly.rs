@@ -1,4 +1,4 @@
-//! Slots dealt out over the values of labels, when a service asks for that.
+//! Distributes slots evenly over label values, for services with spread rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +8,8 @@ use dunlin_state::model::{NodeId, ServiceSpec, Slot};
 use crate::cluster::{Cluster, Watch};
 use crate::placement::{Domains, NodeView};
 
-/// Where the replicas of a service are, by the values of the labels that it is spread over: claims
-/// that count, and slots that were given away and are not claimed yet.
+/// Counts the service's replicas by the values of its spread labels. Includes valid claims, and slots that were awarded
+/// and are not claimed yet.
 pub(super) fn domains(
     cluster: &Cluster,
     desired: &Desired,
@@ -35,8 +35,8 @@ pub(super) fn domains(
     Domains::of(spec, &nodes)
 }
 
-/// Gives each slot to the least crowded value, and there to the best score that is left.
-/// `forbidden` pairs are skipped.
+/// Assigns each slot to the least crowded label value, and within it to the best remaining score. `forbidden` pairs are
+/// skipped.
 pub(super) fn deal(
     bids: &BTreeMap<NodeId, Vec<i64>>,
     slots: &[u32],

@@ -9,7 +9,7 @@ use crate::placement::Reason;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Message {
-    /// Auctioneer to candidate: how well would so many replicas sit with you?
+    /// Auctioneer to candidate: requests scores for a number of replicas.
     Call {
         round: RoundId,
         service: ServiceKey,
@@ -19,10 +19,10 @@ pub enum Message {
         /// Whether the bidder may evict replicas of lower priority.
         #[serde(default)]
         by_force: bool,
-        /// One of the slots: the data that they need, if any, is for all of them on the same node.
+        /// One of the slots. If they need data, it is on the same node for all of them.
         #[serde(default)]
         first: u32,
-        /// Who runs the replica that is to be moved, if it is no vacant slot that is called for.
+        /// The node that runs the replica, if the call is for a move instead of a vacant slot.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         moved_from: Option<NodeId>,
     },
@@ -37,8 +37,7 @@ pub enum Message {
         round: RoundId,
         reasons: Vec<Reason>,
     },
-    /// Auctioneer to bidder: these are yours, with their fencing epochs. None: the offer is
-    /// released.
+    /// Auctioneer to bidder: the slots won, with their fencing epochs. An empty list releases the offer.
     Award {
         round: RoundId,
         /// The slots that were won, with their fencing epochs.

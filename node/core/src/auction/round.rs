@@ -1,4 +1,4 @@
-//! One round: who was asked, what they answered, who wins.
+//! One auction round: its candidates, their answers and the winners.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 use super::evenly::deal;
 use crate::placement::{Domains, Reason};
 
-/// Milliseconds after which a round closes without those who have not answered: the bidders' own
-/// window ([`super::BID_WINDOW_MS`]) and a round trip on a bad path.
+/// Milliseconds after which a round closes without the missing answers: the bidders' own window
+/// ([`super::BID_WINDOW_MS`]) plus a round trip on a bad path.
 pub(super) const ROUND_WINDOW_MS: u64 = 500;
 
-/// The same while a node has not answered that matters more than others: one that has just joined, is asked for the
-/// first time and has most to offer, or one with data that the service belongs to. More than the former waits for
-/// desired state ([`super::FIRST_STATE_MS`]), and less than offers hold.
+/// The longer window while an important node has not answered: either a new node, which is asked for the first time and
+/// has the most capacity, or a node with data of the service's project. Longer than a new node waits for desired state
+/// ([`super::FIRST_STATE_MS`]), and shorter than offers are valid.
 pub(super) const AWAITED_WINDOW_MS: u64 = 2_000;
 
-/// Milliseconds after which a round closes when the bids it has fill all slots and most candidates
-/// have answered: one that hangs should not delay everybody by the whole window.
+/// Milliseconds after which a round closes if its bids fill all slots and most candidates have answered. One hung node
+/// should not delay the round by the whole window.
 pub(super) const ENOUGH_MS: u64 = 150;
 
-/// Refusals kept of a round. `explain` judges all nodes by itself; these add what only the nodes
+/// Maximum refusals kept per round. `explain` judges all nodes itself; refusals add the reasons that only the nodes
 /// know.
 const MAX_KEPT_REFUSALS: usize = 64;
 
@@ -98,7 +98,7 @@ impl Round {
         expected
     }
 
-    /// Adds to each bid what the auctioneer knows of its node.
+    /// Adds the auctioneer's bonus for each node to that node's scores.
     pub(super) fn favour(&mut self, bonus: impl Fn(NodeId) -> i64) {
         for (node, scores) in &mut self.bids {
             let bonus = bonus(*node);
@@ -114,13 +114,13 @@ impl Round {
         }
     }
 
-    /// Whether the node has said that it cannot run a replica, and will not say otherwise a moment later.
+    /// Whether the node has refused for a reason that is not transient.
     pub(super) fn is_refused(&self, by: NodeId) -> bool {
         let mut refusals = self.refusals.iter();
         refusals.any(|(node, reasons)| *node == by && !reasons.iter().all(Reason::is_transient))
     }
 
-    /// Waits no longer for a node. Returns whether it was waited for.
+    /// Stops waiting for a node. Returns whether its answer was outstanding.
     pub(super) fn lose(&mut self, node: NodeId) -> bool {
         self.outstanding.remove(&node)
     }
@@ -137,7 +137,7 @@ impl Round {
         }
     }
 
-    /// When it may be over without a further answer, after its first look.
+    /// After the round's first check, the next time at which it may close without a further answer.
     pub(super) fn next_look(&self, now: u64) -> u64 {
         let window = match self.is_awaiting() && now >= self.opened + ROUND_WINDOW_MS {
             true => AWAITED_WINDOW_MS,

@@ -85,7 +85,7 @@ fn call(seq: u64, revision: &str, slots: u32) -> Message {
     }
 }
 
-/// What a node that has been there for long knows.
+/// The view of a node that has long finished starting up.
 fn view(cluster: Cluster, desired: Desired) -> ClusterView {
     let mut view = ClusterView::new(cluster.me(), report(2_000), false, 0);
     view.cluster = cluster;
@@ -94,7 +94,7 @@ fn view(cluster: Cluster, desired: Desired) -> ClusterView {
     view
 }
 
-/// Messages to all nodes, as one sees them who is none of these.
+/// Captures the auction messages sent. The outbox has a foreign id, so messages to self are captured too.
 fn sent(act: impl FnOnce(&mut Outbox)) -> Vec<(NodeId, Message)> {
     let mut out = Outbox::new(id(99));
     act(&mut out);

@@ -1,4 +1,4 @@
-//! Which slots can be auctioned in one round, where data decides who may take them.
+//! Groups the slots that one round can auction when volume data restricts their nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +8,14 @@ use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes;
 
-/// Slots that belong together, and the nodes that have their data; none when it is nowhere yet.
+/// Slots to auction together, and the nodes that have their data (empty if there is no data yet).
 pub(super) struct Group {
     pub(super) slots: Vec<u32>,
     pub(super) homes: BTreeSet<NodeId>,
 }
 
-/// Of slots whose data is on different nodes, those of one: where that node answers before others,
-/// and each in its turn. Of slots that are to share what nobody has yet, the first.
+/// If the slots have data on different nodes, picks one group: groups on live nodes first, in rotation. If the slots
+/// will share a volume that does not exist yet, picks only the first slot.
 pub(super) fn together(
     cluster: &Cluster,
     service: &ServiceKey,

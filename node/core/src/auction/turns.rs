@@ -1,10 +1,9 @@
-//! Large replicas before small ones, when a cluster is nearly full.
+//! Auctions large replicas before small ones when a cluster is nearly full.
 //!
-//! Auctions do not wait for each other, so in a cluster that is being filled small replicas would
-//! take the room of which large ones need all. Best-fit-decreasing places large ones first, and that
-//! is most of what it gains. Here every auctioneer derives from desired state and registers which
-//! sizes still have vacant slots, and lets the larger ones go first: nobody hands out turns, nobody is
-//! asked, and who waits does so for a bounded time. Where there is plenty of room nobody waits at all.
+//! Auctions run independently, so while a cluster fills up, small replicas would fragment the capacity that large ones
+//! need. Best-fit-decreasing gains most of its advantage by placing large ones first. Here every auctioneer derives
+//! from desired state and registers which sizes still have vacant slots, and lets the larger ones go first. This needs
+//! no coordinator and no messages, and the wait is bounded. With plenty of capacity, no auction waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,23 +12,23 @@ use dunlin_state::model::{Mode, Resources, ServiceKey};
 
 use crate::cluster::ClusterView;
 
-/// Percent of the cluster's capacity that has to be wanted before the order of auctions matters: below,
-/// large replicas find room in any case.
+/// Percentage of the cluster's capacity that must be requested before the order of auctions matters. Below it, large
+/// replicas fit anyway.
 const CROWDED_PERCENT: u64 = 80;
 
-/// Milliseconds that an auction waits for each larger size with vacant slots: a round, and the time
-/// that claims take to everybody.
+/// Milliseconds that an auction waits for each larger size with vacant slots: one round, plus the time for claims to
+/// reach all nodes.
 pub(super) const TURN_MS: u64 = 200;
 
-/// Sizes that an auction waits for at most; with eight of them half an octave apart, the largest
-/// replicas are sixteen times as large.
+/// Maximum number of sizes that an auction waits for. With eight sizes half an octave apart, the largest replicas are
+/// sixteen times as large.
 const MAX_TURNS: u64 = 8;
 
-/// Milliseconds for which an answer holds. Counting claims costs up to a millisecond in a large
-/// cluster, and an auctioneer asks for each of its services.
+/// Milliseconds for which the vacant sizes are cached. Counting claims costs up to a millisecond in a large cluster,
+/// and an auctioneer needs the result for each of its services.
 const LOOK_MS: u64 = 100;
 
-/// Sizes of replicas with vacant slots, as last looked up.
+/// A cache of the replica sizes that have vacant slots.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     looked_at: Option<u64>,
@@ -39,7 +38,7 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// For how long a service of such replicas should let larger ones go first, in milliseconds.
+    /// Milliseconds that a service with this reservation should wait for larger ones.
     pub(super) fn wait(&mut self, reservation: Resources, view: &ClusterView, now: u64) -> u64 {
         if reservation == Resources::ZERO {
             return 0;
@@ -65,7 +64,7 @@ impl Turns {
     }
 }
 
-/// A replica's share of the cluster, of the resource of which it takes most, in half octaves.
+/// A replica's size class: its share of the cluster's capacity in its dominant resource, in half octaves.
 fn size(reservation: Resources, total: Resources) -> u32 {
     let share = |part: u64, whole: u64| (u128::from(part) << 32) / u128::from(whole.max(1));
     let largest = share(reservation.cpu_millis, total.cpu_millis)
@@ -74,7 +73,7 @@ fn size(reservation: Resources, total: Resources) -> u32 {
     let Some(octave) = largest.checked_ilog2() else {
         return 0;
     };
-    // The bit after the first one: whether it is in the upper half.
+    // The bit after the leading one selects the upper half of the octave.
     let upper = octave > 0 && largest >> (octave - 1) & 1 == 1;
     2 * octave + u32::from(upper)
 }
@@ -109,7 +108,7 @@ fn replicas(service: &Service, nodes: u64) -> u64 {
     }
 }
 
-/// Wanted slots that have not done their work yet.
+/// Wanted slots that have not completed yet.
 fn open_slots(service: &Service) -> u32 {
     let closed = u32::try_from(service.closed_slots().len()).unwrap_or(u32::MAX);
     service.wanted_replicas().saturating_sub(closed)
@@ -123,8 +122,8 @@ fn times(each: Resources, count: u64) -> Resources {
     }
 }
 
-/// The sizes of which some service has fewer claims than it wants. A slot that is held twice hides
-/// one that is not held; then its turn is not waited for.
+/// The sizes of services that have fewer claims than wanted slots. A slot with two claims hides a vacant one, and
+/// auctions then do not wait for that size.
 fn vacant_sizes(view: &ClusterView, total: Resources) -> BTreeSet<u32> {
     let mut held: BTreeMap<&ServiceKey, u32> = BTreeMap::new();
     for (_, node) in view.cluster.nodes() {

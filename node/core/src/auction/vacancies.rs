@@ -1,4 +1,4 @@
-//! The auction of one service: what is vacant since when, what was given away, when to ask again.
+//! The auction state of one service: its vacancy, its pending awards and its backoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,35 +10,35 @@ use super::turns::TURN_MS;
 use super::{RoundId, TAKEOVER_MS};
 use crate::cluster::{Cluster, Watch};
 
-/// Milliseconds until an awarded slot counts as vacant again when no claim shows up: a push
-/// through the cluster takes a tenth of that.
+/// Milliseconds until an awarded slot counts as vacant again if no claim arrives. A push through the cluster takes a
+/// tenth of that.
 const PENDING_MS: u64 = 1_500;
 
-/// Milliseconds before the second round for a service that nobody took; doubles with each.
+/// Backoff in milliseconds after the first round without a winner; doubles with each further one.
 pub(super) const FIRST_BACKOFF_MS: u64 = 250;
 
-/// Milliseconds between rounds for a service that nobody takes. Changes that matter end the wait.
+/// Maximum backoff in milliseconds for a service that no node takes. Relevant changes end the wait early.
 const MAX_BACKOFF_MS: u64 = 5_000;
 
-/// Milliseconds before asking again when the refusals were of a kind that passes by itself.
+/// Milliseconds before a retry after transient refusals.
 pub(super) const TRANSIENT_MS: u64 = 100;
 
-/// Milliseconds before the second look whether the place of a project's data is known.
+/// Milliseconds before the first recheck of whether the location of a project's data is known.
 const FIRST_LOOK_MS: u64 = 10;
 
-/// Milliseconds before asking again when a node is ending replicas to make room: that takes a while.
+/// Milliseconds before a retry while a node is evicting replicas, which takes a while.
 const MAKING_ROOM_MS: u64 = 1_000;
 
-/// Milliseconds for which a slot counts as given away to a node that has to make room first. It
-/// drains connections and waits for programs to end; its successor is notified meanwhile.
+/// Milliseconds for which a slot stays pending when its winner must first evict replicas. The winner drains connections
+/// and waits for programs to exit; its successor is notified meanwhile.
 const FORCED_PENDING_MS: u64 = 15_000;
 
-/// Milliseconds between two times that others are to make way for one slot: a replica that does not
-/// last should not drive out one after the other.
+/// Minimum milliseconds between two preemptions for one slot. A short-lived replica should not evict one replica after
+/// another.
 const COOL_DOWN_MS: u64 = 60_000;
 
-/// Rounds in a row that placed nothing before others are asked to make way: one may have met offers
-/// that were about to be released.
+/// Consecutive failed rounds before preemption is tried. A single round may have failed on offers that were about to be
+/// released.
 const PATIENT_ROUNDS: u32 = 2;
 
 #[derive(Debug, Default)]
@@ -49,9 +49,9 @@ pub(super) struct Auction {
     /// When a node of a better rank was last seen auctioning the service.
     pub(super) better_heard: Option<u64>,
     pub(super) not_before: u64,
-    /// Until when larger replicas go first, in this vacancy.
+    /// Until when this vacancy yields to larger replicas.
     yielding: Option<u64>,
-    /// Until when the data of its project decides about its place, in this vacancy.
+    /// Until when this vacancy waits for the location of the project's data.
     patient_until: Option<u64>,
     /// Rounds in a row that placed nothing.
     pub(super) failed_rounds: u32,
@@ -60,9 +60,9 @@ pub(super) struct Auction {
     pub(super) pending: BTreeMap<u32, Pending>,
     /// Whether the next round may evict replicas of lower priority.
     pub(super) by_force: bool,
-    /// When others were last made to make way for a slot.
+    /// The time of the last preemption for each slot.
     forced: BTreeMap<u32, u64>,
-    /// The highest epoch given away of each slot in this vacancy: a winner may show up late.
+    /// The highest epoch awarded for each slot in this vacancy: a winner's claim may arrive late.
     pub(super) promised: BTreeMap<u32, u64>,
     pub(super) last: Option<LastRound>,
 }
@@ -92,8 +92,8 @@ impl Auction {
         }
     }
 
-    /// When a round may start. Later ranks give the earlier ones time, more so when they are known
-    /// to be at work.
+    /// The earliest start of a round. Lower ranks wait for the higher ones, and wait longer when those are known to be
+    /// active.
     pub(super) fn start_at(&self, rank: usize) -> u64 {
         let rank = u64::try_from(rank).unwrap_or(u64::MAX);
         if rank == 0 {
@@ -108,26 +108,26 @@ impl Auction {
         self.not_before.max(idle_since.saturating_add(patience))
     }
 
-    /// When a round may start that could start now, but for larger replicas that should have so many milliseconds
-    /// to go first. They are given that once in a vacancy, and less when they are done.
+    /// The start time of an otherwise ready round that should yield `wait` milliseconds to larger replicas. It yields
+    /// once per vacancy, and stops early when they are placed.
     pub(super) fn in_turn(&mut self, wait: u64, now: u64) -> u64 {
         let until = *self.yielding.get_or_insert(now.saturating_add(wait));
         now.saturating_add(wait.min(TURN_MS)).min(until.max(now))
     }
 
-    /// Whether the service waits for the place of its project's data.
+    /// Whether the service still waits for the location of its project's data.
     pub(super) fn is_patient(&mut self, now: u64) -> bool {
         now < *self.patient_until.get_or_insert(now + PATIENCE_MS)
     }
 
-    /// When to look again whether that is known: soon at first, since it usually takes one round trip and one push.
+    /// When to recheck that location: soon at first, since it is usually known after one round trip and one push.
     pub(super) fn next_look(&self, now: u64) -> u64 {
         let until = self.patient_until.unwrap_or(now);
         let waited = (now + PATIENCE_MS).saturating_sub(until);
         now + (waited / 4).clamp(FIRST_LOOK_MS, TRANSIENT_MS)
     }
 
-    /// Of these slots, those for which others may make way now.
+    /// The slots that may preempt other replicas now.
     pub(super) fn may_force(&self, slots: &[u32], now: u64) -> Vec<u32> {
         let cool = |slot: &u32| {
             let at = self.forced.get(slot);
@@ -136,12 +136,12 @@ impl Auction {
         slots.iter().copied().filter(cool).collect()
     }
 
-    /// Decides whether the next round should ask who would make way, after one that placed nothing.
+    /// After a round that placed nothing, decides whether the next round allows preemption.
     pub(super) fn consider_force(&mut self, was_forced: bool, outranks: bool) {
         self.by_force = !was_forced && outranks && self.failed_rounds >= PATIENT_ROUNDS;
     }
 
-    /// Writes down that `node` was given `slots`, and with which epochs.
+    /// Records the award of `slots` to `node`, and returns their epochs.
     pub(super) fn promise(
         &mut self,
         slots: &[u32],

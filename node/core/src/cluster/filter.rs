@@ -1,15 +1,14 @@
-//! A quick no for services that this node does not watch.
+//! A Bloom-style filter that quickly rules out services that this node does not watch.
 //!
-//! Every claim of every changed register is looked up among the watched services, and in a large
-//! cluster all but one in a hundred are not there. Finding that out by comparing names costs ten
-//! times as much as looking at one bit.
+//! Every claim of every changed register is looked up among the watched services, and in a large cluster 99 of 100
+//! lookups miss. Comparing names costs ten times as much as testing one bit.
 
 use dunlin_state::model::ServiceKey;
 
-/// 4,096 bits: with a hundred watched services one lookup in forty is in vain.
+/// 4,096 bits: with 100 watched services, one lookup in 40 is a false positive.
 const WORDS: usize = 64;
 
-/// A set of services that may answer yes wrongly, and never no.
+/// A set of services with false positives but no false negatives.
 #[derive(Debug)]
 pub(super) struct Filter([u64; WORDS]);
 

@@ -1,32 +1,32 @@
-//! Is this node cut off, and for how long?
+//! Tracks whether this node is cut off, and for how long.
 //!
-//! A node is cut off when it sees fewer than half of the nodes that it knows, itself among them. Who
-//! sees half or more goes on: that may be one side of a division, or what is left of a cluster
-//! whose other hosts have died. Two halves of the same size both go on, and of two nodes each is a
-//! half; services that must never run twice ask for more than that.
+//! A node is cut off when it sees fewer than half of the nodes that it knows, counting itself. A node that sees half or
+//! more continues: it may be on one side of a partition, or among the survivors after the other hosts have died. Two
+//! equal halves both continue, as do both nodes of a two-node cluster; services that must never run twice need a
+//! stronger guarantee.
 //!
-//! Services say what a node does then (`on_isolation`): keep their replicas, or stop them after a time.
-//! What was stopped, or did not run, starts again only when the node has seen enough of the others for
-//! a moment: until then it cannot know that nobody has taken its place.
+//! `on_isolation` sets what a cut-off node does with a service's replicas: keep them, or stop them after a timeout. A
+//! replica that was stopped, or was not running, starts only after the node has seen enough other nodes for a moment.
+//! Until then the node cannot know whether the replica has been replaced.
 
 #[cfg(test)]
 mod tests;
 
 use dunlin_state::model::Policy;
 
-/// Milliseconds after its return in which a node learns what has been taken over meanwhile: registers
-/// come with the first connection, and old ones are distrusted for as long.
+/// Milliseconds after reconnecting in which a node learns which of its slots were taken over. Registers arrive with the
+/// first connection, and old ones are distrusted for the same time.
 const SETTLE_MS: u64 = 3_000;
 
-/// Milliseconds between two looks at what to stop while a node is cut off.
+/// Milliseconds between two checks for replicas to stop while the node is cut off.
 const LOOK_MS: u64 = 500;
 
 /// Tracks whether this node reaches enough of the other nodes.
 #[derive(Debug)]
 pub(crate) struct Isolation {
-    /// Nobody else was seen in this life, and others were known in an earlier one.
+    /// Whether the node knew peers before its restart and has seen none since.
     alone: bool,
-    /// Since when it has been cut off.
+    /// When the node was cut off.
     since: Option<u64>,
     /// Until when this node waits for updates after reconnecting.
     settling: Option<u64>,
@@ -43,8 +43,8 @@ impl Isolation {
         }
     }
 
-    /// Takes note of how many of the nodes that are known answer, this one counted in both. Returns
-    /// whether that has changed anything.
+    /// Records the numbers of live and known nodes, both including this one. Returns whether the isolation state
+    /// changed.
     pub(crate) fn observe(&mut self, alive: usize, known: usize, now: u64) -> bool {
         self.alone &= known <= 1;
         let cut_off = self.alone || alive.saturating_mul(2) < known;
@@ -63,12 +63,12 @@ impl Isolation {
         true
     }
 
-    /// Whether it sees enough of the others, and has for a moment.
+    /// Whether the node sees enough other nodes and the settling time has passed.
     pub(crate) fn is_over(&self) -> bool {
         self.since.is_none() && self.settling.is_none()
     }
 
-    /// Why a replica may not run now, if it may not. `runs` says that it does.
+    /// The reason why a replica may not run now, if any. `runs` is whether it is already running.
     pub(crate) fn bars(&self, policy: &Policy, runs: bool, now: u64) -> Option<String> {
         let patience = policy.stop_isolated_after_ms?;
         match (self.since, self.settling) {
@@ -88,7 +88,7 @@ impl Isolation {
         looks.then_some(self.look_at.unwrap_or(0))
     }
 
-    /// Whether it is time to look at what depends on it.
+    /// Returns whether the services that react to isolation are due for a check.
     pub(crate) fn handle_timeout(&mut self, now: u64) -> bool {
         if self.poll_timeout().is_none_or(|at| at > now) {
             return false;

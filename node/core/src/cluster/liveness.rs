@@ -1,19 +1,16 @@
-//! When is a node so surely dead that its work may start elsewhere?
+//! Decides when a node is so certainly dead that its replicas may start elsewhere.
 //!
-//! Membership's *down* is a rumour: a peer that only some nodes cannot reach, or one that was
-//! stopped for two seconds, is called down too. Starting its replicas a second time is costly, so
-//! this machine asks for three agreeing witnesses before it calls a node [`NodeHealth::Gone`]:
-//! membership says down, this node's own probe over the reliable path failed, and nothing at all
-//! was heard from it for [`SILENCE_MS`] after the
-//! first doubt. A goodbye ([`NodeHealth::Left`]) needs no witness, and any
-//! sign of life takes a verdict back at once.
+//! Membership's *down* is unreliable: it also covers a peer that only some nodes cannot reach, or that was suspended
+//! for two seconds. Starting its replicas a second time is costly, so this state machine requires three signals before
+//! it marks a node [`NodeHealth::Gone`]: membership reports it down, this node's own probe over the reliable path has
+//! failed, and nothing was received from it for [`SILENCE_MS`] after the first suspicion. A graceful leave
+//! ([`NodeHealth::Left`]) needs no confirmation, and any sign of life reverts a verdict at once.
 //!
-//! A process that was itself stopped sees everybody silent. After such a stall
-//! ([`Liveness::stalled`]) all evidence of silence is void and has to be gathered again.
+//! To a process that was itself suspended, all peers look silent. After such a stall ([`Liveness::stalled`]) all
+//! evidence of silence is discarded and gathered again.
 //!
-//! A node whose register is known but which membership has never mentioned (after a restart of
-//! the whole cluster, say) gets the same treatment as one that is down: probed, and given up when
-//! it stays silent.
+//! A node that has a register but is unknown to membership (after a restart of the whole cluster, say) is treated like
+//! one that is down: it is probed, and marked gone if it stays silent.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,37 +22,37 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 mod tests;
 
-/// Milliseconds of silence before a node that membership calls down is given up. Longer than any
-/// scheduling hiccup of a healthy host, short against the seconds that a start elsewhere takes.
+/// Milliseconds of silence before a node that membership reports down is marked gone. Longer than any scheduling hiccup
+/// of a healthy host, and short compared with the seconds that a start elsewhere takes.
 pub const SILENCE_MS: u64 = 2_000;
 
-/// Milliseconds between two probes of a node in doubt: two of them fit into the silence.
+/// Milliseconds between two probes of a suspect node. Two probes fit into `SILENCE_MS`.
 const PROBE_INTERVAL_MS: u64 = 800;
 
-/// Milliseconds that a suspect gets to refute before it is probed: most do, and else every node would open a
-/// connection to one that is short of time. The probe still ends within the silence.
+/// Milliseconds that a suspect gets to refute the suspicion before it is probed. Most do, and without this delay every
+/// node would open a connection to a node that is already overloaded. The probe still ends within `SILENCE_MS`.
 const REFUTATION_MS: u64 = 500;
 
-/// Milliseconds after which an unanswered probe has failed. The shell promises an answer within a
-/// second; the rest is its own scheduling.
+/// Milliseconds until a probe times out. The shell promises an answer within a second; the rest allows for its
+/// scheduling delay.
 const PROBE_TIMEOUT_MS: u64 = 1_200;
 
-/// Milliseconds between probes of a node that is gone, to notice that only membership's path to
-/// it is broken. Rare, because there may be many of them.
+/// Milliseconds between probes of a gone node, to detect that only membership's path to it is broken. The interval is
+/// long because many nodes may be gone.
 const GONE_PROBE_INTERVAL_MS: u64 = 10_000;
 
-/// Milliseconds that a node unknown to membership gets to appear there before it is doubted: a
-/// node that joins hears registers before it hears of all members.
+/// Milliseconds that a node gets to appear in membership before it is probed: a joining node receives registers before
+/// it knows all members.
 const UNKNOWN_GRACE_MS: u64 = 3_000;
 
-/// What this node acts on, as opposed to what membership rumours.
+/// The health that this node acts on, as opposed to membership's unconfirmed state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeHealth {
     Alive,
-    /// In doubt: gets no traffic and no new work, keeps what it has.
+    /// Suspected: gets no traffic and no new replicas, but keeps its claims.
     Suspect,
-    /// Given up: its claims are void.
+    /// Considered dead: its claims are void.
     Gone,
     /// It left on purpose: its claims are void.
     Left,
@@ -74,7 +71,7 @@ impl NodeHealth {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Effect {
-    /// Ask the node over the reliable path; answer with [`Liveness::probed`].
+    /// Probe the node over the reliable path; answer with [`Liveness::probed`].
     Probe {
         node: NodeId,
         /// Its membership address.
@@ -86,8 +83,8 @@ pub enum Effect {
     },
 }
 
-/// When membership last had a first-hand sign of life of a node, in milliseconds of the monotonic
-/// clock: its datagrams do not pass through this machine.
+/// When membership last heard directly from a node, in milliseconds of the monotonic clock. Membership's datagrams do
+/// not pass through this state machine.
 pub type Heard<'a> = &'a dyn Fn(NodeId) -> Option<u64>;
 
 #[derive(Debug)]
@@ -103,16 +100,16 @@ struct Entry {
     belief: Belief,
     health: NodeHealth,
     address: Option<SocketAddr>,
-    /// When it was last heard, or when that count was started anew.
+    /// When the node was last heard, or when the silence timer was reset.
     heard: u64,
-    /// When membership began to doubt it. Members of a quiet cluster hear nothing of each other
-    /// for seconds, so silence before anyone asked is no evidence.
+    /// When membership began to suspect the node. Members of a quiet cluster exchange nothing for seconds, so earlier
+    /// silence is no evidence.
     doubted: u64,
-    /// When the probe was sent that is still unanswered.
+    /// When the outstanding probe was sent.
     probing: Option<u64>,
     /// Whether a probe has failed since it was last heard.
     unreachable: bool,
-    /// When the last probe went out since it was last a living member.
+    /// When the last probe was sent, if any since membership last reported the node alive.
     last_probe: Option<u64>,
     due: Option<u64>,
 }
@@ -127,7 +124,7 @@ enum Belief {
 }
 
 impl Liveness {
-    /// A judge on node `me`, which is always alive to itself.
+    /// Creates the tracker for node `me`, which always considers itself alive.
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
@@ -136,7 +133,7 @@ impl Liveness {
         }
     }
 
-    /// The health of a node; one nobody has spoken of is in doubt.
+    /// The health of a node. An unknown node is suspect.
     pub fn health(&self, node: NodeId) -> NodeHealth {
         if node == self.me {
             return NodeHealth::Alive;
@@ -223,7 +220,7 @@ impl Liveness {
         let Some(entry) = self.nodes.get_mut(&node) else {
             return Vec::new();
         };
-        // An answer to a probe from before the last sign of life says nothing.
+        // Ignore the result of a probe sent before the last sign of life.
         if entry.probing.take().is_none() {
             return Vec::new();
         }
@@ -231,7 +228,7 @@ impl Liveness {
         self.review(node, heard, now)
     }
 
-    /// This process did not run for a while: nothing that it failed to hear meanwhile counts.
+    /// Handles a stall of this process: silence during the stall does not count.
     pub fn stalled(&mut self, now: u64) -> Vec<Effect> {
         let doubted: Vec<NodeId> = self
             .nodes
@@ -342,7 +339,7 @@ impl Entry {
         };
         let silent = now >= self.silent_at();
         let unreachable = self.unreachable || self.address.is_none();
-        // A verdict stands while it is being checked again; a sign of life breaks the silence.
+        // A gone node stays gone while it is probed again; only a sign of life reverts that.
         let gone = self.health == NodeHealth::Gone;
         if given_up && silent && (unreachable || gone) {
             NodeHealth::Gone
@@ -351,7 +348,7 @@ impl Entry {
         }
     }
 
-    /// When it has been silent for long enough although it was asked.
+    /// When the suspected node will have been silent for long enough.
     fn silent_at(&self) -> u64 {
         self.heard.max(self.doubted).saturating_add(SILENCE_MS)
     }
@@ -363,7 +360,7 @@ impl Entry {
         }
     }
 
-    /// When the next probe should go out, if the node is in doubt.
+    /// When the next probe is due, if the node is suspect or gone.
     fn probe_at(&self) -> Option<u64> {
         self.address?;
         match self.health {
@@ -391,7 +388,7 @@ impl Entry {
             (NodeHealth::Suspect, Belief::Member(_))
             | (NodeHealth::Alive | NodeHealth::Gone | NodeHealth::Left, _) => None,
         };
-        // An instant that has passed was acted on already.
+        // A deadline in the past has been handled already.
         let verdict = verdict.filter(|at| *at > now);
         let probing = self.probe_at().map(|at| at.max(now));
         verdict.into_iter().chain(probing).min()

@@ -1,5 +1,5 @@
-//! Dependencies of the services that matter here: their claims are indexed too, so that this node
-//! notices when a condition comes to hold.
+//! Dependencies of the services that this node acts for. Their claims are indexed too, so that this node notices when a
+//! condition is met.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use dunlin_state::model::{Claim, Mode, NodeId, ServiceKey};
 
 use super::{Cluster, find_claim};
 
-/// Who waits for whom, of the services that this node acts for.
+/// The dependency graph of the services that this node acts for.
 #[derive(Debug, Default)]
 pub(super) struct Needs {
-    /// What each service depends on.
+    /// The dependencies of each service.
     needs: BTreeMap<ServiceKey, BTreeSet<ServiceKey>>,
     /// Which services depend on each service.
     needed: BTreeMap<ServiceKey, BTreeSet<ServiceKey>>,
@@ -22,7 +22,7 @@ impl Needs {
         self.needed.contains_key(service)
     }
 
-    /// Returns the services that are needed since now, or not any more.
+    /// Returns the services that have just become needed or unneeded.
     fn set(&mut self, service: &ServiceKey, new: BTreeSet<ServiceKey>) -> Vec<ServiceKey> {
         let old = if new.is_empty() {
             self.needs.remove(service)
@@ -58,8 +58,8 @@ impl Cluster {
         found.cloned().unwrap_or_default()
     }
 
-    /// All claims to slots of a service, also of nodes that are gone. Of one that is not watched
-    /// here they have to be searched for, which is for people who ask.
+    /// All claims to slots of a service, including those of gone nodes. For an unwatched service this scans all
+    /// registers, which is meant for user queries.
     pub(crate) fn all_claims<'a>(&'a self, service: &'a ServiceKey) -> Vec<(NodeId, &'a Claim)> {
         let Some(watch) = self.watched.get(service) else {
             let registers = self.nodes.iter().filter_map(|(node, known)| {
@@ -76,7 +76,7 @@ impl Cluster {
         known.collect()
     }
 
-    /// Takes note of what a service depends on, if this node acts for it.
+    /// Records a service's dependencies, if this node acts for it.
     pub(super) fn review_needs(&mut self, service: &ServiceKey, acts: bool, desired: &Desired) {
         let known = desired.services.get(service).filter(|known| {
             // Every node claims its own slot of a daemon service.

@@ -1,21 +1,21 @@
-//! Who auctions a service: rendezvous hashing (Thaler, Ravishankar: "A name-based mapping scheme
-//! for rendezvous", 1996).
+//! Chooses the auctioneers of a service by rendezvous hashing (Thaler, Ravishankar: "A name-based mapping scheme for
+//! rendezvous", 1996).
 //!
-//! A node needs to know only its own place in the order of each service, which is the number of
-//! living nodes that weigh more. That number is counted once per service and then follows the
-//! comings and goings of nodes at one multiplication each. Whoever is far down the order needs not
-//! know how far, so counting ends at `FAR`; should most of those counted go, it is done again.
+//! A node needs only its own rank for each service, which is the number of live nodes with a higher weight. That number
+//! is counted once per service and then updated with one multiplication for each node that joins or leaves. A node far
+//! down the order does not need its exact rank, so counting stops at `FAR`. If most of the counted nodes leave, it
+//! counts again.
 
 use dunlin_state::model::ServiceKey;
 
 use crate::hashing::{mix, service_hash};
 
-/// Nodes that stand ready to auction a service. The second and third take over when the ones
-/// before them do nothing; that all three fail before membership notices is not worth the work.
+/// Number of nodes that stand by to auction a service. The second and third take over when the ones before them do
+/// nothing. All three failing before membership notices is too unlikely to handle.
 pub(crate) const TOP_RANKS: usize = 3;
 
-/// With so many nodes before this one, it does not matter how many more there are: nobody waits for
-/// that many turns. Counting on would cost a large cluster eight times as much.
+/// Counting stops at this many higher-ranked nodes, since no node waits for that many turns. A full count would cost
+/// eight times as much in a large cluster.
 const FAR: usize = 24;
 
 /// This node's place in the order of nodes for one service.
@@ -24,7 +24,7 @@ pub(super) struct Rank {
     service: u64,
     /// This node's weight.
     mine: u64,
-    /// Living nodes that weigh more: all, or as many as were counted and at least the first ranks.
+    /// Live nodes with a higher weight: all of them, or as many as were counted and at least `TOP_RANKS`.
     ahead: usize,
     /// Whether `ahead` counts every heavier node.
     exact: bool,
@@ -53,7 +53,7 @@ impl Rank {
         mix(self.service, node)
     }
 
-    /// Living nodes that rank before this one, if they are few; otherwise some of them.
+    /// The number of live nodes that rank before this one. A lower bound if there are many.
     pub(super) fn ahead(&self) -> usize {
         self.ahead
     }
@@ -63,7 +63,7 @@ impl Rank {
         (self.ahead < TOP_RANKS).then_some(self.ahead)
     }
 
-    /// Counts a new living node; returns whether [`Self::top`] has changed.
+    /// Counts a new live node; returns whether [`Self::top`] has changed.
     pub(super) fn join(&mut self, node: u64) -> bool {
         let before = self.top();
         if self.weight(node) > self.mine {
@@ -72,7 +72,8 @@ impl Rank {
         before != self.top()
     }
 
-    /// Another node ceased to live, and `others` still do. Returns whether that matters here.
+    /// Removes a node that is no longer alive; `others` are the remaining ones. Returns whether [`Self::top`] has
+    /// changed.
     pub(super) fn leave(&mut self, node: u64, others: &[u64]) -> bool {
         let before = self.top();
         if self.weight(node) > self.mine {

@@ -1,8 +1,8 @@
-//! When enough of the cluster is known to act on what is *not* there.
+//! Decides when a node knows enough of the cluster to act on the *absence* of claims.
 //!
-//! A node that has just started knows its own claims and nobody else's: to it, everything looks
-//! vacant. Two things therefore wait until others were heard, or surely are not there: starting
-//! claims of an earlier life (others may have taken them over), and auctioning vacant slots.
+//! A node that has just started knows only its own claims, so every other slot looks vacant. Two actions therefore wait
+//! until it has heard from its peers or is sure that there are none: starting claims from before the restart (other
+//! nodes may have taken them over), and auctioning vacant slots.
 
 use dunlin_state::model::Resources;
 
@@ -19,23 +19,22 @@ const FIRST_REGISTER_MS: u64 = 200;
 const AUCTION_LISTEN_MS: u64 = 5_000;
 
 /// Milliseconds after the first register of another node from which auctions are held, if the
-/// registers of all living members are there.
+/// registers of all live members are there.
 const AUCTION_SETTLE_MS: u64 = 500;
 
-/// Milliseconds that auctions wait for the register of a member that has just appeared; its
-/// claims are unknown until then.
+/// Milliseconds that auctions wait for the register of a new member. Its claims are unknown until then.
 const INCOMPLETE_PATIENCE_MS: u64 = 3_000;
 
-/// What a node waits for after its start before it holds auctions.
+/// The delays after startup before a node holds auctions.
 #[derive(Debug)]
 pub(crate) struct Startup {
-    /// When claims of an earlier life start at the latest; `None` once they have.
+    /// The deadline for starting claims from before the restart; `None` once they have started.
     gate_at: Option<u64>,
     /// When auctions begin at the latest.
     auctions_at: u64,
-    /// Since when the register of some living member is missing.
+    /// Since when the register of some live member is missing.
     incomplete_since: Option<u64>,
-    /// When waiting for something ends and services should be looked at again.
+    /// When a wait ends and services should be re-evaluated.
     recheck_at: Option<u64>,
     /// Recovered claims may commit this much, although the capacity is smaller now.
     excess: Option<Resources>,
@@ -68,8 +67,8 @@ impl Startup {
         }
     }
 
-    /// Whether a capacity below what is committed is older than this life: the host was given
-    /// less since. Nothing new is taken until it fits again.
+    /// Whether an overcommitment dates from before the restart, because the host's capacity was reduced. The node takes
+    /// nothing new until its claims fit again.
     pub(crate) fn may_exceed(&self, committed: Resources) -> bool {
         self.excess.is_some_and(|excess| committed.fits_in(excess))
     }
@@ -78,17 +77,17 @@ impl Startup {
         self.excess = Some(committed);
     }
 
-    /// Whether it is time to start claims of an earlier life, which is said once.
+    /// Whether it is time to start claims from before the restart. Returns true only once.
     pub(crate) fn opens_gate(&mut self, now: u64) -> bool {
         self.gate_at.take_if(|at| *at <= now).is_some()
     }
 
-    /// Whether it is time to look at all services again, which is said once.
+    /// Whether it is time to re-evaluate all services. Returns true once per deadline.
     pub(crate) fn is_recheck_due(&mut self, now: u64) -> bool {
         self.recheck_at.take_if(|at| *at <= now).is_some()
     }
 
-    /// Keeps track of members whose registers have not arrived.
+    /// Tracks whether the registers of some members are missing.
     pub(crate) fn note_completeness(&mut self, complete: bool, now: u64) {
         match (complete, self.incomplete_since) {
             (true, Some(_)) => {

@@ -1,4 +1,4 @@
-//! What this node knows when it decides: the cluster, what people want of it, and how it stands in it.
+//! The inputs of this node's decisions: the cluster, the desired state and the node's own status.
 
 use std::sync::Arc;
 
@@ -10,21 +10,21 @@ use super::Cluster;
 use super::isolation::Isolation;
 use super::startup::Startup;
 
-/// All deciding parts look at it, and it changes only between two decisions.
+/// Read by all deciding components. It changes only between two decisions.
 #[derive(Debug)]
 pub(crate) struct ClusterView {
     pub(crate) cluster: Cluster,
-    /// What people want, with the runs of jobs and all else that follows from it and the time.
+    /// Desired state, with job runs and everything else derived from it and from the time.
     pub(crate) desired: Arc<Desired>,
     /// Whether desired state is known at all: a node that lost its disk keeps what it runs until
     /// a peer has sent it the desired state.
     pub(crate) desired_known: bool,
-    /// Whether this node is leaving the cluster: nothing of it may run on.
+    /// Whether this node is leaving the cluster and must stop all its replicas.
     pub(crate) leaving: bool,
-    /// Whether others are being asked what this node had before it forgot that. They do not hear yet what
-    /// it takes, so it takes nothing.
+    /// Whether this node has lost its state and is asking peers for it. It publishes no claims meanwhile, so it takes
+    /// no slots.
     pub(crate) recalling: bool,
-    /// This node's report; its claims are not looked at.
+    /// This node's report. Its claims are ignored.
     pub(crate) host: NodeReport,
     pub(crate) isolation: Isolation,
     pub(crate) startup: Startup,
@@ -49,7 +49,7 @@ impl ClusterView {
         self.cluster.me()
     }
 
-    /// What people call a node.
+    /// The display name of a node.
     pub(crate) fn name(&self, node: NodeId) -> String {
         let register = self.cluster.register(node);
         register.map_or_else(|| node.short(), |r| r.report.name.clone())
@@ -60,7 +60,7 @@ impl ClusterView {
         self.startup.is_over(now.mono) && self.desired_known && !self.leaving
     }
 
-    /// Whether, besides, this node sees enough of the others to move what runs well.
+    /// Whether auctions are allowed and this node also sees enough other nodes to move healthy replicas.
     pub(crate) fn is_whole(&self, now: Now) -> bool {
         self.allows_auctions(now) && self.isolation.is_over()
     }

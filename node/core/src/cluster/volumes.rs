@@ -1,14 +1,13 @@
-//! Which nodes have the data of which volumes, and what follows from that for placement.
+//! Tracks which nodes have the data of which volumes, and derives placement restrictions from that.
 //!
-//! Nodes report in their registers what they have; the [`Atlas`] is the index of that, and keeps what
-//! was said by nodes that are gone until it has to forget it. Of several copies one counts, the same
-//! everywhere ([`HeldVolume::precedence`]); the others are shown, never used by placement and never
-//! deleted. A slot runs where that copy is: other nodes do not bid for it, do not take it and do
-//! not start it.
+//! Nodes report their volumes in their registers. The [`Atlas`] indexes those reports, and keeps the reports of gone
+//! nodes until it has to forget them. Among several copies one is authoritative, the same on every node
+//! ([`HeldVolume::precedence`]); the others are shown, but never used by placement and never deleted. A slot runs on
+//! the node with the authoritative copy: other nodes do not bid for it, claim it or start it.
 //!
-//! Volumes without a name belong to their slot whatever its specification says: often only the image
-//! asks for them. They hold the slot for as long as the node lives that has them. Then it begins anew
-//! elsewhere, which is reported.
+//! Anonymous volumes belong to their slot regardless of its specification, since often only the image declares them.
+//! They bind the slot for as long as their node is alive. After that the slot starts with empty volumes elsewhere,
+//! which is reported.
 
 pub(crate) mod files;
 mod known;
@@ -48,12 +47,12 @@ struct Entry {
     name: String,
     version: Version,
     volumes: BTreeSet<VolumeId>,
-    /// Whether the disk of this node knows all of it.
+    /// Whether the whole entry is saved on the local disk.
     is_saved: bool,
 }
 
 impl Atlas {
-    /// Takes a node's word, unless a later one is known. Returns whether anything has changed.
+    /// Stores a node's report, unless a newer one is known. Returns whether anything has changed.
     pub(crate) fn set(
         &mut self,
         node: NodeId,
@@ -84,7 +83,7 @@ impl Atlas {
             let copies = self.copies.entry(held.volume.clone()).or_default();
             changed |= copies.insert(node, held.clone()).as_ref() != Some(held);
         }
-        // Kept without volumes as well, so that an older word does not bring them back.
+        // Keep the entry even without volumes, so that an older report cannot bring them back.
         let entry = Entry {
             name: name.to_owned(),
             version,
@@ -126,7 +125,7 @@ impl Atlas {
         }
     }
 
-    /// The volumes without a name that a slot has data in, wherever that is.
+    /// The anonymous volumes of a slot, on any node.
     fn unnamed_of(&self, slot: &SlotId) -> impl Iterator<Item = &VolumeId> {
         self.unnamed.get(slot).into_iter().flatten()
     }
@@ -144,7 +143,7 @@ impl Atlas {
         copies.max_by(|a, b| HeldVolume::compare(*a, *b))
     }
 
-    /// These volumes of a node are on the disk of this one.
+    /// Records that this list of a node's volumes is saved on the local disk.
     pub(crate) fn note_saved(&mut self, node: NodeId, volumes: &[HeldVolume]) {
         let is_known = |held: &HeldVolume| {
             let copies = self.copies.get(&held.volume);
@@ -163,7 +162,7 @@ impl Atlas {
         known.max().unwrap_or(0)
     }
 
-    /// The same without the copy of one node, and without those that were given away.
+    /// Like [`Self::generation`], but ignores the copy on `node` and copies that were handed over.
     pub(crate) fn generation_beside(&self, volume: &VolumeId, node: NodeId) -> u64 {
         let copies = self.copies.get(volume).into_iter().flatten();
         let others = copies.filter(|(other, _)| **other != node);
@@ -179,14 +178,14 @@ impl Atlas {
         copies.map(|(node, _)| *node)
     }
 
-    /// Nodes with data of the volume that they have not given away, ordered.
+    /// Nodes that have data of the volume and have not handed it over, ordered.
     pub(crate) fn kept_on(&self, volume: &VolumeId) -> impl Iterator<Item = NodeId> {
         let copies = self.copies.get(volume).into_iter().flatten();
         let kept = copies.filter(|(_, held)| held.used && held.given.is_none());
         kept.map(|(node, _)| *node)
     }
 
-    /// What each node with a copy says of it.
+    /// Each node's report of its copy of the volume.
     pub(crate) fn said_of(&self, volume: &VolumeId) -> impl Iterator<Item = &HeldVolume> {
         let copies = self.copies.get(volume).into_iter().flatten();
         copies.map(|(_, held)| held)
@@ -198,7 +197,7 @@ impl Atlas {
         copies.map(|(node, held)| (*node, held))
     }
 
-    /// The newest backup of a volume that any node knows of, with the latest time for which a schedule has got one.
+    /// The newest backup of a volume that any node reports, with the latest scheduled time that any backup covers.
     pub(crate) fn newest_backup(&self, volume: &VolumeId) -> Option<BackupMark> {
         let backups = || self.said_of(volume).filter_map(|held| held.backup.as_ref());
         let newest = backups().max_by_key(|backup| backup.at)?;
@@ -214,7 +213,7 @@ impl Atlas {
     }
 }
 
-/// Where the data of a volume is that a slot needs.
+/// The location of volume data that a slot needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elsewhere {
     pub volume: VolumeId,
@@ -222,26 +221,26 @@ pub struct Elsewhere {
     pub name: String,
     #[serde(rename = "keeper")]
     pub data_node: DataNode,
-    /// The path of these files on that host, if they are there by a bind mount.
+    /// The path on that host, if the data is a bind mount.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// The newest backup of it.
+    /// The newest backup of the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupMark>,
-    /// A copy that may take its place, when the node does not answer.
+    /// A standby copy that may replace the data, if the node does not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spare: Option<Spare>,
 }
 
-/// What is known of the node that has the data of a volume.
+/// The state of the node that has the data of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DataNode {
     Answers,
-    /// It has none yet: in a plan, an earlier replica would begin the volume there.
+    /// No data yet: in a plan, an earlier replica would create the volume on this node.
     Begins,
     Silent {
-        /// Since when, in milliseconds since the Unix epoch; `None` when it has not answered since
+        /// When the node stopped responding, in milliseconds since the Unix epoch; `None` if it has not responded since
         /// this node started.
         since: Option<u64>,
     },
@@ -273,7 +272,7 @@ impl Elsewhere {
         }
     }
 
-    /// The same with a copy that may take the place of the data, if there is one.
+    /// Adds the standby copy that may replace the data, if there is one.
     fn with_spare(mut self, cluster: &Cluster, service: &ServiceKey, spec: &ServiceSpec) -> Self {
         if matches!(self.data_node, DataNode::Silent { .. } | DataNode::Left) {
             self.spare = standby::spare(cluster, &self.volume, (service, spec));
@@ -281,7 +280,7 @@ impl Elsewhere {
         self
     }
 
-    /// What the user can do about the problem.
+    /// Advice on how the user can fix the problem.
     pub(crate) fn fix(&self) -> String {
         let Self { volume, name, .. } = self;
         if self.path.is_some() {
@@ -343,13 +342,12 @@ impl fmt::Display for Elsewhere {
     }
 }
 
-/// The generation that a copy has or is about to have; zero if it was given away.
+/// The generation that a copy has or is about to have; zero if it was handed over.
 fn standby_rank(held: &HeldVolume) -> u64 {
     held.standby_rank().map_or(0, |(generation, _)| generation)
 }
 
-/// The slot whose volume this is, if people gave it no name. On each node, that of a daemon service counts
-/// as the first.
+/// The slot that owns an anonymous volume. On each node, the slot of a daemon service counts as the first.
 fn owner(volume: &VolumeId) -> Option<SlotId> {
     let (service, slot) = volume.replica().filter(|_| volume.is_anonymous())?;
     let service = ServiceKey::new(volume.namespace(), service).ok()?;
@@ -367,7 +365,7 @@ pub(crate) fn is_unnamed_of(volume: &VolumeId, slot: &SlotId) -> bool {
         && volume.replica() == Some((slot.service.name(), index))
 }
 
-/// The volumes that bind a slot to the node with their data, where there is some, or to the one that takes its place.
+/// The existing volumes that bind a slot, each with the node that has its data or that takes over from that node.
 fn binding<'a>(
     cluster: &'a Cluster,
     spec: &'a ServiceSpec,
@@ -395,7 +393,7 @@ fn binding<'a>(
     named.chain(unnamed)
 }
 
-/// What stands against this slot on this node: data that it needs is on another one.
+/// The data that this slot needs and that is not on `node`.
 pub(crate) fn lacks(
     cluster: &Cluster,
     service: &ServiceKey,
@@ -412,7 +410,8 @@ pub(crate) fn lacks(
         .collect()
 }
 
-/// A volume of the slot whose data is on a lost node, and in whose place a copy of this node may be, with that node.
+/// Finds a volume of the slot that `node` may take over with its standby copy. Returns it with the lost node that has
+/// the data.
 pub(crate) fn inherited(
     cluster: &Cluster,
     spec: &ServiceSpec,
@@ -427,7 +426,7 @@ pub(crate) fn inherited(
     })
 }
 
-/// The slot's volumes whose data is on lost nodes, and its latest generation beside what this node has.
+/// The slot's volumes that are on lost nodes, each with its latest generation on any node other than this one.
 pub(crate) fn lost(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Vec<(VolumeId, u64)> {
     let pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
     let lost = pinning.filter(|volume| standby::is_lost(cluster, volume));
@@ -436,8 +435,7 @@ pub(crate) fn lost(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Vec<
         .collect()
 }
 
-/// The nodes that this slot's data is on: it can run only where that is one. Empty when it may run
-/// anywhere.
+/// The nodes that have this slot's data. The slot can run only if that is a single node. Empty if it may run anywhere.
 pub(crate) fn homes(
     cluster: &Cluster,
     service: &ServiceKey,
@@ -456,8 +454,8 @@ pub(crate) fn may_bind(cluster: &Cluster, service: &ServiceKey, spec: &ServiceSp
     !spec.volumes.is_empty() || cluster.atlas().has_unnamed(service)
 }
 
-/// The volume whose data keeps a slot on this node, if any; the first of several. One that nobody has yet
-/// will be where the slot is.
+/// The first volume that keeps a slot on this node, if any. A volume that does not exist yet will be created on the
+/// slot's node.
 pub(crate) fn keeps(
     cluster: &Cluster,
     service: &ServiceKey,
@@ -470,19 +468,19 @@ pub(crate) fn keeps(
     pin(service, spec, slot).or_else(|| binding.find(|(_, home)| *home == node).map(|(v, _)| v))
 }
 
-/// Where the data of a volume is that counts, if another node than this one has written to it.
+/// The location of a volume's authoritative copy, if it is on another node and has been written to.
 pub(crate) fn left_by(cluster: &Cluster, volume: &VolumeId, node: NodeId) -> Option<Elsewhere> {
     let (home, held) = cluster.atlas().home(volume)?;
     (home != node && held.used).then(|| Elsewhere::of(cluster, volume.clone(), home))
 }
 
-/// The volume that binds a slot to wherever its data is, if any; the first of several.
+/// The first volume that pins a slot to the node with its data, if any.
 pub(crate) fn pin(service: &ServiceKey, spec: &ServiceSpec, slot: Slot) -> Option<VolumeId> {
     let id = slot_id(service, slot);
     spec.volumes.iter().find_map(|mount| mount.pinning(&id))
 }
 
-/// Whether replicas share a volume that nobody has yet: one of them makes it, and the others follow.
+/// Whether the replicas share a volume that does not exist yet. One of them creates it, and the others follow.
 pub(crate) fn begins_shared(cluster: &Cluster, service: &ServiceKey, spec: &ServiceSpec) -> bool {
     let id = slot_id(service, Slot::Replica(0));
     let mut shared = spec.volumes.iter();

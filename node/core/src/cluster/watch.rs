@@ -1,5 +1,5 @@
-//! Who claims the slots of one watched service. The claims themselves stay in the registers: a
-//! service may have ten thousand slots, and each of its holders watches all of them.
+//! Indexes the claims to the slots of one watched service. The claims themselves stay in the registers: a service may
+//! have ten thousand slots, and each of its holders watches all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,8 @@ use dunlin_state::model::{Claim, NodeId, Phase, Slot, Trial};
 
 use crate::cluster::liveness::NodeHealth;
 
-/// Remembered epochs of slots that are neither wanted nor held, beyond which they are dropped.
-/// A service that shrinks and grows again by less than this keeps counting its epochs.
+/// Maximum remembered epochs of slots that are neither wanted nor held. A service that shrinks and regrows by less than
+/// this keeps its epochs.
 const MAX_SPARE_EPOCHS: usize = 1_024;
 
 /// Claims by slot, and the wanted slots that no node holds.
@@ -20,16 +20,16 @@ pub(crate) struct Watch {
     epochs: BTreeMap<Slot, u64>,
     /// Claims that have not proven their revision, or have failed to change to the next.
     unproven: BTreeSet<(Slot, NodeId)>,
-    /// Claims whose programs have done their work: few services have any.
+    /// Claims of replicas that have completed. Few services have any.
     completed: BTreeSet<(Slot, NodeId)>,
     wanted: u32,
-    /// Those below that which are left alone all the same: of a run, what is done or comes later.
+    /// Wanted slots that must not be filled: the parts of a run that are done or not due yet.
     closed: BTreeSet<u32>,
     vacant: BTreeSet<u32>,
 }
 
 impl Watch {
-    /// Wanted slots without a claim that counts.
+    /// Wanted slots without a valid claim.
     pub(crate) fn vacant(&self) -> &BTreeSet<u32> {
         &self.vacant
     }
@@ -57,7 +57,7 @@ impl Watch {
         self.claims.keys().copied()
     }
 
-    /// Wanted slots with the nodes that hold them and do not want to leave them, gone ones as well.
+    /// Wanted slots with their holders that are not leaving, including gone nodes.
     pub(crate) fn settled(&self) -> impl Iterator<Item = (Slot, NodeId)> + '_ {
         let wanted = Slot::Replica(self.wanted);
         let claims = self.claims.iter().filter(|(_, leaving)| !**leaving);
@@ -140,7 +140,8 @@ impl Watch {
         self.refresh(slot, health);
     }
 
-    /// A node's health has changed. Returns whether it holds anything here.
+    /// Updates the vacancies after a node's health has changed. Returns whether the node holds any slot of this
+    /// service.
     pub(super) fn refresh_node(
         &mut self,
         node: NodeId,

@@ -1,4 +1,4 @@
-//! Slots that were won by force, for which room is being made.
+//! Slots that were won by preemption and are waiting for their victims to be evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,28 +6,28 @@ use dunlin_state::model::{HostPort, MAX_PREEMPTED, Preempted, Resources, Service
 
 use crate::placement::NodeView;
 
-/// Milliseconds for which a replica that has to go may look for another node: auctions take a tenth
-/// of that where there is room.
+/// Milliseconds for which an evicted replica may look for another node. An auction takes a tenth of that if there is
+/// capacity.
 const HANDOVER_MS: u64 = 1_500;
 
-/// Milliseconds for which it waits for a successor that has been found and is not ready yet.
+/// Milliseconds for which an evicted replica waits for a successor that is placed but not ready yet.
 const SUCCESSOR_MS: u64 = 20_000;
 
-/// Milliseconds between two looks at the pending evictions.
+/// Milliseconds between two checks of the pending evictions.
 const LOOK_MS: u64 = 500;
 
-/// Milliseconds after which room that was not made is not waited for any more: the longest time that
-/// a replica has to stop is an hour, and nobody should hold room for that long.
+/// Milliseconds until a pending eviction is abandoned. A replica may take up to an hour to stop, and capacity should
+/// not be reserved for that long.
 const GIVE_UP_MS: u64 = 120_000;
 
-/// Milliseconds for which a node makes room for a slot once only: a replica that comes and goes should
-/// not drive out others each time.
+/// Minimum milliseconds between two evictions for one slot on a node. A flapping replica should not evict others each
+/// time.
 const COOL_DOWN_MS: u64 = 60_000;
 
-/// The most slots for which room is made at a time.
+/// Maximum number of slots with pending evictions.
 const MAX_EVICTIONS: usize = 64;
 
-/// A slot for which room is being made, and what it will take.
+/// A slot that waits for evictions, and the resources that it will use.
 #[derive(Debug)]
 pub(crate) struct Pending {
     pub(crate) epoch: u64,
@@ -61,22 +61,22 @@ impl Pending {
     }
 }
 
-/// The slot that a replica has to make room for, and how urgently.
+/// The slot for which a replica is evicted, and how urgent the eviction is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Evicted {
     pub(crate) by: SlotId,
     /// Whether the replica may still look for another node.
     pub(crate) early: bool,
-    /// Whether it may wait for one that has taken its slot.
+    /// Whether the replica may still wait for its successor.
     pub(crate) patient: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Evictions {
     pending: BTreeMap<SlotId, Pending>,
-    /// Until when this node makes no more room for a slot.
+    /// Until when this node evicts nothing more for each slot.
     cooling: BTreeMap<SlotId, u64>,
-    /// Who was ended for somebody else and waits for a place, the oldest first.
+    /// Preempted replicas that wait for a node, oldest first.
     preempted: Vec<Preempted>,
 }
 
@@ -101,18 +101,18 @@ impl Evictions {
         self.pending.keys().cloned().collect()
     }
 
-    /// For how many more slots room could be made.
+    /// How many more slots may start evictions.
     pub(super) fn room(&self) -> usize {
         MAX_EVICTIONS.saturating_sub(self.pending.len())
     }
 
-    /// The slots whose replicas have to go.
+    /// The slots that are being evicted.
     pub(super) fn going(&self) -> impl Iterator<Item = &SlotId> {
         self.pending.values().flat_map(|pending| &pending.victims)
     }
 
-    /// Adds what is held for those that come, less what `taken` says that a victim still takes: its own
-    /// claim counts for that.
+    /// Adds the resources reserved for the incoming slots, minus those that their victims still use according to
+    /// `taken`. The victims' own claims account for those.
     pub(super) fn add_to(&self, node: &mut NodeView, taken: impl Fn(&SlotId) -> Option<Resources>) {
         for pending in self.pending.values() {
             let taken = pending.victims.iter().filter_map(&taken);
@@ -122,12 +122,12 @@ impl Evictions {
         }
     }
 
-    /// Whether room is being made for a slot of the service.
+    /// Whether a slot of the service is waiting for evictions.
     pub(crate) fn make_room_for(&self, service: &ServiceKey) -> bool {
         self.pending.keys().any(|slot| slot.service == *service)
     }
 
-    /// Whether this node has to follow a service although it may hold nothing of it.
+    /// Whether this node must watch a service although it may hold none of its slots.
     pub(crate) fn concern(&self, service: &ServiceKey) -> bool {
         self.make_room_for(service) || self.preempted.iter().any(|p| p.slot.service == *service)
     }
@@ -147,7 +147,7 @@ impl Evictions {
         self.pending.values().map(|pending| pending.look_at).min()
     }
 
-    /// Services of those that are making way, when it is time to look at them again.
+    /// Returns the victims' services that are due for another check.
     pub(crate) fn handle_timeout(&mut self, now: u64) -> Vec<ServiceKey> {
         let mut services = Vec::new();
         for pending in self.pending.values_mut().filter(|p| p.look_at <= now) {
@@ -161,7 +161,7 @@ impl Evictions {
         self.cooling.get(slot).is_some_and(|until| *until > now)
     }
 
-    /// Room was made for a slot: for a while it is not made again.
+    /// Starts the cool-down in which no further eviction is made for a slot.
     pub(crate) fn cool(&mut self, slot: &SlotId, now: u64) {
         self.cooling.retain(|_, until| *until > now);
         self.cooling.insert(slot.clone(), now + COOL_DOWN_MS);
@@ -182,7 +182,7 @@ impl Evictions {
         self.preempted.drain(..excess);
     }
 
-    /// Forgets those that had to go and do not wait for a place any more. Returns their services.
+    /// Forgets preempted replicas that no longer wait for a node. Returns their services.
     pub(crate) fn forget_preempted(&mut self, waits: impl Fn(&SlotId) -> bool) -> Vec<ServiceKey> {
         let mut forgotten = Vec::new();
         let pending = &self.pending;

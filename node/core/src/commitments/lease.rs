@@ -1,21 +1,23 @@
-//! Leases for services of which there must never be two: `singleton: strict`.
+//! Leases for services that must never run twice at once: `singleton: strict`.
 //!
-//! The specification names voters, an odd number of nodes. Who holds a slot asks all of them for their
-//! vote, again and again; a voter that gives it promises not to give it to anybody else for
-//! [`VOTE_MS`] (Gray, Cheriton: "Leases", 1989). With the votes of a majority the replica may run. Two
-//! majorities share a voter, so two nodes never have them at once.
+//! The specification names an odd number of nodes as voters. The holder of a slot periodically asks all of them for
+//! their vote. A voter that grants it promises not to vote for another node for [`VOTE_MS`] (Gray, Cheriton: "Leases",
+//! 1989). With the votes of a majority the replica may run. Any two majorities share a voter, so two nodes never have a
+//! majority at once.
 //!
-//! Only durations are compared, never clocks: the holder counts from when it asked, the voter from when
-//! it was asked, which is later, and the holder counts a shorter time. Clocks may jump as they like, as
-//! long as none of them runs a tenth faster than another. A voter that has just started has forgotten
-//! whom it gave its vote to, so it gives none for that time, except to a holder that says its vote still
-//! counts: then nobody else can have it. The voter gives a number to be sent with that, since an old
-//! message could stem from an earlier vote. So all daemons may be restarted one after the other.
+//! Only durations are compared, never clocks. The holder counts from when it sent the request, the voter counts from
+//! when it received it, which is later, and the holder's period is shorter. Clocks may jump freely, as long as none
+//! runs 10% faster than another.
 //!
-//! The holder stops its replica [`FENCE_MS`] before its votes lapse, and the runtime has been given the
-//! time to kill it should even the daemon not live or not be awake to do so.
+//! A voter that has just started has forgotten its votes, so it grants none for one vote period. The exception is a
+//! holder that states that this voter's previous vote is still valid, since no other node can have it then. The holder
+//! must echo a number from the voter with that statement, because an old message could refer to an earlier vote. This
+//! allows a rolling restart of all daemons.
 //!
-//! Parts of jobs must not even run one after the other: see [`parts`].
+//! The holder stops its replica [`FENCE_MS`] before its votes expire. The runtime also has the deadline, and kills the
+//! replica if the daemon is dead or stalled.
+//!
+//! Parts of jobs must not run twice even one after the other: see [`parts`].
 
 mod given;
 pub mod parts;
@@ -32,12 +34,12 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::volumes::KnownData;
 pub use given::{Grant, Memory, Part, Try};
 
-/// Milliseconds for which a voter keeps its word. Long enough for a holder to ask five times, and about
-/// the time that a singleton is away when its host dies.
+/// Milliseconds for which a vote binds the voter. Long enough for a holder to ask five times, and about the downtime of
+/// a singleton when its host dies.
 const VOTE_MS: u64 = 12_000;
 
-/// Milliseconds for which a holder counts on a vote, from when it asked: less by what clocks may differ
-/// in speed, and by what it takes to kill a process.
+/// Milliseconds for which a holder relies on a vote, counted from its request. Shorter than `VOTE_MS` by the clock
+/// drift and by the time that it takes to kill a process.
 const HOLD_MS: u64 = 10_500;
 
 /// Milliseconds before the end of its lease at which a holder asks its replica to stop.
@@ -49,59 +51,56 @@ pub(crate) const FENCE_GRACE_MS: u64 = 1_500;
 /// Milliseconds between a holder's requests for votes.
 const ASK_MS: u64 = 1_500;
 
-/// Milliseconds without a majority after which a candidate gives its votes back, so that one of several
-/// can have them all.
+/// Milliseconds without a majority after which a candidate releases its votes, so that one of several competitors can
+/// win.
 const CONTEST_MS: u64 = 3_000;
 
-/// Milliseconds until voters are asked again that have not noted yet which data counts: somewhat more than it takes a
-/// register to reach them and their disks.
+/// Milliseconds until the holder asks again while voters have not recorded which data is authoritative. A little more
+/// than a register needs to reach them and their disks.
 const NOTED_MS: u64 = 250;
 
-/// The longest pause of such a candidate in milliseconds, drawn by chance.
+/// Maximum random backoff in milliseconds after a candidate has released its votes.
 const MAX_PAUSE_MS: u64 = 3_000;
 
-/// Milliseconds after a start in which what still runs may go on without votes: they are being asked
-/// for, and the runtime counts on with the lease that it knows. A busy host takes seconds to have its
-/// connections again.
+/// Milliseconds after startup in which a running replica may continue without votes. The votes are being requested, and
+/// the runtime still enforces the previous lease. A busy host takes seconds to reconnect.
 const FRESH_MS: u64 = 5_000;
 
-/// Votes that a node gives at a time; one takes some hundred bytes.
+/// Maximum votes that a node has outstanding; each takes a few hundred bytes.
 const MAX_VOTES: usize = 4_096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Message {
-    /// Holder to voter: may I run this?
+    /// Holder to voter: requests a vote for the slot.
     Ask {
         slot: SlotId,
-        /// Comes back in the answer: when that was, by the holder's clock.
+        /// The send time by the holder's clock. Echoed in the answer.
         sent: u64,
-        /// Grant when the voter's last vote still counts: the number of its last [`Message::Forgot`],
-        /// or 0.
+        /// Set if the voter's last vote is still valid: the number of its last [`Message::Forgot`], or 0.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         counts: Option<u64>,
     },
-    /// Voter to holder: this voter has just started. If its last vote still counts, ask again with this
-    /// number.
+    /// Voter to holder: this voter has just started. If its last vote is still valid, ask again with this number.
     Forgot {
         slot: SlotId,
         /// Chosen at the voter's start.
         number: u64,
     },
-    /// Voter to holder: yes, and no other node gets this vote meanwhile.
+    /// Voter to holder: the vote is granted, and no other node gets it while it is valid.
     Granted {
         slot: SlotId,
         /// Copied from the request.
         sent: u64,
-        /// Identifies what the voter has on its disk about the holder's data for the slot.
+        /// The stamp of the holder's data for the slot, as recorded on the voter's disk.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         noted: Option<u64>,
     },
-    /// Voter to holder: no.
+    /// Voter to holder: the vote is denied.
     Denied { slot: SlotId },
-    /// Holder to voter: nothing of the slot runs here any more.
+    /// Holder to voter: the slot no longer runs on the holder.
     Release { slot: SlotId },
-    /// About a part of a job, which is given away for good.
+    /// A message about a part of a job, which is granted permanently.
     Part(parts::Message),
 }
 
@@ -112,7 +111,7 @@ pub(crate) enum Effect {
         to: NodeId,
         message: Message,
     },
-    /// Whether a slot may run has changed, or for how long.
+    /// The slot's permission to run, or its deadline, has changed.
     Changed(SlotId),
 }
 
@@ -121,7 +120,7 @@ pub(crate) enum Effect {
 pub(crate) struct Leases {
     me: NodeId,
     started: u64,
-    /// Proves to this voter that a question is newer than its start; never 0.
+    /// A nonce that proves to this voter that a request was sent after its start; never 0.
     number: u64,
     rng: ChaCha8Rng,
     votes: BTreeMap<SlotId, Vote>,
@@ -141,12 +140,12 @@ struct Lease {
     granted: BTreeMap<NodeId, u64>,
     /// The number in each voter's last [`Message::Forgot`].
     numbers: BTreeMap<NodeId, u64>,
-    /// What each voter has noted of this node's data.
+    /// The stamp of this node's data that each voter has recorded.
     noted: BTreeMap<NodeId, u64>,
-    /// What this node knows of it as a voter.
+    /// This node's knowledge of its own data, in its role as a voter.
     data: KnownData,
     ask_at: u64,
-    /// Since when it has had no majority.
+    /// Since when the lease has had no majority.
     lacking: u64,
     /// Whether another node seems to have votes.
     denied: bool,
@@ -195,7 +194,7 @@ impl Leases {
         self.held.is_empty()
     }
 
-    /// Takes note of which slots need a lease, and whose votes count for them.
+    /// Sets the slots that need a lease, each with its voters.
     pub(crate) fn want(&mut self, wanted: BTreeMap<SlotId, Vec<NodeId>>, now: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         let me = self.me;
@@ -228,15 +227,14 @@ impl Leases {
         others
     }
 
-    /// Takes note of what this node knows, as a voter, of its own data for a slot.
+    /// Updates this node's knowledge, as a voter, of its own data for a slot.
     pub(crate) fn set_data(&mut self, slot: &SlotId, data: KnownData) {
         if let Some(lease) = self.held.get_mut(slot) {
             lease.data = data;
         }
     }
 
-    /// Whether a majority of voters has noted this of the data with which the slot runs here. If not, they are asked
-    /// soon.
+    /// Whether a majority of voters has recorded `stamp` for the slot's local data. If not, schedules an early request.
     pub(crate) fn is_noted(&mut self, slot: &SlotId, stamp: u64, now: u64) -> bool {
         let Some(lease) = self.held.get_mut(slot) else {
             return false;
@@ -254,7 +252,7 @@ impl Leases {
         self.held.get(slot).map_or(0, Lease::until)
     }
 
-    /// Why a replica may not run now. `runs` says that it does.
+    /// The reason why a replica may not run now, if any. `runs` is whether it is already running.
     pub(crate) fn bars(&self, slot: &SlotId, runs: bool, now: u64) -> Option<String> {
         let lease = self.held.get(slot);
         if lease.is_some_and(|lease| lease.is_valid(now)) {
@@ -276,7 +274,7 @@ impl Leases {
         ))
     }
 
-    /// `data` is what this node knows of the data of the sender.
+    /// `data` is this node's knowledge of the sender's data.
     pub(crate) fn handle(
         &mut self,
         from: NodeId,
@@ -311,7 +309,7 @@ impl Leases {
                 let taken = known.is_some_and(|vote| vote.holder != from);
                 let full = self.votes.len() >= MAX_VOTES && known.is_none();
                 let forgetful = known.is_none() && now < self.started.saturating_add(VOTE_MS);
-                // While a vote counts, no other node can have gone on with other data.
+                // While a vote is valid, no other node can have taken over with other data.
                 let had_vote = known.is_some() || forgetful && counts.is_some();
                 if taken || full || data.outdated && !had_vote {
                     return Some(Message::Denied { slot });
@@ -352,7 +350,7 @@ impl Leases {
                     return;
                 }
                 lease.noted.extend(noted.map(|noted| (from, noted)));
-                // A voter that says otherwise gains nothing by it.
+                // Clamp the time, so that a voter cannot extend the lease by echoing a later one.
                 let until = sent.min(now).saturating_add(HOLD_MS);
                 let before = lease.until();
                 let known = lease.granted.entry(from).or_default();
@@ -402,8 +400,8 @@ impl Leases {
                 let pause = self.rng.next_u64() % MAX_PAUSE_MS;
                 lease.lacking = now.saturating_add(pause);
                 lease.ask_at = lease.lacking;
-                // What runs until its own end still needs the votes to be its own; so does what was started
-                // so before this daemon started.
+                // Keep the votes while a replica may still run until its deadline, including a deadline set before this
+                // daemon started.
                 if lease.until().max(earlier) <= now {
                     lease.granted.clear();
                     effects.extend(to_all(&lease.voters, &Message::Release { slot }));

@@ -1,4 +1,4 @@
-//! What this node has offered in auctions that are not over.
+//! This node's offers in open auctions.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::placement::devices::reserved_gpus;
 use crate::placement::{NodeView, reserves_anything};
 
-/// Names a round of one auctioneer. `boot` keeps answers to an earlier life apart.
+/// Identifies a round of one auctioneer. `boot` distinguishes answers to rounds from before a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RoundId {
     /// The auctioneer's boot count.
@@ -30,15 +30,15 @@ impl RoundId {
     }
 }
 
-/// Room for so many replicas, held until they are awarded or the offer lapses.
+/// Capacity for a number of replicas, reserved until they are awarded or the offer expires.
 #[derive(Debug)]
 pub(crate) struct Offer {
     pub(crate) service: ServiceKey,
     pub(crate) revision: String,
     pub(crate) replicas: usize,
-    /// Whether others would have to make way for them.
+    /// Whether other replicas would have to be evicted.
     pub(crate) by_force: bool,
-    /// Whose replica would move here.
+    /// The node from which a replica would move here.
     pub(crate) moved_from: Option<NodeId>,
     holds: Resources,
     ports: Vec<HostPort>,
@@ -57,7 +57,7 @@ impl Offer {
         let mut holds = Resources::ZERO;
         let mut ports = Vec::new();
         let mut gpus: u32 = 0;
-        // Nobody makes way for a mere offer.
+        // An offer alone evicts nothing.
         if reserves_anything(spec) && !by_force {
             for _ in 0..replicas {
                 holds = holds.plus(spec.reservation);
@@ -103,7 +103,7 @@ impl Offers {
         self.0.range(RoundId::all_of(auctioneer)).count()
     }
 
-    /// Whether any is for a replica that would move here.
+    /// Whether any offer is for a replica that would move here.
     pub(crate) fn has_move(&self) -> bool {
         self.0.values().any(|offer| offer.moved_from.is_some())
     }

@@ -1,10 +1,10 @@
-//! Which replicas make way for one of a higher priority.
+//! Chooses the replicas to evict for one of a higher priority.
 //!
-//! A pure choice on one node: of the replicas with a strictly lower priority, a set without which
-//! the new one fits. The highest priority in it is as low as possible; of sets alike in that, a
-//! single replica is taken before several, and the smallest before larger ones; and none is in it
-//! that could be spared. Because the priority of who comes is strictly higher than that of who goes,
-//! two services never drive each other out by turns.
+//! This is a pure function of one node. Among the replicas with a strictly lower priority, it picks a set that frees
+//! enough capacity for the new one. The highest priority in the set is as low as possible. Among sets that tie on that,
+//! it prefers a single replica to several, and a smaller replica to a larger one. The set contains no replica that
+//! could stay. Because the new replica's priority is strictly higher than its victims', two services never evict each
+//! other in turn.
 
 #[cfg(test)]
 mod tests;
@@ -18,18 +18,16 @@ use dunlin_state::model::{
 
 use crate::placement::{NodeView, Reason, Verdict, judge};
 
-/// Replicas that are thought of at most, those of the lowest priorities: every one costs a look at the
-/// whole node.
+/// Maximum number of candidates, lowest priorities first. Each costs an evaluation of the whole node.
 const MAX_CANDIDATES: usize = 64;
 
 /// One step of priority outweighs everything else in a score.
 const PRIORITY_WEIGHT: i64 = 1_000_000_000_000_000;
 
-/// A replica of the same service on the node outweighs any size, where replicas should be far from
-/// each other.
+/// For services that should spread, a replica of the same service on the node outweighs any size.
 const COMPANY_WEIGHT: i64 = 10_000_000_000;
 
-/// Replicas of the same service that a score distinguishes from fewer.
+/// The largest count of same-service replicas that a score can distinguish.
 const MAX_COMPANY: u32 = 99_999;
 
 /// The largest size that a score distinguishes from smaller ones, in thousandths of a core plus MiB.
@@ -46,19 +44,19 @@ struct Candidate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Eviction {
     pub(crate) victims: BTreeSet<SlotId>,
-    /// Higher is better: a lower priority of those who go, fewer replicas of the same service where
-    /// they should spread, a smaller size.
+    /// Higher is better. In order: a lower priority of the victims, fewer replicas of the same service if it should
+    /// spread, a smaller size.
     pub(crate) score: i64,
 }
 
-/// A node and what runs on it.
+/// A node and its replicas.
 #[derive(Clone, Copy)]
 pub(crate) struct Occupied<'a> {
     pub(crate) desired: &'a Desired,
-    /// The node without any claims, but with everything else that takes room.
+    /// The node without its claims, but with all other commitments.
     pub(crate) bare: &'a NodeView,
     pub(crate) claims: &'a [&'a Claim],
-    /// Those that are making way already, and so do not count as taken.
+    /// Slots that are already being evicted, and so do not count as using capacity.
     pub(crate) going: &'a BTreeSet<SlotId>,
 }
 
@@ -87,7 +85,7 @@ impl Occupied<'_> {
             let service = self.desired.services.get(&claim.slot.service)?;
             let priority = service.spec.policy.priority;
             let moves = match claim.slot.slot {
-                // A part of a job that must never be begun twice could not go on elsewhere.
+                // A part of a job that must never start twice could not be restarted elsewhere.
                 Slot::Replica(_) => service.spec.mode == Mode::Replicated && !service.is_once(),
                 // It would be claimed again at once.
                 Slot::Node(_) => false,
@@ -109,9 +107,9 @@ impl Occupied<'_> {
     }
 }
 
-/// Sets of replicas that make room for the first, second, … further replica of a service, for up to
-/// `slots` of them; each counts on those before it having gone and come. An error says what stands
-/// in the way that no priority removes, or that there is room already ([`Reason::Busy`]).
+/// The victims for the first, second, … further replica of a service, for up to `slots` replicas. Each set assumes that
+/// the previous evictions and placements have happened. An error lists the obstacles that preemption cannot remove, or
+/// reports that the replica fits already ([`Reason::Busy`]).
 pub(crate) fn evictions(
     service: &ServiceKey,
     spec: &ServiceSpec,
@@ -184,8 +182,8 @@ fn cheapest(
     Err(last)
 }
 
-/// A single one that is enough, the first in order; else all of them but those that can be spared,
-/// the highest priority spared first, and of one priority the largest.
+/// The first single candidate that frees enough. Failing that, all candidates except those that can be spared, sparing
+/// the highest priority first and, within a priority, the largest.
 fn smallest(
     among: &[&Candidate],
     all: BTreeSet<SlotId>,

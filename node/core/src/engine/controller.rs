@@ -1,10 +1,9 @@
-//! The decisions of one node, connected: who lives, what should run, who gets it, what runs here.
+//! Connects the deciding components of one node: liveness, desired services, auctions and local replicas.
 //!
-//! The controller knows neither how facts reach it nor how its messages travel: it is given snapshots
-//! of desired state, registers, and beliefs about members, and the engine connects it with the
-//! machines that bring those. Whatever comes in marks the services it concerns as dirty;
-//! [`Controller::settle`] then looks at these again until nothing changes any more, so that the order
-//! in which news arrive within one instant does not matter.
+//! The controller is independent of the transport. It is given snapshots of desired state, registers and membership
+//! events, and the engine connects it to the state machines that supply them. Each input marks the affected services as
+//! dirty. [`Controller::settle`] then re-evaluates them until nothing changes, so that the order of inputs within one
+//! instant does not matter.
 
 mod alerts;
 mod inputs;
@@ -38,16 +37,16 @@ pub use views::VolumeCopy;
 /// wears out. Losing the last write costs a restart of a replica, not its data.
 const SAVE_INTERVAL_MS: u64 = 200;
 
-/// Milliseconds until the last word of a node that was gone counts again although nothing newer
-/// has come from it: anti-entropy has compared registers by then.
+/// Milliseconds until the last register of a returned node is trusted again if no newer one arrives. Anti-entropy has
+/// compared registers by then.
 const DISTRUST_MS: u64 = 3_000;
 
-/// What a node has saved before its restart.
+/// The state that a node saved before its restart.
 #[derive(Debug, Clone, Default)]
 pub struct Start {
     pub claims: Vec<Claim>,
     pub volumes: Vec<HeldVolume>,
-    /// What this node had granted as a voter before the restart.
+    /// This node's grants as a voter from before the restart.
     pub parts: Memory,
     /// Alerts that this node has sent.
     pub notices: Vec<Notice>,
@@ -70,20 +69,21 @@ pub struct Controller {
     rebalancer: Rebalancer,
     replicas: Reconciler,
     alerts: Alerts,
-    /// Services to look at again.
+    /// Services to re-evaluate.
     dirty: BTreeSet<ServiceKey>,
     /// Daemon services, which every matching node claims by itself.
     globals: BTreeSet<ServiceKey>,
-    /// Of this node's register.
+    /// The version of this node's register.
     version: Version,
     /// Whether that version was sent to all nodes.
     published: bool,
-    /// Whether data may have come to count elsewhere, once it is known what this node knew before it was restarted.
+    /// Whether the authoritative copy of a volume may have changed. `None` until the state from before the restart is
+    /// known.
     homes_changed: Option<bool>,
     saves: Saves,
 }
 
-/// When what has to survive a restart is to be written, also again because the disk refused.
+/// Deadlines for writing persistent state, including retries of failed writes.
 #[derive(Debug, Default)]
 struct Saves {
     claims_at: Option<u64>,
@@ -184,7 +184,7 @@ impl Controller {
         out
     }
 
-    /// Looks at everything that is dirty until nothing is, then publishes what has changed.
+    /// Re-evaluates dirty services until none is left, then publishes the changes.
     fn settle(&mut self, now: Now, out: &mut Outbox) {
         loop {
             self.absorb_own_changes(now);
@@ -215,7 +215,7 @@ impl Controller {
 
     fn review(&mut self, service: &ServiceKey, now: Now, out: &mut Outbox) {
         self.replicas.review(service, &self.view, now, out);
-        // What the reconciler has just changed is in the index before the auctioneer looks.
+        // Index the reconciler's changes before the auctioneer runs.
         self.absorb_own_changes(now);
         self.auctioneer.review(service, &self.view, now, out);
         let held = |key: &ServiceKey| self.replicas.commitments.holds_any(key);
@@ -240,7 +240,7 @@ impl Controller {
         }
     }
 
-    /// Takes this node's own changed claims into the index, as it does with those of others.
+    /// Indexes this node's own changed claims, like those of other nodes.
     fn absorb_own_changes(&mut self, now: Now) {
         let changes = self.replicas.take_changes();
         self.dirty.extend(changes.voted);
@@ -283,8 +283,7 @@ impl Controller {
         self.take_register(&register, now);
     }
 
-    /// Takes in one register, of this or another node.
-    /// Returns whether it is the first of its node.
+    /// Stores a register of this or another node. Returns whether it is that node's first.
     fn take_register(&mut self, register: &Arc<NodeRegister>, now: Now) -> bool {
         let is_own = register.node == self.view.me();
         self.note_register(register, now);
@@ -303,7 +302,7 @@ impl Controller {
         change.first
     }
 
-    /// Everything that may have waited for data, or has to give way to it, is looked at again.
+    /// Marks dirty every service that may be waiting for data or may have to yield to it.
     fn volumes_changed(&mut self, now: Now) {
         self.homes_changed = self.homes_changed.map(|_| true);
         let ClusterView {
@@ -318,7 +317,7 @@ impl Controller {
         self.auctioneer.retry_now(now.mono);
     }
 
-    /// Derives desired state again from what people have written.
+    /// Derives desired state again from the document that users wrote.
     fn derive_desired(&mut self, now: Now, out: &mut Outbox) {
         self.take_desired(self.services.written(), now, out);
     }
@@ -364,15 +363,14 @@ impl Controller {
             .desired_changed(&mut self.replicas, &self.view, now, out);
     }
 
-    /// Everything that this node holds, or might claim by itself, is looked at again.
+    /// Marks dirty every service that this node holds or might claim without an auction.
     fn review_all_own(&mut self) {
         let held = self.replicas.commitments.claims();
         self.dirty.extend(held.map(|c| c.slot.service.clone()));
         self.dirty.extend(self.globals.iter().cloned());
     }
 
-    /// Services of which this node may have to stop what it holds, since it is cut off, or may start it
-    /// again, are looked at.
+    /// Marks dirty the services that this node may have to stop or start again because its isolation changed.
     fn review_isolated(&mut self) {
         let stops = |service: &&ServiceKey| {
             let known = self.view.desired.services.get(*service);
@@ -383,7 +381,7 @@ impl Controller {
         self.dirty.extend(concerned.cloned());
     }
 
-    /// Starts claims of an earlier life, and looks at all services again, when it is time.
+    /// Starts claims from before the restart, and re-evaluates all services, when each is due.
     fn try_open(&mut self, now: Now, out: &mut Outbox) {
         if self.view.startup.opens_gate(now.mono) {
             self.replicas.open_gate(&self.view, now, out);
@@ -455,7 +453,7 @@ impl Controller {
     }
 }
 
-/// What this node reports of itself, apart from what it holds.
+/// This node's report, without its claims.
 fn host(config: &NodeConfig, now: Now) -> NodeReport {
     NodeReport {
         name: config.name.clone(),

@@ -1,14 +1,13 @@
-//! What other nodes have said of their volumes, kept for when they cannot say it again.
+//! Keeps other nodes' volume reports for when those nodes are unreachable.
 //!
-//! Registers live in memory, and a node's is forgotten a day after the node. But where the data of a
-//! volume is has to be known for as long as the data is there, also after all nodes lost power and
-//! the one with the data does not come back. So every node keeps the last register that reported
-//! volumes, as its author signed it, on disk; and sends it to each peer that connects, as far as the
-//! author's present register is not known, so that nodes which join later know it too.
+//! Registers live in memory, and a node's register is dropped a day after the node is gone. But the location of a
+//! volume's data must be known for as long as the data exists, even if all nodes lose power and the one with the data
+//! does not come back. So every node stores on disk the last signed register in which each node reported volumes. If
+//! that node's current register is not known, the stored one is sent to each peer that connects, so that nodes that
+//! join later get it too.
 //!
-//! Any member can sign such registers for nodes that it invents. So there is room for some only
-//! (`kept.rs`), they are sent to peers slowly (`queue.rs`), and what has no room is forgotten
-//! with the present register.
+//! Any member can sign such registers for invented nodes. So their number is limited (`kept.rs`), sending them is
+//! rate-limited (`queue.rs`), and a report that does not fit is forgotten together with the current register.
 
 mod kept;
 mod pace;
@@ -34,7 +33,7 @@ pub(super) use kept::{MAX_HOLDER_BYTES, MAX_HOLDERS};
 #[cfg(test)]
 pub(super) use pace::BYTES_PER_SECOND;
 
-/// Milliseconds before registers are written again that the disk has refused.
+/// Milliseconds before a failed write of registers is retried.
 const WRITE_AGAIN_MS: u64 = 5_000;
 
 /// Registers of nodes that have data of volumes.
@@ -43,17 +42,17 @@ pub(super) struct Holders {
     pub(super) kept: Kept,
     queue: SendQueue,
     unwritten: BTreeSet<NodeId>,
-    /// The versions on their way to the disk.
+    /// The versions that are being written to disk.
     writing: BTreeMap<PersistId, Vec<(NodeId, Version)>>,
     due: Option<u64>,
     writes: Pace,
 }
 
 enum Insertion {
-    /// It reports the same volumes as before.
+    /// The register reports the same volumes as before.
     Known,
     NoRoom,
-    /// It is kept, or has ended what was kept of its node. These had to go for it.
+    /// The register was stored, or it removed its node's entry. The listed nodes were evicted for it.
     Changed(Vec<NodeId>),
 }
 
@@ -78,7 +77,7 @@ impl Holders {
     fn take(&mut self, register: &Arc<Register>, needs: Needs<'_>, now: u64) -> Insertion {
         let node = register.node();
         let volumes = &register.view().report.volumes;
-        // Of two words with one number the first counts, or they would go round for ever.
+        // Of two registers with the same version the first wins; otherwise they would circulate forever.
         let is_known = self.kept.get(node).map_or(volumes.is_empty(), |known| {
             known.version() >= register.version() || known.view().report.volumes == *volumes
         });
@@ -100,7 +99,7 @@ impl Holders {
         Insertion::Changed(gone)
     }
 
-    /// What is kept of a node is another register than before, or none.
+    /// Records that a node's stored register was replaced or removed.
     fn changed(&mut self, node: NodeId, now: u64) {
         match self.kept.get(node) {
             Some(_) => self.queue.add(node),
@@ -110,7 +109,7 @@ impl Holders {
         self.due.get_or_insert(self.writes.until().max(now));
     }
 
-    /// The disk has taken a request, or not. Returns the registers that it has, and in which no volume has changed since;
+    /// Handles the result of a write. Returns the registers that are now on disk and have had no volume change since;
     /// the others are written again.
     pub(super) fn written(&mut self, id: PersistId, written: bool, now: u64) -> Vec<Arc<Register>> {
         let mut saved = Vec::new();
@@ -129,7 +128,7 @@ impl Holders {
         saved
     }
 
-    /// What is to be written, when it is time: all of it, and the more it is, the later the next.
+    /// Takes all pending writes if they are due. The more bytes they have, the later the next batch is due.
     fn take_due(&mut self, now: u64) -> Vec<Write> {
         if self.due.is_none_or(|due| due > now) {
             return Vec::new();
@@ -145,7 +144,7 @@ impl Holders {
         writes.collect()
     }
 
-    /// The next register to send now, of the nodes that are `absent`, and to which peer.
+    /// The next peer and the register to send it now. Only registers of `absent` nodes are sent.
     fn next_to_send(
         &mut self,
         absent: impl Fn(NodeId) -> bool,
@@ -174,7 +173,7 @@ impl Engine {
                 self.controller.note_saved(register.view());
                 self.holders.unwritten.remove(&register.node());
             } else {
-                // Written when there was more room.
+                // It was saved when there was more space, and no longer fits.
                 self.holders.changed(register.node(), self.now.mono);
             }
         }
@@ -198,7 +197,7 @@ impl Engine {
         self.send_holders(out);
     }
 
-    /// Keeps what a node says of its volumes, if it is news and there is room.
+    /// Stores a node's volume report if it is new and fits.
     fn take_holder(&mut self, register: &Arc<Register>, out: &mut Vec<Effect>) -> bool {
         let desired = self.replication.desired();
         let needs = Needs {
@@ -226,7 +225,7 @@ impl Engine {
         }
     }
 
-    /// Forgets what a node has said of its volumes, unless its register is here or kept.
+    /// Forgets a node's volume report, unless its register is current or stored.
     pub(super) fn forget_volumes(&mut self, node: NodeId, out: &mut Vec<Effect>) {
         let is_here = self.replication.observed().version(node).is_some();
         if !is_here && self.holders.kept.get(node).is_none() {
@@ -249,15 +248,14 @@ impl Engine {
         self.holders.writing.insert(id, versions);
     }
 
-    /// The disk has taken note of what others said of their volumes, or has not.
+    /// Handles the success or failure of writing other nodes' volume reports.
     pub(super) fn holders_written(&mut self, id: PersistId, written: bool) {
         for register in self.holders.written(id, written, self.now.mono) {
             self.controller.note_saved(register.view());
         }
     }
 
-    /// Reports volumes on nodes that cannot report them themselves to peers, as much as may be sent
-    /// now.
+    /// Sends peers the volume reports of absent nodes, as far as the rate limit allows.
     pub(super) fn send_holders(&mut self, out: &mut Vec<Effect>) {
         let now = self.now.mono;
         loop {
@@ -270,7 +268,7 @@ impl Engine {
         }
     }
 
-    /// A peer reports a node's volumes. What is news goes on to the others, once.
+    /// Handles another node's volume report from a peer. A new report is forwarded to the other peers once.
     pub(super) fn hear_of_holder(&mut self, from: NodeId, bytes: &Bytes, out: &mut Vec<Effect>) {
         let head = Envelope::peek(bytes).ok().map(|(header, _)| header);
         if head.is_some_and(|head| head.node == self.config.member.node) {
@@ -305,8 +303,7 @@ impl Engine {
         self.send_holders(out);
     }
 
-    /// Whether that version of a node's register has nothing new, which is cheaper to find out
-    /// than whether the node has signed it.
+    /// Whether that version of a node's register adds nothing. This check is cheaper than verifying the signature.
     fn knows_better(&mut self, from: NodeId, node: NodeId, version: Version) -> bool {
         let kept = self.holders.kept.get(node).map(|kept| kept.version());
         if kept == Some(version) {

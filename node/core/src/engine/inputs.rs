@@ -1,4 +1,4 @@
-//! What comes in.
+//! The engine's input handling.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use crate::io::{Effect, Input, VolumeEvent, Write};
 use crate::secrets::Answer;
 use crate::wire::{PeerMessage, decode};
 
-/// Milliseconds between warnings about what other nodes send.
+/// Minimum milliseconds between warnings about other nodes' messages.
 const COMPLAINT_INTERVAL_MS: u64 = 10_000;
 
 /// Milliseconds before a failed write of the claims is tried again.
@@ -42,7 +42,7 @@ impl Engine {
         out
     }
 
-    /// Who sent this over a connection, if that node was removed from the cluster.
+    /// The peer that this input comes from over a connection, if that peer was removed from the cluster.
     fn removed_sender(&self, input: &Input) -> Option<NodeId> {
         match input {
             Input::Connected(node)
@@ -163,7 +163,7 @@ impl Engine {
         self.recall_without(node);
     }
 
-    /// Members hear of it at once, readers of registers by the next one.
+    /// Membership announces the new address at once; the next register carries it too.
     fn on_moved(&mut self, address: SocketAddr, out: &mut Vec<Effect>) {
         let before = std::mem::replace(&mut self.config.member.address, address);
         self.membership_input(membership::Input::Moved { address }, out);
@@ -261,7 +261,8 @@ impl Engine {
         self.replication_input(replication::Input::Rules(rules), out);
     }
 
-    /// Says before a deploy whether what it replaces has proven itself, which only claims show.
+    /// Precedes each deploy with a record that the replaced revision has proven itself, if it has. Only claims show
+    /// that.
     fn with_proofs(&self, commands: Vec<Command>) -> Vec<Command> {
         let mut all = Vec::with_capacity(commands.len());
         for mut command in commands {
@@ -274,7 +275,7 @@ impl Engine {
                 && let Some(known) = self.controller.desired().services.get(service)
                 && known.spec.autoscale.is_some()
             {
-                // Whoever follows the load no more stays as large as it is.
+                // A service that stops autoscaling keeps its current size.
                 *replicas = Some(known.replicas);
             }
             if let Command::Deploy { service, .. } = &command
@@ -345,7 +346,7 @@ impl Engine {
         }
     }
 
-    /// Warns of what another node does, and not each time that it does it.
+    /// Warns about another node's behaviour, with a rate limit.
     pub(super) fn complain(&mut self, of: NodeId, text: String, out: &mut Vec<Effect>) {
         let now = self.now.mono;
         if now >= self.next_complaint {
@@ -389,7 +390,7 @@ impl Engine {
         self.carry_out(requests, out);
     }
 
-    /// Cuts off whoever desired state says was removed, and that was not cut off yet.
+    /// Expels the nodes that desired state lists as removed and that have not been expelled yet.
     pub(super) fn expel_removed(&mut self, out: &mut Vec<Effect>) {
         let desired = self.replication.desired();
         let removed = desired.trust.revoked.keys();
@@ -400,7 +401,7 @@ impl Engine {
         for node in removed {
             self.removed.insert(node);
             if node == self.config.member.node {
-                // What follows from that waits until the daemon has notified the others.
+                // This node acts on its own removal only after the daemon has notified the others.
                 continue;
             }
             self.expel(node, out);
@@ -415,7 +416,7 @@ impl Engine {
         self.holders.disconnected(node);
         out.push(Effect::Disconnect(node));
         if let Some(known) = known {
-            // Its replicas are placed elsewhere at once: nobody waits for it to come back.
+            // Its replicas are placed elsewhere at once, since it will not come back.
             let requests = self
                 .controller
                 .member(MemberEvent::Left(known.id), &|_| None, self.now);
@@ -428,7 +429,7 @@ impl Engine {
         self.changed.observed = true;
     }
 
-    /// Remembers when to forget a node that has departed, and not to when it is back.
+    /// Schedules forgetting a departed node, and cancels that when it returns.
     pub(super) fn note_health(&mut self, node: NodeId, health: NodeHealth) {
         let after = match health {
             NodeHealth::Alive | NodeHealth::Suspect => {
@@ -453,7 +454,7 @@ impl Engine {
         for node in due {
             self.forget.remove(&node);
             self.addresses.remove(&node);
-            // There may be room by now for what there was none before.
+            // Its volume report may fit now even if it did not before.
             self.note_holders(&[node], out);
             self.replication_input(replication::Input::Forget(node), out);
             let requests = self.controller.forget(node, self.now);

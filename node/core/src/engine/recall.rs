@@ -1,10 +1,8 @@
-//! What this node reported before it forgot that: its state file was damaged, or it had left the
-//! cluster.
+//! Recovers this node's previous report from its peers, after its state file was damaged or it left the cluster.
 //!
-//! The data of its volumes is still on its disk, and others remember what it said of them. Its next
-//! register would take the place of that in every memory. So it tells its peers nothing before they
-//! have had the time to say what they know. A node that reaches no peer
-//! works with what is on its disk, and asks the first peer that it meets.
+//! The volume data is still on its disk, and peers remember its last report. Its next register would overwrite that
+//! report on every node. So it publishes nothing until its peers have had time to send what they know. A node that
+//! reaches no peer works with the data on its disk, and asks the first peer that it meets.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +25,7 @@ const MORE_MS: u64 = 300;
 #[derive(Default)]
 pub(super) struct Recall {
     peers: BTreeSet<NodeId>,
-    /// When no further answer is waited for; `None` while there is no peer.
+    /// The deadline for answers; `None` while there is no peer.
     until: Option<u64>,
     previous: Option<Arc<Register>>,
 }
@@ -38,7 +36,7 @@ impl Recall {
     }
 }
 
-/// Remembers across a restart whether others have yet to be asked.
+/// Persists whether peers still have to be asked.
 pub(super) fn note(forgot: bool) -> Effect {
     Effect::Persist {
         id: PersistId(OWN_PERSIST),
@@ -66,7 +64,7 @@ impl Engine {
         }
     }
 
-    /// A peer knows a former register of this node.
+    /// Handles a peer's copy of a previous register of this node.
     pub(super) fn on_previous_register(&mut self, register: Arc<Register>) {
         let soon = self.now.mono.saturating_add(MORE_MS);
         let Some(recall) = &mut self.recall else {
@@ -79,7 +77,7 @@ impl Engine {
         recall.until = recall.until.map(|until| until.min(soon));
     }
 
-    /// The same from the disk of a peer, where only this node's seal shows that it is genuine.
+    /// Handles a previous register from a peer's disk. Only this node's signature shows that it is genuine.
     pub(super) fn hear_of_myself(&mut self, bytes: &Bytes) {
         if self.recall.is_none() {
             return;
@@ -92,8 +90,7 @@ impl Engine {
         }
     }
 
-    /// Ends the wait when it is time: what was found on disk and what others remember become this
-    /// node's report.
+    /// Ends the recall at its deadline, and builds this node's report from the data on disk and the peers' answers.
     pub(super) fn end_recall(&mut self, out: &mut Vec<Effect>) {
         let due = |recall: &mut Recall| recall.until.is_some_and(|at| at <= self.now.mono);
         let Some(recall) = self.recall.take_if(due) else {

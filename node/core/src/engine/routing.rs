@@ -1,4 +1,4 @@
-//! From each machine's effects to the others and to the shell.
+//! Routes each state machine's effects to the others and to the shell.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,13 +15,12 @@ use crate::cluster::liveness::NodeHealth;
 use crate::io::{Effect, Outbox, Request, Write};
 use crate::wire::PeerMessage;
 
-/// Milliseconds between connections that are opened only for messages of membership, and how many may be at
-/// once. Where processors are too slow every probe would open one, and that is what costs most.
+/// Rate limit for connections opened only for membership messages: the interval in milliseconds, and the burst size. On
+/// overloaded processors every probe would otherwise open a connection, which is the most expensive step.
 const MEMBERSHIP_DIAL_MS: u64 = 1_000;
 const MEMBERSHIP_DIALS: u64 = 4;
 
-/// Stands for an address that nobody knows: the peer can only be reached over a connection that
-/// it has opened itself.
+/// Placeholder for an unknown address: the peer can be reached only over a connection that it has opened itself.
 const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 impl Engine {
@@ -75,7 +74,7 @@ impl Engine {
     fn on_member_event(&mut self, event: MemberEvent, out: &mut Vec<Effect>) {
         let (id, input) = match event {
             MemberEvent::Alive(id) => (id, overlay::Input::Alive(id.node)),
-            // The connection is what may yet show that it lives.
+            // Keep the connection, which may yet show that the node is alive.
             MemberEvent::Suspect(id) => (id, overlay::Input::Alive(id.node)),
             MemberEvent::Down(id) | MemberEvent::Left(id) => (id, overlay::Input::Gone(id.node)),
         };
@@ -96,7 +95,7 @@ impl Engine {
             return;
         }
         if known.len() > MAX_PEERS {
-            // Any but the newcomer may go; the greatest or smallest is as good as another.
+            // Evict any address but the new one; the choice does not matter.
             let other = known.iter().find(|a| **a != address).copied();
             if let Some(other) = other {
                 known.remove(&other);
@@ -112,7 +111,7 @@ impl Engine {
         for effect in effects {
             match effect {
                 overlay::Effect::Connect(node) => {
-                    // A member whose address nobody knows has to dial itself.
+                    // A member with an unknown address has to dial this node.
                     if let Some(address) = self.address_of(node) {
                         out.push(Effect::Connect { node, address });
                     }
@@ -137,8 +136,8 @@ impl Engine {
                     out.push(Effect::Persist { id, writes });
                 }
                 replication::Effect::Proposed { id, result } if id.0 >= OWN_PROPOSAL => {
-                    // A node that may not write that leaves it to one that may, and one that is busy
-                    // proposes it again.
+                    // A node without the right to write leaves the change to another node, and a busy node proposes it
+                    // again.
                     if let Err(rejection) = result
                         && !matches!(
                             rejection,
@@ -184,7 +183,7 @@ impl Engine {
         self.carry_out(requests, out);
     }
 
-    /// What these nodes reported is forgotten here; what membership says of them is not.
+    /// Forgets these nodes' reports, but keeps their membership state.
     fn on_evicted(&mut self, nodes: &[NodeId], out: &mut Vec<Effect>) {
         self.changed.observed = true;
         for node in nodes {
@@ -199,7 +198,7 @@ impl Engine {
         }
     }
 
-    /// Does what the controller asks for, in order.
+    /// Carries out the controller's requests in order.
     pub(super) fn carry_out(&mut self, requests: Outbox, out: &mut Vec<Effect>) {
         for request in requests {
             match request {
@@ -221,7 +220,7 @@ impl Engine {
         }
     }
 
-    /// Writes what the controller wants to find after a restart, and remembers by which request.
+    /// Persists controller state, and remembers the id of the write.
     fn save(&mut self, write: Write, out: &mut Vec<Effect>) {
         let of_claims = matches!(write, Write::Claims(_));
         let of_volumes = matches!(write, Write::Volumes(_));
@@ -236,9 +235,9 @@ impl Engine {
         }
     }
 
-    /// Proposes a change of this node's own accord; nobody waits for the answer.
+    /// Proposes a change on this node's own initiative, without waiting for the result.
     fn propose_own(&mut self, command: Command, out: &mut Vec<Effect>) {
-        // Whether it could be written is known before it is tried, which costs far more.
+        // Check the permission first, which is far cheaper than trying the write.
         let service = match &command {
             Command::Rollout { service, .. }
             | Command::RecordRuns { service, .. }

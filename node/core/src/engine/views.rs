@@ -1,4 +1,4 @@
-//! What readers see.
+//! Read-only views of the engine's state.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -47,7 +47,7 @@ impl Engine {
         self.controller.desired()
     }
 
-    /// The newest register of every node as replicated, ordered by node; this node's among them.
+    /// The newest replicated register of every node, including this one, ordered by node.
     pub fn observed(&self) -> impl Iterator<Item = &Arc<NodeRegister>> {
         self.replication.observed().iter()
     }
@@ -78,18 +78,17 @@ impl Engine {
         self.controller.route_table(self.config.vips)
     }
 
-    /// Why a service is as it is; `None` when there is no such service.
+    /// Explains a service's state; `None` if there is no such service.
     pub fn explain(&self, service: &ServiceKey) -> Option<Explanation> {
         self.controller.explain(service, self.now.mono)
     }
 
-    /// Services that follow their load, which has to be measured: [`crate::io::Input::Measured`].
+    /// The autoscaled services, for which the shell has to measure load: [`crate::io::Input::Measured`].
     pub fn followed(&self) -> &BTreeSet<ServiceKey> {
         self.controller.followed()
     }
 
-    /// How many replicas a service that follows its load shall have, and why, once somebody has
-    /// decided.
+    /// The replica count chosen for an autoscaled service and the reason, once a node has decided.
     pub fn scale_decision(&self, service: &ServiceKey) -> Option<&ScaleDecision> {
         self.controller.scale_decision(service)
     }
@@ -98,21 +97,22 @@ impl Engine {
         self.controller.running(slot)
     }
 
-    /// What that attempt was started with; unknown when it is of an earlier life and revision.
+    /// The specification that the slot's running attempt was started with. Unknown for an older revision that was
+    /// started before a restart.
     pub fn running_spec(&self, slot: &SlotId) -> Option<Arc<ServiceSpec>> {
         self.controller.running_spec(slot)
     }
 
-    /// Replicas of this node that have left the routes and were not asked to stop yet: they run on for
-    /// their connections ([`crate::io::Input::InUse`]).
+    /// Replicas of this node that have left the routes and were not asked to stop yet. They keep running for their open
+    /// connections ([`crate::io::Input::InUse`]).
     pub fn draining(&self) -> impl Iterator<Item = &SlotId> {
         self.controller.draining()
     }
 
-    /// What commands would do, without doing it.
+    /// Dry-runs commands.
     ///
     /// # Errors
-    /// What they would be refused with.
+    /// The rejection that a real run would return.
     pub fn plan(&self, commands: &[Command]) -> Result<Plan, Rejection> {
         self.controller.plan(commands)
     }
@@ -131,32 +131,32 @@ impl Engine {
         self.controller.backup_policy(volume)
     }
 
-    /// The slots on this node that have the volume and may be running.
+    /// The slots on this node that use the volume and may be running.
     pub fn volume_users(&self, volume: &VolumeId) -> Vec<SlotId> {
         self.controller.volume_users(volume)
     }
 
-    /// Whether data of this node, and what uses it, is on its way to that one.
+    /// Whether this node is moving data, with its replicas, to `node`.
     pub fn gives_to(&self, node: NodeId) -> bool {
         self.controller.gives_to(node)
     }
 
-    /// Whether this node hands over what it runs, since it is being stopped.
+    /// Whether this node is handing over its replicas because it is being stopped.
     pub fn is_pausing(&self) -> bool {
         self.controller.is_pausing()
     }
 
-    /// Whether data of this node is on its way to another one.
+    /// Whether this node is moving data to another node.
     pub fn moves_data(&self) -> bool {
         self.controller.moves_data()
     }
 
-    /// The volumes of this node of which others are to have copies.
+    /// This node's volumes that should have standby copies on other nodes.
     pub fn copied(&self) -> Vec<Copied> {
         self.controller.copied()
     }
 
-    /// Whether the disk has taken note of all that this node knows of a volume here.
+    /// Whether the record of a local volume is fully saved to disk.
     pub fn is_volume_saved(&self, volume: &VolumeId) -> bool {
         self.controller.is_volume_saved(volume)
     }
@@ -165,7 +165,7 @@ impl Engine {
         self.controller.rebalance_forecast()
     }
 
-    /// What the present revision of a service waits for, if anything.
+    /// The dependency that the current revision of a service waits for, if any.
     pub fn waits_for(&self, service: &ServiceKey) -> Option<Wait> {
         self.controller.waits_for(service)
     }
@@ -175,17 +175,17 @@ impl Engine {
         self.controller.secret_recipients(secret)
     }
 
-    /// Whether this node can open the present version of a secret.
+    /// Whether this node can open the current version of a secret.
     pub fn opens(&self, secret: &ItemKey) -> bool {
         self.controller.opens(secret)
     }
 
-    /// The kept versions of a service, newest first; also of a removed one.
+    /// The retained versions of a service, newest first. Works for a removed service too.
     pub fn history(&self, service: &ServiceKey) -> Vec<HistoryEntry> {
         self.replication.history(service)
     }
 
-    /// Services, secrets and configs that were removed, as they were.
+    /// Removed services, secrets and configs, in their last state.
     pub fn removed(&self) -> Removed {
         self.replication.removed()
     }
@@ -225,18 +225,18 @@ impl Engine {
         self.overlay.connected().collect()
     }
 
-    /// How ill this node believes itself to be, from 0 (healthy) to 4.
+    /// This node's estimate of its own health, from 0 (healthy) to 4.
     pub fn local_health(&self) -> u8 {
         self.membership.local_health()
     }
 
-    /// Addresses at which members were seen, also in earlier lives of this node.
+    /// Addresses at which members were seen, including before this node's restarts.
     pub fn known_addresses(&self) -> impl Iterator<Item = SocketAddr> + '_ {
         self.peers.addresses.iter().copied()
     }
 
-    /// The boot count of a later life of this node, if one was seen: this process is the remains
-    /// of an earlier one and should end.
+    /// A later boot count of this node, if one was seen. This process is then a leftover of an earlier boot and should
+    /// exit.
     pub fn superseded(&self) -> Option<u64> {
         self.membership.superseded()
     }
@@ -255,7 +255,7 @@ impl Engine {
         self.replication.credentials()
     }
 
-    /// Registers that the cluster holds and this node does not understand.
+    /// Registers that the cluster holds and that this node cannot interpret.
     pub fn invalid(&self) -> Vec<InvalidRegister> {
         self.replication.invalid()
     }

@@ -32,7 +32,7 @@ fn the_data_is_given_away_only_after_all_that_writes_has_ended() {
     assert_eq!(handover.handle(stopping.clone(), 0), goes_on);
     let last = Action::Copy(Round::Last);
     assert_eq!(handover.handle(Event::Stopped, 0), last);
-    // That round has not seen all that was written.
+    // That round may have missed the last writes.
     assert_eq!(handover.handle(stopping, 0), Action::Wait);
     assert_eq!(handover.handle(copied_in(Round::Last), 0), Action::Give);
     assert_eq!(handover.handle(Event::Cancelled, 0), Action::Wait);

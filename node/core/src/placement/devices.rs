@@ -5,7 +5,7 @@ use dunlin_state::model::{Constraint, ConstraintOp, ContainerOptions, ServiceSpe
 
 use super::{NodeView, Reason};
 
-/// What a node lacks, as conditions: nodes of earlier releases understand those in an answer.
+/// The devices that a node lacks, expressed as constraints, which nodes of earlier releases can decode.
 pub(crate) fn lacks(spec: &ServiceSpec, node: &NodeView) -> Vec<Reason> {
     let Some(options) = &spec.container else {
         return Vec::new();
@@ -23,7 +23,7 @@ pub(crate) fn lacks(spec: &ServiceSpec, node: &NodeView) -> Vec<Reason> {
     lacks
 }
 
-/// GPUs that a replica has for itself.
+/// The number of GPUs that a replica uses exclusively.
 pub(crate) fn reserved_gpus(spec: &ServiceSpec) -> u32 {
     let need = spec
         .container
@@ -32,7 +32,7 @@ pub(crate) fn reserved_gpus(spec: &ServiceSpec) -> u32 {
     need.map_or(0, |need| need.reserved)
 }
 
-/// Whether a node's release bids without a look at devices.
+/// Whether a node runs a release that bids without checking devices.
 pub(crate) fn ignores_devices(node: &NodeView) -> bool {
     !node.facts.devices.contains_key(REPORTS_PATHS)
 }
@@ -59,7 +59,7 @@ fn lacks_gpu(need: &GpuNeed, node: &NodeView) -> Option<Reason> {
     let others = node.gpus_named.union(&need.named).count();
     let others = u32::try_from(others).unwrap_or(u32::MAX);
     let taken = node.gpus_reserved.saturating_add(others);
-    // Those that are shared by all are there in any case.
+    // GPUs that all replicas share are always available.
     let counts = need.reserved > 0 || named > 0;
     (counts && taken.saturating_add(need.reserved) > total).then(|| {
         let free = total.saturating_sub(taken.saturating_sub(named));
@@ -70,7 +70,7 @@ fn lacks_gpu(need: &GpuNeed, node: &NodeView) -> Option<Reason> {
     })
 }
 
-/// What a node lacks that does not meet a condition on devices, such as `has no NVIDIA GPU`.
+/// Describes a failed device constraint, such as `has no NVIDIA GPU`.
 pub(super) fn in_words(constraint: &Constraint, actual: Option<&str>) -> Option<String> {
     let kind = constraint.device()?;
     if constraint.op() != ConstraintOp::AtLeast || kind == ContainerOptions::FACT {
@@ -106,7 +106,7 @@ pub(super) fn fix(constraint: &Constraint) -> Option<&'static str> {
     })
 }
 
-/// The same where no node meets it: `no node has an NVIDIA GPU`.
+/// Rewords such a description for the case that no node qualifies: `no node has an NVIDIA GPU`.
 pub(crate) fn nowhere(reason: &str) -> Option<String> {
     let what = reason.strip_prefix("has no ")?;
     let article = match what {

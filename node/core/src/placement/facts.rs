@@ -1,4 +1,4 @@
-//! What a constraint's key is on a node.
+//! Looks up the value of a constraint's key on a node.
 
 use dunlin_state::model::Constraint;
 
@@ -11,7 +11,7 @@ pub(super) fn value(key: &str, node: &NodeView) -> Option<String> {
         return node.labels.get(label).cloned();
     }
     if let Some(device) = strip_prefix_ignoring_case(key, Constraint::DEVICE_PREFIX) {
-        // That there is none is a fact too.
+        // A missing device has the value 0 instead of no value.
         let count = node.facts.devices.get(device).copied().unwrap_or(0);
         return Some(count.to_string());
     }

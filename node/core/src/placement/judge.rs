@@ -1,4 +1,4 @@
-//! The verdict itself.
+//! Judges whether a node may take a replica.
 
 use dunlin_state::model::{
     Availability, Constraint, Resources, RuntimeKind, ServiceKey, ServiceSpec,
@@ -58,9 +58,8 @@ pub fn marginal_scores(
     Ok(scores)
 }
 
-/// The runtime that would start the service on a node which offers `runtimes`. What has an image runs
-/// in a container or not at all, unless its specification says `process`: on the host its command
-/// would do something else.
+/// The runtime that would start the service on a node that offers `runtimes`. A service with an image runs only in a
+/// container, unless its specification says `process`: on the host its command would do something else.
 pub fn resolve_runtime(spec: &ServiceSpec, runtimes: &[String]) -> Result<RuntimeKind, Reason> {
     let offers = |name: &str| runtimes.iter().any(|r| r == name);
     match spec.runtime {
@@ -113,7 +112,7 @@ fn refuse_by_constraints(
     }
 }
 
-/// Devices of the host that the container wants. What the file says itself is not said twice.
+/// Adds the host devices that the container needs and the node lacks, without duplicating the file's own constraints.
 fn refuse_by_devices(spec: &ServiceSpec, node: &NodeView, reasons: &mut Vec<Reason>) {
     for reason in devices::lacks(spec, node) {
         if !reasons.contains(&reason) {
@@ -126,8 +125,8 @@ pub fn matches_constraints(spec: &ServiceSpec, service: &ServiceKey, node: &Node
     unmet(spec, service, node).next().is_none()
 }
 
-/// The constraints that do not hold on the node. Where the files of a service are, the name of the host
-/// does not matter: it may have been another one when the service was deployed.
+/// The constraints that the node fails. A hostname constraint is waived on the node that has the service's files, since
+/// the host may have been renamed after the deploy.
 fn unmet<'a>(
     spec: &'a ServiceSpec,
     service: &'a ServiceKey,
@@ -212,8 +211,7 @@ fn refuse_by_resources(spec: &ServiceSpec, node: &NodeView, reasons: &mut Vec<Re
     }
 }
 
-/// Whether a replica that takes something is at stake in an auction: offers of nothing need no
-/// hold and no release.
+/// Whether a replica reserves any resource, port or GPU. If not, an offer needs no reservation and no release.
 pub(crate) fn reserves_anything(spec: &ServiceSpec) -> bool {
     spec.reservation != Resources::ZERO
         || spec.host_ports().next().is_some()

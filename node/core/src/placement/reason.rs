@@ -37,9 +37,9 @@ pub enum Reason {
     },
     HostPort(HostPort),
     MaxPerNode(u32),
-    /// This service, or one on the node, refuses the other's company.
+    /// Anti-affinity between this service and one on the node, declared by either.
     AntiAffinity(ServiceKey),
-    /// The node has no replica of a service that this one follows.
+    /// The node has no replica of a service that this one has affinity to.
     Affinity(ServiceKey),
     /// The service would be spread too unevenly.
     Skew {
@@ -53,38 +53,38 @@ pub enum Reason {
         /// The largest allowed difference between the two.
         max: u32,
     },
-    /// The data of a volume is on another node, and nobody said that an empty one will do.
+    /// The data of a volume is on another node, and no user has allowed an empty volume instead.
     DataElsewhere(Box<Elsewhere>),
-    /// Another replica would write to data that the present one has for itself.
+    /// Another replica would write to data that the current one uses exclusively.
     SharedData(String),
     Runtime(String),
     /// The service would run as a process but names no command.
     NoCommand,
     Unavailable(Availability),
     Maintenance {
-        /// Until when, in milliseconds since the Unix epoch.
+        /// The end time, in milliseconds since the Unix epoch.
         until: u64,
     },
     DiskFailing,
     /// The node misses its probes.
     Suspect,
     Gone,
-    /// What is free is offered in another auction that is not over yet: try again at once.
+    /// The free capacity is reserved by an offer in another open auction: retry at once.
     Busy,
-    /// The node ends replicas of lower priorities to make room for this service.
+    /// The node is evicting replicas of lower priority for this service.
     MakingRoom,
-    /// The node has made room for this slot a moment ago, and it did not last.
+    /// The node recently evicted replicas for this slot, and the slot's replica did not last.
     Cooling,
-    /// The node sees too few of the others to take what must not run on the wrong side of a division.
+    /// The node sees too few peers to take a service that must not run on the minority side of a partition.
     CutOff,
-    /// The node has not heard of this revision.
+    /// The node has not received this revision.
     StaleSpec,
     /// Starting this revision failed here a moment ago.
     FailedHere {
         reason: String,
         retry_s: u64,
     },
-    /// The offer had lapsed when the award came.
+    /// The offer had expired when the award arrived.
     Lapsed,
     HoldsSlot,
 }
@@ -96,7 +96,7 @@ impl From<Elsewhere> for Reason {
 }
 
 impl Reason {
-    /// Whether the same question may well be answered otherwise within a second.
+    /// Whether the reason may well disappear within a second.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Busy | Self::MakingRoom | Self::StaleSpec | Self::Lapsed | Self::HoldsSlot => {
@@ -136,7 +136,7 @@ impl Reason {
         matches!(self, Self::Constraint { constraint, .. } if constraint.names_nodes())
     }
 
-    /// What a user can do about it.
+    /// Advice on how the user can fix the problem.
     pub fn fix(&self) -> String {
         match self {
             Self::Constraint { constraint, .. } => fix_constraint(constraint),
@@ -313,7 +313,7 @@ fn short_of(
     write!(f, "needs {need} of {what}, {free} of {total} free")
 }
 
-/// Thousandths of a core as cores, with as many digits as needed.
+/// Formats thousandths of a core as cores, with as many digits as needed.
 struct Cpus(u64);
 
 impl fmt::Display for Cpus {

@@ -1,8 +1,8 @@
-//! How well a replica would sit on a node that may take it, as one integer.
+//! Scores how well a replica fits on an eligible node, as one integer.
 //!
-//! From the greatest part to the smallest: replicas of the same service on the node (when
-//! spreading), files of the service that wait there, preferences, load, and a hash that breaks ties alike everywhere. Spreading over
-//! labels is not part of it: that depends on other nodes too ([`super::Domains`]).
+//! From most to least significant: replicas of the same service on the node (when spreading), leftover files of the
+//! service on the node, preferences, load, and a hash that breaks ties identically on every node. Spreading over labels
+//! is not included, because it depends on other nodes too ([`super::Domains`]).
 
 use dunlin_state::model::{Preferred, ServiceKey, ServiceSpec, Strategy};
 
@@ -18,17 +18,17 @@ const MAX_SAME_SERVICE: u32 = 1_000_000;
 /// One millionth of load outweighs any tie-break.
 const LOAD_WEIGHT: i64 = 1_000_000;
 
-/// What a weight of 1 counts: a preference of weight 100 weighs as much as a full node.
+/// The score per unit of preference weight: a preference of weight 100 weighs as much as a full node.
 pub(super) const PREFERENCE_WEIGHT: i64 = LOAD_WEIGHT * FULL_PPM as i64 / 100;
 
-/// Replicas per core that count as a full node when nothing is reserved: an idle process or
-/// container costs about a sixteenth of a core's attention. Only relative sizes matter.
+/// Replicas per core that count as a full node when nothing is reserved: an idle process or container is counted as
+/// about a sixteenth of a core. Only relative sizes matter.
 const REPLICAS_PER_CORE: u64 = 16;
 
 /// A full node, in millionths.
 const FULL_PPM: u64 = 1_000_000;
 
-/// Files that wait for a replica outweigh any load, and not another replica of the service.
+/// A replica's leftover files outweigh any load, but not another replica of the service.
 const FILES_WEIGHT: i64 = SAME_SERVICE_WEIGHT / 4 * 3;
 
 /// Comparable between nodes for one service only; higher is better.
@@ -41,7 +41,7 @@ pub(super) fn score(spec: &ServiceSpec, service: &ServiceKey, node: &NodeView) -
     let strategy = match spec.placement.strategy {
         Strategy::Spread => -(i64::from(same) * SAME_SERVICE_WEIGHT) - load - tie,
         Strategy::Pack => load - tie,
-        // As large as load could be. Another replica on the same node draws again.
+        // The same range as load. Each further replica on the node gets a new random value.
         Strategy::Random => -small(mix(hash, u64::from(same)), LOAD_WEIGHT * FULL_PPM as i64),
     };
     let files = node.waiting_files.get(service).copied().unwrap_or(0);
@@ -86,8 +86,7 @@ pub(crate) fn preference_scores(spec: &ServiceSpec, node: &NodeView) -> Preferen
     sums
 }
 
-/// How full a node is, in millionths: what it has least left of decides. Unlike scores it is the same
-/// for all services.
+/// How full a node is, in millionths, by its most used resource. Unlike scores, this is the same for all services.
 pub(crate) fn fullness(node: &NodeView) -> u64 {
     let taken = node.committed.plus(node.offered);
     let room = u64::from(node.facts.cpus.max(1)) * REPLICAS_PER_CORE;

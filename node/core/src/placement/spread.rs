@@ -1,7 +1,7 @@
-//! Even numbers of replicas over the values of a label: zones, racks, kinds of disks.
+//! Spreads replicas evenly over the values of a label, such as zones, racks or disk types.
 //!
-//! No node can judge that by itself: it depends on what the others hold. Who auctions the service
-//! knows all its claims, so it counts them here, and deals slots out one by one.
+//! A bidder cannot judge that alone, because it depends on the other nodes' claims. The auctioneer knows all claims of
+//! the service, so it counts them here and assigns slots one by one.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ struct Rule {
     key: String,
     weight: i64,
     max_skew: Option<u32>,
-    /// The value of each node; an absent one is a value as well.
+    /// The label value of each node. A missing label counts as a value of its own.
     of: BTreeMap<NodeId, Option<String>>,
     counts: BTreeMap<Option<String>, Domain>,
 }
@@ -28,12 +28,12 @@ struct Rule {
 #[derive(Debug, Clone, Default)]
 struct Domain {
     replicas: u32,
-    /// Whether some node of it takes replicas at all: one that takes none holds nobody up.
+    /// Whether any node with this value accepts replicas. If none does, the value does not limit the skew.
     open: bool,
 }
 
 impl Domains {
-    /// Counts replicas by the values of all nodes that are there.
+    /// Counts the replicas for each label value of the given nodes.
     pub(crate) fn of(spec: &ServiceSpec, nodes: &[(NodeView, u32)]) -> Self {
         let rules = spec.placement.spread.iter().map(|rule| {
             let mut of = BTreeMap::new();

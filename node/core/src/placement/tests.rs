@@ -408,11 +408,11 @@ fn domains_count_by_value_and_hold_back_what_is_too_uneven() {
         })
     ));
     domains.place(id(3));
-    // The nodes without the label count as one more value, and have none.
+    // The nodes without the label count as one more value, which has no replicas.
     assert!(domains.refusal(id(2)).is_some() && domains.refusal(id(4)).is_none());
     domains.place(id(4));
     assert_eq!(domains.refusal(id(2)), None);
-    // A value none of whose nodes takes replicas holds nobody up.
+    // A value does not limit the skew if none of its nodes accepts replicas.
     nodes[2].0.availability = Availability::Drained;
     nodes[3].0.availability = Availability::Cordoned;
     assert_eq!(Domains::of(&spec, &nodes).refusal(id(2)), None);
@@ -440,7 +440,7 @@ fn marginal_scores_stop_where_the_room_ends() {
 }
 
 proptest! {
-    /// Whatever a node is asked for, what it offers fits; and one more would not.
+    /// For any request, the replicas that a node offers fit, and one more would not.
     #[test]
     fn offers_fit(
         capacity in any::<(u64, u64, u64)>(),
@@ -545,9 +545,9 @@ fn a_device_decides_where_its_service_runs() {
     assert_eq!(refused(usb(), &[("paths", 1)]), ["has no /dev/ttyUSB0"]);
     let there = [("paths", 1), ("/dev/ttyUSB0", 1)];
     assert!(refused(usb(), &there).is_empty());
-    // An earlier release says nothing of paths, and may have it.
+    // An earlier release does not report paths, so the node may have the device.
     assert!(refused(usb(), &[("kvm", 1)]).is_empty());
-    // Nor is a path known before it was asked for.
+    // A custom path is also unknown until the node has been asked for it.
     let own = || with_device("/dev/zigbee");
     assert!(refused(own(), &[("paths", 1)]).is_empty());
     let absent = [("paths", 1), ("/dev/zigbee", 0)];
@@ -571,7 +571,7 @@ fn reserved_gpus_are_counted_and_others_are_shared() {
     assert_eq!(refusals(&reserving, &node), ["needs 1 free GPU, 0 left"]);
     let (all, _) = devices(with_gpus(-1), &[]);
     assert!(refusals(&all, &node).is_empty());
-    // Who names one shares it with others that do, and not with who has it for itself.
+    // A named GPU is shared with other replicas that name it, but not with one that reserves it exclusively.
     let mut named = with_gpus(1);
     named.gpus[0].count = None;
     named.gpus[0].device_ids = vec!["0".to_owned()];

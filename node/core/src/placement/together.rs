@@ -1,9 +1,9 @@
-//! Services of one project that keep data run on one node.
+//! Places the stateful services of one project on one node.
 //!
-//! An application stops with any of its databases. Were these on three nodes, it would stop when one of three is
-//! lost; on one node it stops with that one alone. So the auctioneer of such a service adds to the bids of nodes
-//! that have its project's data, or room for all of it. Bidders cannot judge that: it depends on what other nodes
-//! hold.
+//! An application fails when any of its databases fails. With those on three nodes, the loss of any of the three stops
+//! it; on one node, only the loss of that node does. So the auctioneer of such a service adds a bonus to the bids of
+//! nodes that have the project's data or capacity for all of it. Bidders cannot judge that, because it depends on other
+//! nodes' claims.
 
 use std::collections::BTreeSet;
 
@@ -17,31 +17,31 @@ use super::{NodeView, Verdict, judge};
 use crate::cluster::Cluster;
 use crate::cluster::volumes::{self, files};
 
-/// Other services that are looked at: a larger project is several applications.
+/// Maximum number of other services considered: a larger project is really several applications.
 const MAX_OTHERS: usize = 32;
 
-/// What one other service on the node is worth: more than the difference between an empty node and a full one.
+/// The bonus for one other service on the node: more than the difference between an empty node and a full one.
 const SERVICE_WEIGHT: i64 = PREFERENCE_WEIGHT * 110;
 
-/// A service with data, and the others of its project.
+/// A stateful service, and the other stateful services of its project.
 pub(crate) struct ProjectData<'a> {
     key: &'a ServiceKey,
     spec: &'a ServiceSpec,
     others: Vec<Other<'a>>,
-    /// What the company of one service is worth.
+    /// The bonus for sharing a node with one service.
     weight: i64,
 }
 
 struct Other<'a> {
     key: &'a ServiceKey,
     spec: &'a ServiceSpec,
-    /// Where it runs, or its data is.
+    /// The nodes where the service runs or has its data.
     nodes: BTreeSet<NodeId>,
 }
 
 impl<'a> ProjectData<'a> {
-    /// What the service's place depends on; `None` where its file wants no company for it, or there is none. `placed`
-    /// says where another service is.
+    /// Collects the project's other stateful services. `None` if there are none, or if the service does not seek
+    /// co-location. `placed` returns the nodes of another service.
     pub(crate) fn of(
         desired: &'a Desired,
         key: &'a ServiceKey,
@@ -63,7 +63,7 @@ impl<'a> ProjectData<'a> {
             .filter(|count| *count > 0)?;
         let preferences = spec.placement.preferences.iter();
         let least = preferences.map(|p| i64::from(p.weight).abs()).min();
-        // Any preference of the file goes before all of it.
+        // Any preference in the file outweighs the whole bonus.
         let weight = least.map_or(SERVICE_WEIGHT, |least| {
             PREFERENCE_WEIGHT * least / 10 * 9 / (2 * count)
         });
@@ -86,8 +86,8 @@ impl<'a> ProjectData<'a> {
         nodes.copied().collect()
     }
 
-    /// What a node's bid gains: twice the weight for each service that is there, and once for each that has no node
-    /// yet and would fit there too.
+    /// The bonus for a node's bid: twice the weight for each service on the node, and once for each unplaced service
+    /// that would also fit there.
     pub(crate) fn bonus(&self, node: &NodeView) -> i64 {
         let mut filled = node.clone();
         filled.add_replica(self.key, self.spec);
@@ -113,7 +113,7 @@ fn others<'a>(
     service: &'a Service,
 ) -> impl Iterator<Item = (&'a ServiceKey, &'a Service)> {
     let project = project_of(service);
-    // No name of a service comes before this one.
+    // `0` sorts before every other service name.
     let first = ServiceKey::new(key.namespace(), "0").ok();
     let services = first.map(|first| desired.services.range(first..));
     let services = services.into_iter().flatten();
@@ -125,8 +125,8 @@ fn others<'a>(
         .take(MAX_OTHERS)
 }
 
-/// Those that have no node, of which the first is to find one before this service looks for its own: others then
-/// follow it. Those that are tied to nodes go first.
+/// The unplaced services that rank before this one. The first of them is placed first, and the others follow it.
+/// Services that are tied to nodes rank first.
 pub(crate) fn leaders<'a>(
     desired: &'a Desired,
     key: &'a ServiceKey,
@@ -137,7 +137,7 @@ pub(crate) fn leaders<'a>(
     let rank = |service: &Service| {
         let placement = &service.spec.placement;
         let mut constraints = placement.constraints.iter();
-        // Those on features of releases hold nearly everywhere.
+        // Constraints on release features hold on nearly every node.
         let is_tied = constraints.any(|c| !c.key().starts_with(Constraint::DEVICE_PREFIX));
         (!is_tied, placement.preferences.is_empty())
     };
@@ -148,7 +148,7 @@ pub(crate) fn leaders<'a>(
         .collect()
 }
 
-/// The name of the service's project, if a file made it.
+/// The name of the service's project, if it was deployed from a file.
 pub(crate) fn project_of(service: &Service) -> Option<&str> {
     let project = service.spec.policy.project.as_deref();
     project.filter(|name| !name.is_empty())
@@ -164,7 +164,7 @@ pub(crate) fn named_node(spec: &ServiceSpec) -> Option<NodeId> {
     })
 }
 
-/// Where a service runs, has its data or is to run by its file, as this node knows it.
+/// The nodes where a service runs, has its data or is pinned by its file, as far as this node knows.
 pub(crate) fn nodes_of(
     cluster: &Cluster,
     key: &ServiceKey,
@@ -191,7 +191,7 @@ fn keeps_data(key: &ServiceKey, service: &Service) -> bool {
     has_one_replica(service) && writes(key, &service.spec)
 }
 
-/// Several replicas are there to survive the loss of a node, and jobs end.
+/// Excludes services with several replicas, which are meant to survive the loss of a node, and jobs, which end.
 fn has_one_replica(service: &Service) -> bool {
     let is_run = service.jobs.run.is_some();
     let most = service.most_replicas().max(service.replicas);

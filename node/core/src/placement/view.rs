@@ -1,4 +1,4 @@
-//! What placement needs to know of a node.
+//! The node properties that placement uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,21 +20,21 @@ pub struct NodeView {
     pub labels: BTreeMap<String, String>,
     /// The resources that replicas may use in total.
     pub capacity: Resources,
-    /// What replicas have reserved, including stopping ones.
+    /// Resources reserved by replicas, including stopping ones.
     pub committed: Resources,
-    /// What it has offered in auctions that are not over; counts as taken.
+    /// Resources offered in open auctions; they count as taken.
     pub offered: Resources,
     /// Host ports taken, including offered ones.
     pub host_ports: BTreeSet<HostPort>,
-    /// GPUs that replicas have for themselves, including offered ones.
+    /// GPUs that replicas use exclusively, including offered ones.
     pub gpus_reserved: u32,
     /// GPUs that replicas name, which they may share.
     pub gpus_named: BTreeSet<String>,
     /// Replicas per service.
     pub services: BTreeMap<ServiceKey, u32>,
-    /// Services that some service here refuses to share a node with, and which one does.
+    /// Maps each service that anti-affinity bars from this node to the local service that bars it.
     pub repelled: BTreeMap<ServiceKey, ServiceKey>,
-    /// Services that were stopped here, and how many containers with their files wait for them.
+    /// Services that were stopped here, with the number of containers kept with their files.
     pub waiting_files: BTreeMap<ServiceKey, u32>,
     /// Services that have files of bind mounts here.
     pub files: BTreeSet<ServiceKey>,
@@ -47,7 +47,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// The node as it reports itself, with what people said about it.
+    /// The node according to its report, with users' settings for it applied.
     pub fn of_report(
         id: NodeId,
         report: &NodeReport,
@@ -61,7 +61,7 @@ impl NodeView {
         view
     }
 
-    /// The same without its claims: what it is, and nothing of what it has taken.
+    /// Like [`Self::of_report`], but without the node's claims.
     pub fn conditions(
         id: NodeId,
         report: &NodeReport,
@@ -97,12 +97,12 @@ impl NodeView {
         self.host_ports.extend(claim.host_ports.iter().copied());
         let known = desired.services.get(&claim.slot.service);
         if let Some(known) = known {
-            // Claims say nothing of devices: releases that do not count them make claims too.
+            // Claims do not list devices, since releases that do not count devices also write claims.
             let spec = known.spec_of(&claim.revision).unwrap_or(&known.spec);
             self.take_gpus(spec);
         }
-        // A leaving replica still takes its resources, but will not be company. One that stops and
-        // does not leave is started again in its place.
+        // A leaving replica still uses its resources, but does not count for affinity or spreading. A replica that
+        // stops without leaving is restarted in place.
         if claim.leaving {
             return;
         }
@@ -117,7 +117,7 @@ impl NodeView {
         }
     }
 
-    /// Adds a replica that is not there yet.
+    /// Adds a hypothetical replica.
     pub(crate) fn add_replica(&mut self, service: &ServiceKey, spec: &ServiceSpec) {
         self.committed = self.committed.plus(spec.reservation);
         self.host_ports.extend(spec.host_ports());
@@ -149,7 +149,7 @@ impl NodeView {
     }
 }
 
-/// The services to which the files among these belong.
+/// The services that own the bind-mounted files among these volumes.
 fn files(volumes: &[HeldVolume]) -> BTreeSet<ServiceKey> {
     let files = volumes.iter().map(|held| &held.volume);
     let owners = files

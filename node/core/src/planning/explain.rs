@@ -1,4 +1,4 @@
-//! Why a service is as it is, for a person who waits for it.
+//! Explains a service's state to a user who is waiting for it.
 
 mod cause;
 mod company;
@@ -29,23 +29,22 @@ pub struct Explanation {
     pub summary: String,
     /// The service's networks, by their full names.
     pub networks: Networks,
-    /// What stands in the way, without the counts; `None` when nothing does.
+    /// The obstacle, without replica counts; `None` if there is none.
     pub cause: Option<String>,
-    /// Why waiting is in vain: it could be started on none of the nodes that may run it. A person
-    /// has to change something.
+    /// Set when waiting is pointless: the service failed to start on every eligible node, and a user must change
+    /// something.
     #[serde(default)]
     pub unstartable: Option<String>,
     pub wanted: u32,
     /// How many replicas get traffic.
     pub ready: u32,
-    /// Every slot, ordered; a slot with several holders stands here once for each, the winner
-    /// first.
+    /// Every slot, ordered. A slot with several holders appears once for each, the winner first.
     pub slots: Vec<SlotExplanation>,
     /// Every node: those that fit first, the best of them first.
     pub nodes: Vec<NodeExplanation>,
     /// The last auction, if this node held it.
     pub last_round: Option<LastRound>,
-    /// What other services have to do with its place, in words.
+    /// Describes how other services affect this one's placement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<String>,
 }
@@ -68,10 +67,10 @@ pub struct NodeExplanation {
     pub name: String,
     #[serde(rename = "standing")]
     pub health: NodeHealth,
-    /// Since when it does not answer, in milliseconds since the Unix epoch; `None` when it does, or
-    /// has not done so since this node started.
+    /// When the node stopped responding, in milliseconds since the Unix epoch. `None` if it responds, or has never
+    /// responded since this node started.
     pub silent_since: Option<u64>,
-    /// Whether it may, and how much it would like to; or every reason why not, each with its fix
+    /// The node's score if it fits; otherwise every reason why not, each with its fix
     /// ([`crate::placement::Reason::fix`]).
     pub verdict: Verdict,
 }
@@ -94,7 +93,7 @@ impl Sources<'_> {
         }
     }
 
-    /// What stands in the way of a service that waits for another one.
+    /// Describes the dependency that a service is waiting for.
     fn wait(
         &self,
         key: &ServiceKey,
@@ -221,7 +220,7 @@ fn holders<'a>(key: &ServiceKey, sources: &Sources<'a>) -> BTreeMap<Slot, Vec<Ho
     holders
 }
 
-/// Why a replica that serves has not changed to the present specification yet, as its node says.
+/// Why a serving replica has not been updated to the current specification yet, according to its node.
 fn late_update(service: &Service, holders: &BTreeMap<Slot, Vec<Holder<'_>>>) -> Option<String> {
     let late = holders.values().flatten().find_map(|holder| {
         let claim = holder.claim;
@@ -289,7 +288,7 @@ fn name_of(node: NodeId, sources: &Sources<'_>) -> String {
         .map_or_else(|| node.short(), |r| r.report.name.clone())
 }
 
-/// Where replicas are by the values of labels, as an auctioneer would count them.
+/// Counts replicas by label value, as an auctioneer would.
 fn domains(
     service: &Service,
     holders: &BTreeMap<Slot, Vec<Holder<'_>>>,
@@ -358,8 +357,8 @@ fn judge_all(
     nodes
 }
 
-/// A node's own experience with this revision: this node's directly, others' from their last refusal,
-/// or else from their registers, which do not say when they try again.
+/// A node's failed start of this revision. This node's is known directly. Another node's comes from its last refusal,
+/// or else from its register, which lacks the retry time.
 fn failed_there(
     key: &ServiceKey,
     node: NodeId,
@@ -421,7 +420,7 @@ fn summarise(service: &Service, wanted: u32, ready: u32, cause: Option<&str>) ->
     }
 }
 
-/// Constraints that no node can ever meet, which is more than that none meets them now.
+/// Reports contradictory constraints, which no node can ever meet.
 fn impossible(service: &Service, slots: &[SlotExplanation]) -> Option<String> {
     let global = service.spec.mode == Mode::Global;
     let waits = service.running && (global || slots.iter().any(|slot| slot.node.is_none()));
@@ -458,7 +457,7 @@ fn job(service: &Service) -> String {
     }
 }
 
-/// That the service's namespace exceeds its quota, which stops nothing and adds nothing.
+/// Reports that the service's namespace exceeds its quota. That stops no replica, but none is added.
 fn quota(key: &ServiceKey, sources: &Sources<'_>) -> String {
     let over = sources.desired.over_quota(key.namespace());
     if over.is_empty() {

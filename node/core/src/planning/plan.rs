@@ -1,11 +1,9 @@
-//! What a deploy would do, without doing it: which slots would start, change, move or stop, where,
-//! and why a slot would find no node.
+//! Dry-runs a deploy: which slots would start, change, move or stop, on which nodes, and why a slot would find no node.
 //!
-//! It asks the very functions that decide in earnest: commands are checked and carried out on a copy
-//! of desired state, nodes are judged as they last reported themselves, and slots are given away
-//! one by one as an auctioneer does it. What it cannot know: what changes until the deploy, what
-//! nodes have on offer elsewhere at that moment, starts that fail; and in clusters of more than 64
-//! nodes an auction asks a sample.
+//! It uses the same functions as a real deploy. Commands are validated and applied to a copy of desired state, nodes
+//! are judged by their last reports, and slots are assigned one by one as an auctioneer would. It cannot foresee
+//! changes before the deploy, open offers in other auctions, or failed starts. Also, in clusters of more than 64 nodes
+//! a real auction asks only a sample.
 
 mod data;
 mod oust;
@@ -29,7 +27,7 @@ use data::Data;
 pub use data::VolumePlan;
 use room::{FreeCapacity, Seeker};
 
-/// What would happen to the services that the commands name.
+/// The predicted outcome for the services that the commands name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// In the order of the commands.
@@ -44,7 +42,7 @@ pub struct ServicePlan {
     pub after: Service,
     /// Each of its slots, ordered.
     pub slots: Vec<SlotPlan>,
-    /// What each node says against one more replica, where a slot found no node.
+    /// Each node's reasons for refusing one more replica, if a slot found no node.
     pub refusals: Vec<(NodeId, Vec<Reason>)>,
 }
 
@@ -56,7 +54,7 @@ pub struct SlotPlan {
     pub node: Option<NodeId>,
     /// The slot's current node, if the slot would move.
     pub from: Option<NodeId>,
-    /// Replicas of lower priorities that would give way to it there.
+    /// Replicas of lower priority that would be evicted for it.
     pub ousts: Vec<SlotId>,
     pub data: Vec<VolumePlan>,
 }
@@ -73,7 +71,7 @@ pub enum Step {
     Nowhere,
 }
 
-/// Plans what `commands` would do. An error is what they would be refused with.
+/// Plans what `commands` would do. Returns the same error that a real deploy would.
 pub(crate) fn plan(
     cluster: &Cluster,
     current: &Desired,
@@ -123,7 +121,7 @@ pub(crate) fn plan(
     })
 }
 
-/// Adds the runs that deploys of jobs begin, and returns them by job: a job has no replicas itself.
+/// Adds the runs that deploying jobs would start, and returns them by job: a job has no replicas itself.
 fn begin_runs(desired: &mut Desired, keys: &[&ServiceKey]) -> BTreeMap<ServiceKey, ServiceKey> {
     let mut runs = BTreeMap::new();
     for key in keys {
@@ -140,7 +138,7 @@ fn begin_runs(desired: &mut Desired, keys: &[&ServiceKey]) -> BTreeMap<ServiceKe
     runs
 }
 
-/// Where the project of a service has data, as the auctioneer will see it.
+/// The locations of a project's data, as the auctioneer will see them.
 fn project<'d>(
     key: &'d ServiceKey,
     room: &FreeCapacity<'d>,
@@ -153,7 +151,7 @@ fn project<'d>(
     })
 }
 
-/// Who holds each slot of a service, among nodes whose claims count.
+/// The holder of each slot of a service, among nodes with valid claims.
 fn holders<'a>(cluster: &'a Cluster, key: &ServiceKey) -> Holders<'a> {
     let mut holders = Holders::new();
     for (node, known) in cluster.nodes() {
@@ -205,14 +203,14 @@ impl Planner<'_, '_> {
             .filter(|(_, claim)| !claim.leaving)
             .map(|(node, _)| node);
         let mut domains = self.room.domains(&self.after.spec, settled);
-        // What is done, and what has to wait for its turn, gets no node now.
+        // Slots that are done or wait for their turn get no node now.
         let closed = self.after.closed_slots();
         for index in (0..count).filter(|index| !closed.contains(index)) {
             let slot = Slot::Replica(index);
             match holders.get(&slot) {
                 None => self.find(slot, None, &mut domains),
                 Some((_, claim)) if self.runs_again(claim) => self.find(slot, None, &mut domains),
-                // What has its data there goes on, until somebody brings that elsewhere.
+                // A replica with data on the node stays until a user moves the data.
                 Some((node, claim)) if self.has_to_go(*node, claim) => {
                     match self.is_bound(slot, *node) {
                         true => self.note(slot, Step::Keep, Some(*node), None),
@@ -230,14 +228,14 @@ impl Planner<'_, '_> {
         }
     }
 
-    /// Whether a replica has ended for good, and would not have by its new restart policy.
+    /// Whether a replica that has ended for good would run again under its new restart policy.
     fn runs_again(&self, claim: &Claim) -> bool {
         let before = self.before.map(|before| &before.spec.restart);
         let is_same = self.after.allows(claim.slot.slot, &claim.revision);
         is_same && before.is_some_and(|before| runs_again(claim, before, &self.after.spec.restart))
     }
 
-    /// Whether a replica looks for another node, although its specification is to stay.
+    /// Whether a replica must move to another node although its specification does not change.
     fn has_to_go(&self, node: NodeId, claim: &Claim) -> bool {
         let is_same = self.after.allows(claim.slot.slot, &claim.revision);
         let is_same = is_same && !claim.phase.has_ended();
@@ -270,7 +268,7 @@ impl Planner<'_, '_> {
         volumes.iter().any(|volume| volume.node == node)
     }
 
-    /// Gives a slot to the best other node; its present replica makes room only then.
+    /// Assigns a slot to the best other node. Its current replica frees its capacity only after that.
     fn find(&mut self, slot: Slot, from: Option<NodeId>, domains: &mut Domains) {
         let (revision, spec) = self.after.target(slot);
         let id = self.id(slot);

@@ -1,16 +1,15 @@
-//! Moving replicas that run, so that nodes are evenly used: after nodes have joined or come back,
-//! after others have left and services were removed.
+//! Moves running replicas to even out the nodes: after nodes have joined, returned or left, and after services were
+//! removed.
 //!
-//! Nobody leads it. Who auctions a service decides about its moves too, from registers and desired
-//! state alone, so any node goes on with it. A move is an auction for one slot that is filled: the
-//! node that would be better is asked for a bid, holds the room, is awarded the slot with the next
-//! epoch, and starts its replica. The old one goes because the new one's claim beats it and is running
-//! and ready, and for no other reason; if the new one does not come up, it gives up
+//! There is no leader. A service's auctioneer also decides its moves, from registers and desired state alone, so any
+//! node can continue. A move is an auction for one filled slot: the better node is asked for a bid, reserves the
+//! capacity, is awarded the slot with the next epoch, and starts its replica. The old replica stops only because the
+//! new one has the better claim and is running and ready. If the new one does not come up, it gives up
 //! (`replicas/replica/moving.rs`).
 //!
-//! It is slow on purpose. A replica that runs is worth more than an even picture, so a move has to
-//! lower a potential ([`search`]) by more than a threshold, nothing moves until the cluster has been
-//! quiet for a while, few move at a time, and one that has moved rests.
+//! Rebalancing is slow on purpose, since a running replica is worth more than an even distribution. A move has to lower
+//! a potential ([`search`]) by more than a threshold, nothing moves until the cluster has been quiet for a while, few
+//! replicas move at a time, and a moved replica rests before it moves again.
 
 mod forecast;
 mod ledger;
@@ -37,28 +36,28 @@ use ledger::{Ledger, placed, takes_data};
 use search::Search;
 pub use search::{Gain, Move};
 
-/// Milliseconds for which nobody must have come, gone, missed probes or been drained before anything
-/// moves by itself. A node that restarts for an update is back well within it.
+/// Milliseconds in which no node may have joined, left, missed probes or been drained before automatic moves start. A
+/// node that restarts for an update is back well within this time.
 const QUIET_MS: u64 = 300_000;
 
-/// Milliseconds for which a replica stays where it is before it moves by itself: caches are warm, and
-/// what was just placed was placed well.
+/// Milliseconds for which a replica stays on its node before an automatic move. Its caches are warm, and a recent
+/// placement is still a good one.
 const REST_MS: u64 = 600_000;
 
-/// Milliseconds between two moves in the whole cluster, when nobody has asked for them.
+/// Milliseconds between two automatic moves in the whole cluster.
 const PACE_MS: u64 = 20_000;
 
-/// How many millionths emptier the other node has to be, with the replica: less is not worth ending
-/// what runs.
+/// How much emptier, in millionths, the target must be with the replica on it. A smaller gain is not worth stopping a
+/// running replica.
 const LEAST_PPM: u64 = 100_000;
 
 /// [`LEAST_PPM`] for moves that a user has asked for.
 const ASKED_LEAST_PPM: u64 = 20_000;
 
-/// Milliseconds for which moves go on after somebody has asked for them.
+/// Milliseconds for which moves continue after a user has requested them.
 pub const ASKED_MS: u64 = 3_600_000;
 
-/// Milliseconds by which the clock of a node may be behind that of the one that was asked.
+/// Milliseconds by which a node's clock may be behind that of the node that got the request.
 const SKEW_MS: u64 = 60_000;
 
 /// Milliseconds between two searches for moves.
@@ -67,21 +66,20 @@ const LOOK_MS: u64 = 10_000;
 /// [`LOOK_MS`] for moves that a user has asked for.
 const ASKED_LOOK_MS: u64 = 1_000;
 
-/// Milliseconds for which a node has to go on before it is worked on, for anything to be moved to it by
-/// itself: what comes back at noon should not have to go again at night.
+/// Minimum milliseconds until a node's next maintenance for it to receive automatic moves. A replica moved back at noon
+/// should not have to leave again at night.
 const STAY_MS: u64 = 86_400_000;
 
-/// Of so many nodes that live, one replica may be on its way.
+/// One replica may be moving per this many live nodes.
 const NODES_PER_MOVE: usize = 8;
 
-/// Milliseconds until a node that was asked has answered, or the claim that it was awarded is known.
+/// Timeout in milliseconds for the target's answer, and for its claim to appear after the award.
 const ANSWER_MS: u64 = 3_000;
 
-/// Milliseconds for which a node that has refused a service, or where it did not come up, is not asked
-/// again to take a replica of it.
+/// Milliseconds for which a node is not offered a service again after it refused it or failed to start it.
 const AVOID_MS: u64 = 600_000;
 
-/// Pairs of services and nodes that are avoided at a time.
+/// Maximum number of avoided pairs of service and node.
 const MAX_AVOIDED: usize = 1_024;
 
 /// Rounds of moves differ from those of auctions by this bit.
@@ -94,7 +92,7 @@ enum Mode {
     Asked(u64),
 }
 
-/// A move whose target node was asked to take the replica.
+/// A move for which the target node was asked to take the replica.
 #[derive(Debug)]
 struct Attempt {
     round: RoundId,
@@ -104,7 +102,7 @@ struct Attempt {
     awarded: bool,
 }
 
-/// Decides about moves of the services that this node auctions.
+/// Decides on moves for the services that this node auctions.
 #[derive(Debug)]
 pub(crate) struct Rebalancer {
     boot: u64,
@@ -134,7 +132,7 @@ impl Rebalancer {
         self.quiet_since = now;
     }
 
-    /// Looks soon: a user has asked for moves or cancelled them.
+    /// Schedules an early search, after a user has requested or cancelled moves.
     pub(crate) fn look_soon(&mut self, now: u64) {
         let at = now.saturating_add(self.rng.next_u64() % ASKED_LOOK_MS);
         self.look_at = self.look_at.min(at);
@@ -146,7 +144,7 @@ impl Rebalancer {
         Some(until.unwrap_or(self.look_at))
     }
 
-    /// Whether a round is one of a move that this node has asked for.
+    /// Whether a round belongs to a move that this node has started.
     pub(crate) fn asked(&self, round: RoundId) -> bool {
         round.seq & MOVE_ROUND != 0
     }
@@ -164,7 +162,7 @@ impl Rebalancer {
             Some(Mode::Automatic) | None => LOOK_MS,
         };
         self.avoided.retain(|_, until| *until > now.mono);
-        // Nodes that look at the same time count on the same room.
+        // Add jitter: nodes that search at the same time would count on the same capacity.
         let jitter = self.rng.next_u64() % pause;
         self.look_at = now.mono.saturating_add(pause / 2).saturating_add(jitter);
         let Some(next) = mode.and_then(|mode| self.choose(mode, view, now)) else {
@@ -173,7 +171,7 @@ impl Rebalancer {
         let key = &next.slot.service;
         let service = view.desired.services.get(key);
         if service.is_some_and(|service| takes_data(key, service, &view.desired)) {
-            // Should it not come to that, others have their turn.
+            // Avoid this pair for now, so that other moves get their turn if this one never starts.
             let pair = (key.clone(), next.to);
             self.avoided.insert(pair, now.mono.saturating_add(AVOID_MS));
             let Move { slot, to, .. } = next;
@@ -193,18 +191,19 @@ impl Rebalancer {
             return None;
         }
         match asked {
-            // Who asks sees who is there. A service with a holder that misses probes is left alone.
+            // A request skips the quiet period, since the user can see which nodes are up. A service with a suspect
+            // holder is still left alone.
             Some(at) => Some(Mode::Asked(at)),
             None if rules.manual || quiet < QUIET_MS => None,
             None => Some(Mode::Automatic),
         }
     }
 
-    /// The best move of all services that this node decides about.
+    /// The best move among the services that this node decides for.
     fn choose(&self, mode: Mode, view: &ClusterView, now: Now) -> Option<Move> {
         let cluster = &view.cluster;
         let desired: &Desired = &view.desired;
-        // Data is sent by the node that has it, which decides about that too.
+        // A move with data is decided by the node that has the data and sends it.
         let decides = |key: &ServiceKey, service: &Service| {
             takes_data(key, service, desired) || cluster.my_rank(key) == Some(0)
         };
@@ -216,7 +215,7 @@ impl Rebalancer {
         let most = (cluster.alive().len() / NODES_PER_MOVE).max(1);
         let too_soon = |at: u64| at <= now.wall && now.wall - at < PACE_MS;
         let paced = mode == Mode::Automatic && ledger.last.is_some_and(too_soon);
-        // Who was driven out has more need of the room.
+        // Preempted replicas need the capacity more.
         if ledger.moving >= most || paced || ledger.preempted {
             return None;
         }
@@ -289,8 +288,7 @@ impl Rebalancer {
         out.bid(to, call);
     }
 
-    /// A bid for a move: it is awarded if everything is still as it was. Says which slot was given away
-    /// with which epoch.
+    /// Handles a bid for a move, and awards it if nothing has changed. Returns the awarded slot with its epoch.
     pub(crate) fn bid(
         &mut self,
         from: NodeId,
@@ -315,7 +313,7 @@ impl Rebalancer {
         (vec![(slot.slot, epoch.saturating_add(1))], Some(next))
     }
 
-    /// The node that was asked does not take it, for a reason that passes or one that stays.
+    /// Handles the target's transient or permanent refusal.
     pub(crate) fn refused(&mut self, from: NodeId, round: RoundId, transient: bool, now: u64) {
         let mine = |a: &Attempt| a.round == round && a.next.to == from;
         if self.attempt.as_ref().is_some_and(mine) {
@@ -327,7 +325,7 @@ impl Rebalancer {
         }
     }
 
-    /// The attempt is over. If nothing was awarded, no more of this service goes there for a while.
+    /// Ends the attempt. If nothing was awarded, the target is avoided for this service for a while.
     fn give_up(&mut self, now: u64) {
         let Some(attempt) = self.attempt.take() else {
             return;
@@ -362,7 +360,7 @@ fn stands(attempt: &Attempt, view: &ClusterView) -> bool {
         && is_active(&view.desired, *to)
 }
 
-/// Whether a node is to be drained again within the time that a move should last.
+/// Whether a node's next maintenance starts within `STAY_MS`.
 fn is_worked_on_soon(desired: &Desired, node: NodeId, wall: u64) -> bool {
     let next = desired.nodes.get(&node).and_then(|n| n.next_maintenance);
     next.is_some_and(|at| at < wall.saturating_add(STAY_MS))
@@ -373,7 +371,7 @@ fn is_active(desired: &Desired, node: NodeId) -> bool {
     intent.is_none_or(|intent| intent.availability == Availability::Active)
 }
 
-/// Whether a node is known well enough for anything to be moved to it.
+/// Whether a node is alive and its register is current, so that replicas may move to it.
 fn may_receive(cluster: &Cluster, node: NodeId) -> bool {
     cluster.health(node) == NodeHealth::Alive && cluster.is_trusted(node)
 }

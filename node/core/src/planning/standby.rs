@@ -1,4 +1,4 @@
-//! Which nodes are to have copies of this one's data.
+//! Chooses the nodes that keep standby copies of this node's data.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,16 +14,16 @@ use crate::placement::{NodeView, matches_constraints};
 /// The label of nodes that fail together, such as those of one rack.
 const ZONE: &str = "zone";
 
-/// A volume of this node of which others are to have copies.
+/// A volume of this node that should have standby copies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copied {
     pub volume: VolumeId,
     pub standby: Standby,
-    /// Where, in the order of preference.
+    /// The nodes for the copies, in order of preference.
     pub nodes: Vec<NodeId>,
 }
 
-/// What services want copied of a node's own data.
+/// The volumes among a node's own that services want copied.
 pub(crate) fn wanted<'a>(
     cluster: &Cluster,
     desired: &Desired,
@@ -48,7 +48,8 @@ pub(crate) fn wanted<'a>(
     wanted.collect()
 }
 
-/// What is said of copies of a volume, and the first service that says it. Of several the shortest time counts.
+/// A volume's standby setting, and the first service that sets it. Of several settings, the one with the shortest time
+/// wins.
 fn setting(desired: &Desired, volume: &VolumeId) -> Option<(ServiceKey, Standby)> {
     let services = desired.services.iter();
     let said = services.filter_map(|(key, service)| {
@@ -63,7 +64,7 @@ fn setting(desired: &Desired, volume: &VolumeId) -> Option<(ServiceKey, Standby)
     said.min_by_key(|(key, standby)| (standby.every_ms, key.clone()))
 }
 
-/// The nodes that can have a copy, best first: where one is already, then in another zone, then by a hash.
+/// The nodes that can keep a copy, best first: nodes that already have one, then nodes in another zone, then by a hash.
 fn places(
     cluster: &Cluster,
     desired: &Desired,
@@ -80,9 +81,9 @@ fn places(
         labels.get(ZONE).cloned()
     };
     let own_zone = zone(me);
-    // Other data of the volume there is not to be lost.
+    // Skip nodes with other data of the volume, which must not be overwritten.
     let taken: BTreeSet<NodeId> = cluster.atlas().kept_on(volume).collect();
-    // All volumes of a service at the same place, where it can go on with them.
+    // Hash the service, so that all its volumes are copied to the same node and it can fail over there.
     let hash = text_hash(&service.to_string());
     let mut places: Vec<_> = cluster
         .nodes()

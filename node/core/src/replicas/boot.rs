@@ -1,4 +1,4 @@
-//! Taking up the work of an earlier life: which claims there were, what still runs, and what other nodes remember.
+//! Resumes after a restart from the saved claims, the replicas that still run, and the reports that peers remember.
 
 use dunlin_state::Now;
 use dunlin_state::model::{Claim, Mode, NodeReport, ServiceSpec, Slot};
@@ -8,15 +8,15 @@ use super::replica::{LocalReplica, stop_stray};
 use crate::cluster::ClusterView;
 use crate::io::{Adopted, Outbox, RuntimeCommand};
 
-/// Milliseconds after which the runtimes are asked again what runs from an earlier life.
+/// Milliseconds until the runtimes are asked again which replicas survived the restart.
 const ADOPT_AGAIN_MS: u64 = 5_000;
 
 #[derive(Debug)]
 pub(super) struct Boot {
-    /// Counts the lives of this node.
+    /// This node's boot count.
     number: u64,
     last_epoch: u64,
-    /// Whether the runtimes have said what runs from an earlier life.
+    /// Whether the runtimes have reported which replicas survived the restart.
     adopted: bool,
     ask_at: Option<u64>,
 }
@@ -31,7 +31,8 @@ impl Boot {
         }
     }
 
-    /// The next epoch of a slot that only this node can hold: lives count before claims.
+    /// The next epoch for a slot that only this node can hold. The boot count is the high part, so epochs keep rising
+    /// across restarts.
     pub(super) fn next_epoch(&mut self) -> u64 {
         let first = self.number.saturating_mul(1 << 16);
         self.last_epoch = self.last_epoch.saturating_add(1).max(first);
@@ -53,7 +54,7 @@ impl Boot {
 }
 
 impl Reconciler {
-    /// Takes over the claims of an earlier life and asks what still runs.
+    /// Restores the claims from before the restart, and asks the runtimes which replicas still run.
     pub(crate) fn recover(
         &mut self,
         claims: Vec<Claim>,
@@ -82,11 +83,11 @@ impl Reconciler {
         self.boot.adopted
     }
 
-    /// The others were heard, or are not there: claims that do not run are started.
+    /// Starts the claims that are not running, once peers have been heard or are known to be absent.
     pub(crate) fn open_gate(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
         self.shared.gate_open = true;
         for slot in self.slots_with(LocalReplica::is_parked) {
-            // What others have taken over meanwhile is given up here.
+            // Release the slots that other nodes have taken over meanwhile.
             self.review_slot(&slot, view, now, out);
             if let Some((replica, mut around)) = self.find(&slot, view, now, out) {
                 replica.unpark(&mut around);
@@ -101,7 +102,7 @@ impl Reconciler {
         now: Now,
         out: &mut Outbox,
     ) {
-        // Of several attempts at one slot the newest is taken up and the others are cleared away.
+        // Of several attempts for one slot, adopt the newest and clean up the others.
         found.sort_by(|a, b| b.running.id.cmp(&a.running.id));
         for workload in found {
             self.adopt(workload, view, now, out);
@@ -140,8 +141,8 @@ impl Reconciler {
         }
     }
 
-    /// A replica runs and its claim was lost with the disk's last writes: it is claimed again when
-    /// the cluster wants the slot, or does not say.
+    /// Reclaims a running replica after its claim was lost with the last disk writes, if desired state wants the slot
+    /// or is unknown.
     fn claim_again(&mut self, found: &Adopted, view: &ClusterView, now: Now) {
         let slot = &found.running.id.slot;
         let service = view.desired.services.get(&slot.service);
@@ -164,8 +165,8 @@ impl Reconciler {
         }
     }
 
-    /// Takes back what this node had before it forgot that, as others remember it: the volumes, and the ends of
-    /// programs that are not to run again. What still runs was found by the runtimes.
+    /// Restores lost state from the report that peers remember: the volumes, and the ended programs that must not run
+    /// again. Running replicas were already found by the runtimes.
     pub(crate) fn recall(&mut self, previous: Option<&NodeReport>, view: &ClusterView, now: Now) {
         let (volumes, claims) = match previous {
             Some(previous) => (&previous.volumes[..], &previous.claims[..]),
@@ -173,7 +174,7 @@ impl Reconciler {
         };
         self.shared.volumes.recall(volumes, now);
         for replica in self.commitments.claims.values_mut() {
-            // It was found before desired state was.
+            // The replica was found before desired state was known.
             replica.find_spec(view);
         }
         for claim in claims.iter().filter(|claim| claim.phase.has_ended()) {

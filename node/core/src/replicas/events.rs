@@ -1,4 +1,4 @@
-//! News from the runtimes, voters and the disk, for the replicas that they concern.
+//! Routes events from the runtimes, the voters and the disk to the affected replicas.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,11 @@ use crate::handover::Change;
 use crate::io::{Effect, Event, Outbox, Request, RuntimeCommand, RuntimeEvent, WorkloadId, Write};
 use crate::wire::PeerMessage;
 
-/// Endpoints that the claims of a node may have together, those that no specification names among them:
-/// a quarter of what a register may take.
+/// Maximum endpoints in all claims of a node, including undeclared ones: a quarter of a register's size limit.
 const MAX_NODE_ENDPOINTS: usize = 4_096;
 
-/// Bytes of outputs that the claims of a node may hold: every node keeps its register, and as much
-/// again of desired state would be as much as a person writes.
+/// Maximum bytes of outputs in a node's claims. Every node stores the register, and the same amount in desired state
+/// would match all that a user writes.
 const MAX_KEPT_BYTES: usize = 64 * 1024;
 
 impl Reconciler {
@@ -99,7 +98,7 @@ impl Reconciler {
         }
     }
 
-    /// The replica of which this is the current attempt.
+    /// The replica that has `id` as its current attempt.
     fn current<'a>(
         &'a mut self,
         id: &WorkloadId,
@@ -147,8 +146,7 @@ impl Reconciler {
         }
     }
 
-    /// Makes room for the outputs of a part of a run, if it must be: those that are recorded by now are given up for
-    /// them.
+    /// Makes space for the outputs of a part of a run, if necessary by dropping outputs that are already recorded.
     pub(super) fn take_outputs(
         &mut self,
         new: Result<Outputs, BadOutputs>,
@@ -175,7 +173,7 @@ impl Reconciler {
         self.start_waiting(view, now, out);
     }
 
-    /// Starts what has waited for a volume, if it may.
+    /// Starts the replicas that waited for a volume, if they may start.
     fn start_waiting(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
         for slot in self.slots_with(LocalReplica::awaits_volume) {
             if let Some((replica, mut around)) = self.find(&slot, view, now, out) {
@@ -184,7 +182,7 @@ impl Reconciler {
         }
     }
 
-    /// Something has become of data that goes to another node.
+    /// Handles the progress of a data transfer to another node.
     pub(crate) fn handover(
         &mut self,
         change: Change,
@@ -199,7 +197,7 @@ impl Reconciler {
         self.on_handover(step, view, now, out);
     }
 
-    /// Goes on with handovers that have waited for something of this node. Returns whether there were any.
+    /// Advances handovers that were waiting on this node. Returns whether there were any.
     pub(crate) fn pursue_handovers(
         &mut self,
         view: &ClusterView,
@@ -223,8 +221,8 @@ impl Reconciler {
         goes_on
     }
 
-    /// The copy of a volume whose node is lost is in the place of the data. It counts only if the votes still hold for
-    /// which that was done.
+    /// A copy has replaced the data of a volume on a lost node. It becomes authoritative only if the votes for the
+    /// takeover are still valid.
     pub(crate) fn take_over(
         &mut self,
         volume: VolumeId,
@@ -283,7 +281,8 @@ impl Reconciler {
         }
     }
 
-    /// A container engine has come: what runs in it is asked for, and what waits for it is started.
+    /// Handles a container engine becoming available: asks for its containers, and starts the replicas that waited for
+    /// it.
     pub(crate) fn engine_came(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
         let waiting = self.slots_with(LocalReplica::awaits_engine);
         if !waiting.is_empty() {
@@ -313,7 +312,7 @@ impl Reconciler {
         self.on_votes(effects, view, now, out);
     }
 
-    /// Asks for votes for what this node holds, and gives back those for what it does not hold any more.
+    /// Requests votes for the slots that this node holds, and releases those for slots that it no longer holds.
     pub(crate) fn review_votes(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
         let votes = &mut self.shared.votes;
         let claims = || self.commitments.claims();
@@ -324,7 +323,7 @@ impl Reconciler {
         }
     }
 
-    /// What this node has given away as a voter is on disk, or is not.
+    /// Handles the success or failure of writing this node's grants as a voter.
     pub(crate) fn parts_written(
         &mut self,
         written: bool,

@@ -1,10 +1,9 @@
-//! Making room for a service of a higher priority.
+//! Evicts replicas for a service of a higher priority.
 //!
-//! Who won a slot in an auction that was held by force has no room yet. It holds what the replica
-//! will take, so that nobody else gets what becomes free; asks those that have to go to look for
-//! another node, for a moment, since start-first loses nothing; then ends them as any replica is
-//! ended; and claims the slot when they are gone. So a node never commits more than it has, and the
-//! claim, with the epoch that it was promised, stands in its register only once it can start.
+//! A node that wins a slot by preemption has no capacity for it yet. It reserves the replica's resources, so that no
+//! other slot gets the freed capacity. It gives the victims a moment to find another node, since start-first avoids a
+//! gap. Then it stops them like any other replica, and claims the slot when they are gone. So a node never commits more
+//! than it has, and the claim, with its awarded epoch, appears in the register only when it can start.
 
 use dunlin_state::Now;
 use dunlin_state::model::{Slot, SlotId};
@@ -16,7 +15,7 @@ use crate::io::Outbox;
 use crate::placement::{Reason, Verdict, judge};
 
 impl Reconciler {
-    /// A slot was won by force: those in the way are to go. An error says why not.
+    /// Starts the evictions for a slot that was won by preemption. An error says why that is not possible.
     pub(crate) fn evict(
         &mut self,
         slot: SlotId,
@@ -62,8 +61,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Claims slots for which there is room now, and gives up those that need none any more. Returns
-    /// whether anything has changed.
+    /// Claims slots that fit now, and cancels evictions that are no longer needed. Returns whether anything has
+    /// changed.
     pub(crate) fn pursue_evictions(
         &mut self,
         view: &ClusterView,
@@ -115,13 +114,13 @@ impl Reconciler {
                 Verdict::Refused(_) => {}
             }
         }
-        // Those that have not gone may stay.
+        // Victims that have not stopped yet may stay.
         for victim in pending.victims {
             self.review_slot(&victim, view, now, out);
         }
     }
 
-    /// Who runs again, or is not wanted any more, is not spoken of any more.
+    /// Stops reporting preempted replicas that run again or are no longer wanted.
     fn forget_preempted(&mut self, view: &ClusterView) -> bool {
         let Commitments {
             claims, evictions, ..

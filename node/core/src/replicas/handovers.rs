@@ -1,4 +1,4 @@
-//! Data of this node that goes to another one with what uses it ([`crate::handover`]).
+//! Moves this node's data, and the replicas that use it, to other nodes ([`crate::handover`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,24 +10,24 @@ use crate::cluster::ClusterView;
 use crate::handover::{Action, Change, Event, Handover, Order, Round, Step, Task};
 use crate::io::{Effect, Outbox};
 
-/// Handovers of one node at the same time: each copies from the same disk.
+/// Maximum concurrent handovers of one node: they all copy from the same disk.
 const MAX_HANDOVERS: usize = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct Handovers {
     all: BTreeMap<u64, Handover>,
-    /// Whether data was looked for that was given away before a restart.
+    /// Whether handovers from before a restart have been resumed.
     resumed: bool,
 }
 
-/// What replicas have to do because of a step.
+/// The action that a handover step requires of replicas.
 #[derive(Debug)]
 #[must_use]
 pub(super) enum ForReplicas {
     Nothing,
-    /// Those that use the data have to end.
+    /// The replicas that use the data have to stop.
     Stop(Order),
-    /// Those that wait for a volume may start.
+    /// The replicas that wait for a volume may start.
     Start,
 }
 
@@ -132,8 +132,8 @@ impl Handovers {
         ForReplicas::Nothing
     }
 
-    /// Goes on with what has waited for something of this node, if there is any. `is_used` says whether anything may
-    /// write to a volume.
+    /// Advances a handover that was waiting on this node, if any. `is_used` says whether a replica may be writing to a
+    /// volume.
     pub(super) fn go_on(
         &mut self,
         volumes: &mut Volumes,
@@ -162,8 +162,8 @@ impl Handovers {
         Some(self.step(id, event, volumes, now, out))
     }
 
-    /// Goes on with data that was given away before this node was restarted, and that the other node may not have
-    /// taken. Once is enough.
+    /// Resumes handovers that were recorded before this node restarted and that the target may not have completed. Runs
+    /// only once.
     pub(super) fn resume(&mut self, volumes: &Volumes, view: &ClusterView) {
         if std::mem::replace(&mut self.resumed, true) {
             return;
@@ -183,7 +183,7 @@ impl Handovers {
         }
     }
 
-    /// Whether a volume goes away just now, so that nothing may be started with it.
+    /// Whether a volume is being handed over, so that no replica may start with it.
     pub(super) fn stops(&self, volume: &VolumeId) -> bool {
         let mut stopped = self.all.values().filter(|handover| !handover.lets_run());
         stopped.any(|handover| handover.order.volumes.contains(volume))
@@ -194,7 +194,7 @@ impl Handovers {
         !self.all.is_empty()
     }
 
-    /// Whether data, and what uses it, is on its way to this node.
+    /// Whether data and its replicas are moving to `node`.
     pub(crate) fn any_to(&self, node: NodeId) -> bool {
         let mut all = self.all.values();
         all.any(|handover| handover.order.to == node)

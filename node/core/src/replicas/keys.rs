@@ -1,5 +1,4 @@
-//! Secrets and configs: what this node needs for its replicas, and what happens when it has come or
-//! has changed.
+//! Tracks the secrets and configs that this node's replicas need, and reacts when they arrive or change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::secrets::{Answer, Message, OwnProof, SecretKeys, View};
 #[derive(Debug)]
 pub(super) struct Keys {
     pub(super) secrets: SecretKeys,
-    /// Whether what decides about keys has changed since they were last reviewed.
+    /// Whether the inputs that determine the needed keys have changed since the last review.
     pub(super) is_dirty: bool,
 }
 
@@ -30,7 +29,7 @@ impl Keys {
 }
 
 impl Reconciler {
-    /// Whom to believe, and what this node can prove, is another now.
+    /// Updates the trust rules and this node's own credentials.
     pub(crate) fn set_authority(&mut self, rules: &Rules) {
         let proofs = rules.credentials().iter().map(|credential| OwnProof {
             power: credential.verified().power.clone(),
@@ -59,7 +58,7 @@ impl Reconciler {
             .message(from, message, shown, now, out);
     }
 
-    /// Takes an answer of the holder of keys. Returns whether a secret can be opened since now.
+    /// Handles an answer from the key store. Returns whether a secret has just become readable.
     pub(crate) fn secret_answer(
         &mut self,
         answer: Answer,
@@ -74,8 +73,8 @@ impl Reconciler {
         opened.is_some()
     }
 
-    /// Desired state is another one: brings configs that have changed to what uses them. Secrets follow
-    /// when their new version is open.
+    /// Handles new desired state: passes changed configs to the replicas that use them. Secrets follow once their new
+    /// version is opened.
     pub(crate) fn desired_changed(
         &mut self,
         old: &Desired,
@@ -129,7 +128,7 @@ impl Reconciler {
     }
 
     fn used_secrets(&self, view: &ClusterView) -> BTreeSet<ItemKey> {
-        // Most clusters have none, and this is asked after every change of a claim.
+        // Most clusters have no secrets, and this runs after every change of a claim.
         if view.desired.items.secrets.is_empty() {
             return BTreeSet::new();
         }
@@ -141,7 +140,7 @@ impl Reconciler {
         keys.collect()
     }
 
-    /// A secret can be opened since now, or a config has come or changed.
+    /// A secret has just become readable, or a config has arrived or changed.
     fn files_changed(
         &mut self,
         kind: ItemKind,
@@ -160,7 +159,7 @@ impl Reconciler {
         }
     }
 
-    /// What a registry has refused before, it may give to whoever has a login now.
+    /// Retries refused revisions, since a registry that denied an image may serve it with the new login.
     fn forgive_registry(&mut self, login: &ItemKey, view: &ClusterView, now: Now) {
         let uses = |key: &ServiceKey| {
             let image = view.desired.services.get(key).map(|s| &s.spec.image);
@@ -174,7 +173,7 @@ impl Reconciler {
         }
     }
 
-    /// Whether this node can open the present version of a secret.
+    /// Whether this node can open the current version of a secret.
     pub(crate) fn opens(&self, secret: &ItemKey, view: &ClusterView) -> bool {
         let item = view.desired.items.secrets.get(secret);
         item.is_some_and(|item| self.shared.keys.secrets.opens(secret, item))

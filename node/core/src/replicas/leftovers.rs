@@ -1,8 +1,7 @@
-//! What dead replicas have left on this node for their slots: their containers, with the files that were
-//! written into them, and their logs.
+//! The leftovers of dead replicas on this node: their containers, with the files written into them, and their logs.
 //!
-//! As under Docker, a service that is stopped and started again finds them. So they outlive the claim, until
-//! the slot is not wanted any more or runs elsewhere. There are never more than desired state has slots.
+//! As with Docker, a service that is stopped and started again gets them back. So they outlive the claim, until the
+//! slot is no longer wanted or runs elsewhere. There are never more of them than desired state has slots.
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{Phase, RunId, ServiceKey, SlotId};
@@ -14,13 +13,13 @@ use crate::cluster::liveness::NodeHealth;
 use crate::io::{Outbox, WorkloadId};
 
 impl Reconciler {
-    /// Keeps what the last attempt of a slot has left, and lets go of what was kept before.
+    /// Keeps the leftovers of a slot's last attempt, and removes those kept before.
     pub(super) fn keep_residue(&mut self, id: WorkloadId, out: &mut Outbox) {
         let service = id.slot.service.clone();
         if self.is_leaving || RunId::of_service(&service).is_some() {
             return out.runtime(remove(id));
         }
-        // Whether it is of use yet is looked at when everything else about the slot is known.
+        // Whether they are still useful is checked once everything else about the slot is known.
         self.shared.looks.set(&service, Some(0));
         let previous = self.commitments.kept.insert(id.slot.clone(), id.clone());
         if let Some(previous) = previous.filter(|previous| *previous != id) {
@@ -28,14 +27,14 @@ impl Reconciler {
         }
     }
 
-    /// An older attempt of a slot of which something newer is kept.
+    /// Removes an older attempt of a slot for which a newer one is kept.
     pub(super) fn clear_kept(&self, id: WorkloadId, out: &mut Outbox) {
         if self.commitments.kept.get(&id.slot) != Some(&id) {
             out.runtime(remove(id));
         }
     }
 
-    /// Lets go of what no slot of the service comes back for.
+    /// Removes the leftovers that no slot of the service will reuse.
     pub(super) fn sort_out(&mut self, key: &ServiceKey, view: &ClusterView, out: &mut Outbox) {
         let service = view.desired.services.get(key);
         let kept = self.commitments.kept_of(key);
@@ -51,7 +50,7 @@ impl Reconciler {
         }
     }
 
-    /// This node is about to leave: nothing is kept any more.
+    /// Removes all leftovers, because this node is about to leave.
     pub(crate) fn let_go(&mut self, out: &mut Outbox) {
         self.is_leaving = true;
         for id in std::mem::take(&mut self.commitments.kept).into_values() {
@@ -59,11 +58,11 @@ impl Reconciler {
         }
     }
 
-    /// Keeps or removes what an attempt without a claim has left.
+    /// Keeps or removes the leftovers of an attempt without a claim.
     pub(super) fn clear_stray(&mut self, id: &WorkloadId, out: &mut Outbox) {
         match self.commitments.claims.get(&id.slot) {
             Some(held) if held.residue.as_ref() == Some(id) => {}
-            // Its slot may be started here, and then finds its files.
+            // The slot may be started here later, and then gets its files back.
             None => self.keep_residue(id.clone(), out),
             Some(_) => out.runtime(remove(id.clone())),
         }

@@ -1,4 +1,4 @@
-//! Outputs of jobs, which are given to what waited for them.
+//! Passes the outputs of jobs to the services that depend on them.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ pub(super) fn given(spec: &ServiceSpec, view: &ClusterView) -> BTreeMap<String, 
     variables
 }
 
-/// Whether what a replica writes to its file of outputs counts: parts of runs, but not hooks, and not
-/// those of jobs on every node, of which each may say something else.
+/// Whether a replica's outputs file is read. True for parts of runs, but not for hooks, and not for global jobs, where
+/// each node may write something different.
 pub(super) fn reports_outputs(slot: &SlotId, spec: &ServiceSpec) -> bool {
     if spec.job.is_none() || spec.mode == Mode::Global {
         return false;

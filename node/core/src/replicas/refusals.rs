@@ -9,7 +9,7 @@ use crate::placement::Reason;
 /// Milliseconds for which a node refuses a revision that it failed to start.
 const REFUSE_MS: u64 = FailedStart::RETRY_MS;
 
-/// The most refused revisions; beyond it the first ones are dropped.
+/// Maximum number of refused revisions; beyond it the first ones are dropped.
 const MAX_REFUSALS: usize = 1_024;
 
 /// The longest reason, in characters.
@@ -25,7 +25,7 @@ struct Refusal {
 }
 
 impl Refusals {
-    /// Refuses a revision from now on. Returns until when.
+    /// Starts refusing a revision. Returns when the refusal ends.
     pub(super) fn add(
         &mut self,
         service: &ServiceKey,
@@ -57,7 +57,7 @@ impl Refusals {
         self.0.retain(|_, refusal| refusal.until > now);
     }
 
-    /// Tries again the revisions of services for which this holds. Returns these services.
+    /// Clears the refusals of the services that match the predicate, and returns those services.
     pub(super) fn forgive(
         &mut self,
         is_forgiven: impl Fn(&ServiceKey) -> bool,
@@ -68,7 +68,7 @@ impl Refusals {
         forgiven
     }
 
-    /// For all nodes to know.
+    /// The refusals to publish in this node's register.
     pub(super) fn failed_starts(&self) -> Vec<FailedStart> {
         let refusals = self.0.iter().take(MAX_FAILED_STARTS);
         let failed = refusals.map(|((service, revision), refusal)| {

@@ -1,18 +1,18 @@
-//! One slot that this node holds, and its replica: a machine that waits, starts, runs, becomes ready, ends, starts
-//! again with growing delays, or stops.
+//! One slot that this node holds, and its replica: a state machine that waits, starts, runs, becomes ready, exits,
+//! restarts with backoff, or stops.
 //!
-//! [`Stage`] says where it is. Events come in as methods, with the node around it as [`Surroundings`], into which
-//! effects go. A transition that ends the claim says so to its caller ([`Next`]), since other replicas wait for
-//! the room.
+//! [`Stage`] is its state. Events are method calls that get the rest of the node as [`Surroundings`], which also
+//! collects the effects. A transition that ends the claim returns that to its caller ([`Next`]), since other replicas
+//! wait for the capacity.
 //!
 //! | module | transitions |
 //! |---|---|
-//! | [`start`], [`waits`] | from a claim to a running replica, and what it waits for |
-//! | [`checks`], [`ports`] | what its health checks and ports change |
-//! | [`end`] | it could not be started, or has ended |
-//! | [`decision`], [`stop`] | what should become of it, and carrying that out |
-//! | [`update`], [`trial`], [`surge`] | its next specification, and whether that proves itself |
-//! | [`adopt`], [`engine`], [`moving`] | it is found after a restart, lacks its engine, or comes from another node |
+//! | [`start`], [`waits`] | from a claim to a running replica, and its prerequisites |
+//! | [`checks`], [`ports`] | results of health checks, and changed ports |
+//! | [`end`] | a failed start or an exit |
+//! | [`decision`], [`stop`] | deciding whether to keep, replace or stop it, and carrying that out |
+//! | [`update`], [`trial`], [`surge`] | changing to the next specification, and proving it |
+//! | [`adopt`], [`engine`], [`moving`] | adoption after a restart, a missing engine, a move from another node |
 
 mod adopt;
 mod checks;
@@ -56,7 +56,7 @@ use update::Successor;
 /// The longest message of a claim, in characters.
 const MAX_MESSAGE_CHARS: usize = 300;
 
-/// A claim and what the node knows beyond what it reports.
+/// A claim and the local state that the node does not report.
 #[derive(Debug)]
 pub(crate) struct LocalReplica {
     pub(super) claim: Claim,
@@ -65,21 +65,21 @@ pub(crate) struct LocalReplica {
     pub(super) spec: Option<Arc<ServiceSpec>>,
     stage: Stage,
     attempt: u32,
-    /// Ends and failed starts in a row.
+    /// Consecutive exits and failed starts.
     failures: u32,
     /// Failed starts in a row that the runtime calls permanent.
     permanent_failures: u32,
     /// Since when the replica's revision has been on trial.
     trial_since: Option<u64>,
-    /// Milliseconds that it has to be ready without a break to be proven.
+    /// Milliseconds for which it must be continuously ready to be proven.
     monitor_ms: u64,
     /// The round of the rollout that its trial is part of.
     round: u32,
-    /// Whether it has taken the place of an earlier revision here.
+    /// Whether it has replaced an earlier revision on this node.
     in_place: bool,
     /// Since when the rollout has allowed this slot to change.
     turn_since: Option<u64>,
-    /// Since when it has been ready without a break.
+    /// Since when it has been continuously ready.
     ready_since: Option<u64>,
     /// Why a health check ended the replica.
     condemned: Option<String>,
@@ -88,41 +88,41 @@ pub(crate) struct LocalReplica {
     /// Whether it waits for the votes that it needs to run.
     waits_for_votes: bool,
     waits_for_volume: bool,
-    /// The revision that has been started, so that what it waited for is known.
+    /// The revision that has been started, and for which the awaited job outputs are therefore known.
     given_to: Option<String>,
-    /// Until when its first start waits for what it might do without.
+    /// Until when its first start waits for job outputs that it could do without.
     outputs_until: Option<u64>,
-    /// Until when it waits for voters to note which data counts.
+    /// Until when it waits for voters to record which data is authoritative.
     confirmation_until: Option<u64>,
-    /// Whether the run that it is a part of is recorded to have ended.
+    /// Whether the end of its run is recorded in desired state.
     is_recorded: bool,
-    /// Whether it is to take the place of a replica that is moved, and has not served yet.
+    /// Whether it is the target of a move and has not served yet.
     moving: bool,
-    /// When a replica that moves here has to be ready at the latest.
+    /// The deadline for a replica that moves here to become ready.
     move_until: Option<u64>,
-    /// What it is to run next, as long as that is being made ready.
+    /// The next specification, while it is being prepared.
     successor: Option<Successor>,
-    /// What the last dead attempt left behind: its log, and the container with which the next goes on.
+    /// The leftovers of the last dead attempt: its log, and the container that the next attempt reuses.
     pub(super) residue: Option<WorkloadId>,
     /// Volumes that only the image declares.
     own_volumes: Vec<VolumeId>,
-    /// TCP ports on which it, or the attempt before, listened last.
+    /// The TCP ports on which it, or the previous attempt, last listened.
     served: Vec<u16>,
     /// Whether the endpoints are only those that the image declares.
     guesses_ports: bool,
-    /// What it has begun anew without, for as long as there is nothing else to say.
+    /// A message about the data that it started without, shown while there is no other message.
     left_behind: Option<String>,
     engineless_since: Option<u64>,
-    /// Whether it does not run for want of an engine, and may be tried elsewhere.
+    /// Whether it is not running because the engine is down, and may be tried on another node.
     is_stranded: bool,
 }
 
-/// Where the replica is, more precisely than its reported [`Phase`].
+/// The replica's state, in more detail than its reported [`Phase`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stage {
-    /// From an earlier life; the runtime has not said yet what still runs.
+    /// Claimed before a restart; the runtime has not yet reported whether it still runs.
     Recovering,
-    /// From an earlier life, not running; the others have not been heard yet.
+    /// Claimed before a restart and not running; waits until peers have been heard.
     Parked,
     /// To be started at this instant.
     Waiting {
@@ -135,8 +135,8 @@ enum Stage {
         since: u64,
         health: Monitor,
     },
-    /// It runs and has been offered to nobody since `left`. At `until` it is asked to stop, unless it
-    /// has connections that may go on.
+    /// Running, but out of the routes since `left`. At `until` it is asked to stop, unless it has connections that may
+    /// continue.
     Draining {
         since: u64,
         health: Monitor,
@@ -151,7 +151,7 @@ enum Stage {
     },
 }
 
-/// What follows when a stopping replica has stopped.
+/// The action after a stopping replica has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Then {
     Release,
@@ -161,14 +161,14 @@ enum Then {
     Recover,
 }
 
-/// What its owner has to do after a transition.
+/// The caller's follow-up after a transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub(crate) enum Next {
     Nothing,
-    /// Give up the slot: nothing of it runs.
+    /// Release the slot: no replica is running.
     Release,
-    /// Decide anew what should become of it, and go on with that.
+    /// Decide again whether to keep, replace or stop the replica, and carry that out.
     Review,
 }
 
@@ -226,7 +226,7 @@ impl LocalReplica {
         }
     }
 
-    /// A claim of an earlier life of the daemon.
+    /// A claim from before the daemon's restart.
     pub(super) fn recovered(mut claim: Claim, service: Option<&Service>) -> Self {
         let spec = service.and_then(|s| s.spec_of(&claim.revision));
         let attempt = claim.restarts;
@@ -238,7 +238,7 @@ impl LocalReplica {
         };
         Self {
             attempt,
-            // Retries of a part of a run are counted across lives of the daemon.
+            // Retries of a part of a run are counted across restarts of the daemon.
             failures: match RunId::of_service(&claim.slot.service) {
                 Some(_) => attempt,
                 None => 0,
@@ -250,7 +250,7 @@ impl LocalReplica {
         }
     }
 
-    /// What it runs, and what it is about to run.
+    /// Its current specification, and the next one if any.
     pub(super) fn specs(&self) -> impl Iterator<Item = &ServiceSpec> {
         let next = self.successor.as_ref().map(|next| &next.spec);
         self.spec.iter().chain(next).map(|spec| &**spec)
@@ -264,14 +264,14 @@ impl LocalReplica {
         items.any(|named| named == *key)
     }
 
-    /// The volumes that its specification names, and those that its image has asked for.
+    /// The volumes that its specification names, and those that its image declares.
     pub(super) fn volumes(&self) -> impl Iterator<Item = VolumeId> + '_ {
         let mounts = self.spec.iter().flat_map(|spec| &spec.volumes);
         let named = mounts.filter_map(|mount| mount.volume(&self.claim.slot));
         named.chain(self.own_volumes.iter().cloned())
     }
 
-    /// The volumes for which only its image asks.
+    /// The volumes that only its image declares.
     pub(super) fn of_image(&self) -> &[VolumeId] {
         &self.own_volumes
     }
@@ -301,7 +301,7 @@ impl LocalReplica {
         }
     }
 
-    /// Whether anything of it may have the volume open.
+    /// Whether its process or container may have the volume open.
     pub(super) fn may_use(&self, volume: &VolumeId) -> bool {
         self.may_run() && self.volumes().any(|other| other == *volume)
     }
@@ -315,7 +315,7 @@ impl LocalReplica {
         self.claim.message = Some(message.chars().take(MAX_MESSAGE_CHARS).collect());
     }
 
-    /// Takes over the specification as it is now; nothing of it runs.
+    /// Switches to the current specification. The replica must not be running.
     fn adopt_spec(&mut self, service: &Service) {
         let (revision, spec) = service.target(self.claim.slot.slot);
         if self.claim.revision != revision {
@@ -335,8 +335,8 @@ impl LocalReplica {
         self.claim.outputs = Outputs::default();
     }
 
-    /// Reserves for the next specification what it needs beyond the present one: the switch takes
-    /// a moment in which nobody else may take it.
+    /// Also reserves the resources that the next specification needs beyond the current one, so that no other slot
+    /// takes them during the switch.
     fn reserve_also(&mut self, spec: &ServiceSpec) {
         let (mine, next) = (self.claim.resources, spec.reservation);
         self.claim.resources = Resources {
@@ -351,7 +351,7 @@ impl LocalReplica {
         }
     }
 
-    /// It runs; whether it is ready has to be found out, unless nobody cares.
+    /// Marks it as running. Health checks, if there are any, then decide when it is ready.
     fn set_running(&mut self, running: Running, wall: u64, now: u64) {
         let mut endpoints = running.endpoints.iter();
         let has_tcp = endpoints.any(|e| e.protocol == Protocol::Tcp);
@@ -373,8 +373,8 @@ impl LocalReplica {
         self.condemned = None;
     }
 
-    /// Forgets earlier failures of a replica that was ready for long enough. Running alone is not
-    /// enough: one that is restarted for its health ran for long, and was never well.
+    /// Resets the failure count of a replica that was ready for long enough. Running is not enough: a replica that is
+    /// restarted for failing its health check may have run for long without ever being healthy.
     fn forgive(&mut self, now: u64) {
         let policy = self.spec.as_ref().map(|s| s.restart.clone());
         let window = policy.unwrap_or_default().window_ms;
@@ -384,7 +384,7 @@ impl LocalReplica {
         }
     }
 
-    /// Adds the step to its history, if it has changed since the last one.
+    /// Adds the phase to its history, if it has changed since the last entry.
     pub(super) fn note_step(&mut self, wall: u64) {
         let (phase, ready) = (self.claim.phase, self.claim.ready);
         if ready && self.claim.message.is_none() {

@@ -1,4 +1,4 @@
-//! The node around one replica: what several replicas share, and where one says what follows from a transition.
+//! A replica's context: the state that replicas share, and the sink for the effects of transitions.
 
 use std::collections::BTreeSet;
 
@@ -19,26 +19,26 @@ use crate::commitments::Evictions;
 use crate::io::{Outbox, RuntimeCommand};
 use crate::timers::Timers;
 
-/// What concerns several replicas of this node.
+/// State that the replicas of this node share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     rng: ChaCha8Rng,
     pub(super) timers: Timers<SlotId>,
-    /// Services to look at again, for example when a refusal ends.
+    /// Services to re-evaluate, for example when a refusal ends.
     pub(super) revisits: Timers<ServiceKey>,
-    /// Services to look at again because of leftovers, or because an engine is awaited.
+    /// Services to re-evaluate because of leftovers, or because they wait for an engine.
     pub(super) looks: Timers<ServiceKey>,
     pub(super) refusals: Refusals,
     pub(super) volumes: Volumes,
-    /// Volumes that go to other nodes.
+    /// Volumes that are moving to other nodes.
     pub(super) handovers: Handovers,
-    /// Volumes of lost nodes that go on here.
+    /// Volumes of lost nodes that this node is taking over.
     pub(super) takeovers: Takeovers,
     pub(super) votes: Votes,
     pub(super) keys: Keys,
     /// Draining replicas that still have connections.
     pub(super) in_use: BTreeSet<SlotId>,
-    /// Whether claims of an earlier life may be started: the others were heard, or nobody is there.
+    /// Whether claims from before the restart may be started: peers have been heard, or there are none.
     pub(super) gate_open: bool,
     pub(super) changes: Changes,
 }
@@ -67,7 +67,7 @@ impl Shared {
     }
 }
 
-/// What the transitions of one replica go by, and where their effects go.
+/// The inputs of a replica's transitions, and the sink for their effects.
 pub(crate) struct Surroundings<'a> {
     pub(super) view: &'a ClusterView,
     pub(super) now: Now,
@@ -77,12 +77,12 @@ pub(crate) struct Surroundings<'a> {
 }
 
 impl Surroundings<'_> {
-    /// The claim has changed in what is reported.
+    /// Marks the claim as changed, so that it is reported.
     pub(super) fn report(&mut self) {
         self.shared.changes.report = true;
     }
 
-    /// The claim has changed in what is reported and saved to disk.
+    /// Marks the claim as changed, so that it is reported and saved to disk.
     pub(super) fn save(&mut self) {
         self.report();
         self.shared.changes.durable = true;
@@ -96,13 +96,14 @@ impl Surroundings<'_> {
         self.shared.looks.set(&slot.service, Some(at));
     }
 
-    /// Which secret or config of a specification cannot be had yet.
+    /// Describes a secret or config of a specification that is not available yet, if any.
     pub(super) fn lacks_files(&self, spec: &ServiceSpec, service: &ServiceKey) -> Option<String> {
         let keys = &self.shared.keys.secrets;
         keys.lacks(spec, service, &self.view.desired, self.now.mono)
     }
 
-    /// Goes on with copies here in the place of the slot's lost data, step by step. Says what it waits for.
+    /// Advances the takeover of the slot's lost data with local copies by one step. Returns a description of what it
+    /// waits for.
     pub(super) fn take_over(
         &mut self,
         slot: &SlotId,

@@ -1,10 +1,10 @@
-//! Copies on this node that take the place of data on a lost one, with the votes of a strict singleton.
+//! Replaces data on a lost node with this node's copies, using the votes of a strict singleton.
 //!
-//! The slot is claimed here first, and waits for its votes like every strict singleton: whoever ran it before has ended
-//! it by then. Then this node announces what it is about to do, and waits until a majority of the voters has that on disk:
-//! they do not vote for the old data any more, should its node return just when this one is cut off. Only then the copy is
-//! put in the place of the data, and it counts only if the votes still hold. The copies of all volumes of a slot count at
-//! once: its data would be torn apart if this node died between two of them.
+//! The slot is claimed here first, and waits for its votes like every strict singleton, so the previous holder has
+//! stopped by then. This node then announces the takeover and waits until a majority of the voters has it on disk. They
+//! no longer vote for the old data, even if its node returns just when this one is cut off. Only then does the copy
+//! replace the data, and it becomes authoritative only if the votes are still valid. The copies of all volumes of a
+//! slot become authoritative together; otherwise a crash in between would leave the slot's data inconsistent.
 
 use std::collections::BTreeMap;
 
@@ -16,19 +16,19 @@ use crate::cluster::ClusterView;
 use crate::handover::Task;
 use crate::io::{Effect, Outbox};
 
-/// Milliseconds until the shell is asked again for a copy of which nothing was heard.
+/// Milliseconds until an unanswered request to the shell for a copy is repeated.
 const AGAIN_MS: u64 = 30_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Takeovers {
     /// When the shell was asked to put a copy in place.
     asked: BTreeMap<VolumeId, u64>,
-    /// Copies that are in place, with the generation of the lost data, and do not count yet.
+    /// Copies that are in place but not authoritative yet, with the generation of the lost data.
     placed: BTreeMap<VolumeId, u64>,
 }
 
 impl Takeovers {
-    /// Asks for the copies of volumes whose data, of these generations, is lost.
+    /// Asks the shell to put copies in place for these lost volumes and generations.
     pub(super) fn ask(&mut self, lost: Vec<(VolumeId, u64)>, now: Now, out: &mut Outbox) {
         self.asked
             .retain(|_, at| now.mono.saturating_sub(*at) < AGAIN_MS);
@@ -42,19 +42,19 @@ impl Takeovers {
         }
     }
 
-    /// The copy is in its place, or cannot be.
+    /// Records the shell's answer that the copy is in place.
     pub(super) fn answered(&mut self, volume: &VolumeId, generation: u64) {
         self.asked.remove(volume);
         self.placed.insert(volume.clone(), generation);
     }
 
-    /// Whether the copies of all of these are in place.
+    /// Whether the copies of all these volumes are in place.
     pub(super) fn has_all(&self, lost: &[(VolumeId, u64)]) -> bool {
         let mut lost = lost.iter();
         lost.all(|(volume, generation)| self.placed.get(volume) == Some(generation))
     }
 
-    /// They count now, or never will.
+    /// Forgets copies that have become authoritative or never will.
     pub(super) fn forget(&mut self, volumes: impl Iterator<Item = VolumeId>) {
         for volume in volumes {
             self.placed.remove(&volume);
@@ -62,7 +62,7 @@ impl Takeovers {
     }
 }
 
-/// Why a slot does not go on by itself with the copy of a volume whose node, `from`, is lost.
+/// Why a slot does not fail over automatically to the copy of a volume on the lost node `from`.
 pub(super) fn obstacle(
     slot: &SlotId,
     (volume, from): (&VolumeId, NodeId),
@@ -70,7 +70,7 @@ pub(super) fn obstacle(
 ) -> Option<String> {
     let name = view.name(from);
     let by_hand = format!("`dunlin volume promote {volume}` goes on with the copy here");
-    // After a blackout, the other one may only take longer to start.
+    // After a blackout, the other node may just be slower to start.
     if view.cluster.silent_since(from).is_none() {
         return Some(format!(
             "waits for {name}, which has the data of volume {volume} and was not heard since this node started; \
@@ -83,7 +83,8 @@ pub(super) fn obstacle(
     ))
 }
 
-/// The service of another slot that may write to a volume: that has votes of its own, which may last longer.
+/// The service of another slot that may write to the volume. That slot has its own votes, which may be valid for
+/// longer.
 fn other_user<'a>(
     desired: &'a Desired,
     volume: &VolumeId,

@@ -1,12 +1,11 @@
-//! The volumes of which this node has data: made before a replica starts, and reported to the others.
+//! The volumes that this node has data of. They are created before a replica starts, and reported to the other nodes.
 //!
-//! A volume that nobody has is first only *reserved*. Two nodes may do that at once, each unaware of
-//! the other, so a reservation settles for a moment, in which the worse of two gives way; and it is
-//! on disk before anything can be written to the volume, so that no node ever has data without
-//! knowing it.
+//! A new volume is first only *reserved*. Two nodes may reserve it concurrently, so a reservation settles for a moment,
+//! in which the lower-ranked of the two yields. The reservation is on disk before anything can be written to the
+//! volume, so that no node ever has data without a record of it.
 //!
-//! Volumes that only an image asks for come with the news that a replica runs: what was written until the
-//! disk knows of them is reported again by the runtime that finds the replica after a crash.
+//! Volumes that only an image declares arrive with the event that a replica is running. If the node crashes before
+//! their record is on disk, the runtime reports them again when it finds the replica.
 
 mod succession;
 
@@ -24,20 +23,20 @@ use crate::cluster::volumes::files;
 use crate::cluster::{ClusterView, volumes};
 use crate::io::{Effect, Event, NeededFiles, Outbox};
 
-/// Milliseconds between reserving a volume and starting what writes to it: ten times what a
-/// register takes to every node of a small cluster.
+/// Milliseconds between reserving a volume and starting a replica that writes to it: ten times the time for a register
+/// to reach every node of a small cluster.
 const SETTLE_MS: u64 = 500;
 
-/// Volumes of a node that earlier releases take for possible. They believe nothing of a register that lists more,
-/// and would start its replicas a second time.
+/// The volume limit per node in earlier releases. They reject a register that lists more, and would start its replicas
+/// a second time.
 const MAX_VOLUMES_BEFORE: usize = 512;
 
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
     own: BTreeMap<VolumeId, Own>,
-    /// Slots that have begun anew without data that is elsewhere, and what there is to say.
+    /// Slots that have started without data that is on another node, with the messages to report.
     left_behind: BTreeMap<SlotId, Vec<String>>,
-    /// Those whose data here was the one that counts.
+    /// Volumes for which the local copy was authoritative.
     counted: BTreeSet<VolumeId>,
     has_changed: bool,
 }
@@ -45,7 +44,7 @@ pub(crate) struct Volumes {
 #[derive(Debug)]
 struct Own {
     held: HeldVolume,
-    /// From when on no other node can have reserved the volume unnoticed.
+    /// The time after which no other node can have reserved the volume unnoticed.
     settled_at: u64,
     /// Whether the volume's record is on disk.
     written: bool,
@@ -53,18 +52,18 @@ struct Own {
 
 /// Why a replica cannot be started yet.
 pub(super) enum Lack {
-    /// It has to wait, until then if that is known.
+    /// It has to wait, until the given time if that is known.
     Wait { why: String, until: Option<u64> },
     /// It cannot start here at all.
     Elsewhere(String),
-    /// The data is on this node, which is lost, and a copy here may take its place.
+    /// The data is on the given node, which is lost, and a local copy may replace it.
     Lost(VolumeId, NodeId),
 }
 
 impl Volumes {
-    /// Takes over the list that was found on disk.
+    /// Loads the list that was found on disk.
     pub(crate) fn recover(&mut self, found: Vec<HeldVolume>) {
-        // What was announced was not done, and its reasons may have gone.
+        // Drop announced takeovers: they did not happen, and their reasons may no longer apply.
         let found = found.into_iter().filter_map(|mut held| {
             let announced = held.succeeds.take().is_some();
             (held.used || !announced).then_some(held)
@@ -82,9 +81,9 @@ impl Volumes {
         self.has_changed = !self.own.is_empty();
     }
 
-    /// Completes what was found on disk by what others remember that this node had. A volume whose
-    /// directory is missing is still its: a file system may not be mounted. Data that is remembered by
-    /// none counts as if it came now, behind every copy that there is.
+    /// Merges the volumes found on disk with those that peers remember for this node. A volume with a missing directory
+    /// is kept, since a file system may not be mounted. Data that no peer remembers is treated as new, and ranks below
+    /// every existing copy.
     pub(super) fn recall(&mut self, remembered: &[HeldVolume], now: Now) {
         for held in remembered {
             match self.own.get_mut(&held.volume) {
@@ -128,17 +127,17 @@ impl Volumes {
         self.has_changed = true;
     }
 
-    /// Those of which this node has data, or is about to.
+    /// The volumes that this node has data of, or is about to.
     pub(crate) fn held(&self) -> impl Iterator<Item = &HeldVolume> {
         self.own.values().map(|own| &own.held)
     }
 
-    /// Whether the list has changed since this was asked last.
+    /// Whether the list has changed since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// All records are on disk.
+    /// Marks all records as saved to disk.
     pub(super) fn set_written(&mut self) {
         for own in self.own.values_mut() {
             own.written = true;
@@ -165,7 +164,7 @@ impl Volumes {
         }
     }
 
-    /// Reserves a volume that this node does not have, if there is room for it.
+    /// Reserves a volume that this node does not have, unless the volume limit is reached.
     fn reserve(
         &mut self,
         slot: &SlotId,
@@ -194,7 +193,7 @@ impl Volumes {
         self.insert(volume, (generation, false), settled_at, view, now);
     }
 
-    /// Backups of data that was elsewhere are known with what takes its place.
+    /// Adds a volume. It inherits the newest known backup of the data that it replaces.
     fn insert(
         &mut self,
         volume: VolumeId,
@@ -221,12 +220,12 @@ impl Volumes {
         self.has_changed = true;
     }
 
-    /// What a slot that has just started has begun without, once.
+    /// Takes the messages about data that a newly started slot is running without.
     pub(super) fn take_left_behind(&mut self, slot: &SlotId) -> Vec<String> {
         self.left_behind.remove(slot).unwrap_or_default()
     }
 
-    /// What a slot lacks of its volumes before its replica can be started.
+    /// The volume problem that keeps a slot's replica from starting, if any.
     pub(super) fn lack(
         &self,
         slot: &SlotId,
@@ -263,7 +262,7 @@ impl Volumes {
         None
     }
 
-    /// Why nothing may be started with data of the slot that is here, if it goes to another node.
+    /// Why the slot may not start with its local data, if that data is moving to another node.
     fn goes_away(
         &self,
         slot: &SlotId,
@@ -285,7 +284,7 @@ impl Volumes {
         })
     }
 
-    /// A replica runs, or may have run: from now on its volumes hold data.
+    /// Marks a replica's volumes as holding data, because it runs or may have run.
     pub(super) fn fill(&mut self, replica: &LocalReplica, view: &ClusterView, now: Now) {
         let slot = &replica.claim.slot;
         for volume in replica.of_image() {
@@ -299,8 +298,8 @@ impl Volumes {
         self.fill_files(slot, view, now);
     }
 
-    /// Notes that the files of the slot's bind mounts are here. Where another node has had them, people have
-    /// brought them: the present specification says so.
+    /// Records that the files of the slot's bind mounts are here. If another node had them before, the current
+    /// specification implies that a user has moved them.
     fn fill_files(&mut self, slot: &SlotId, view: &ClusterView, now: Now) {
         let Some(service) = view.desired.services.get(&slot.service) else {
             return;
@@ -320,7 +319,7 @@ impl Volumes {
         }
     }
 
-    /// Files belong to their services: of one that was removed they are the host's alone.
+    /// Forgets the bind-mounted files of removed services. They are ordinary host files from then on.
     pub(super) fn forget_files(&mut self, view: &ClusterView) {
         if !view.desired_known {
             return;
@@ -336,8 +335,7 @@ impl Volumes {
         }
     }
 
-    /// Forgets what was reserved for a slot that is given up and that nothing was written to. `others` are the
-    /// replicas that stay.
+    /// Drops the unused volume reservations of a released slot. `others` are the remaining replicas.
     pub(super) fn unreserve<'r>(
         &mut self,
         gone: &LocalReplica,
@@ -369,15 +367,14 @@ impl Volumes {
         let used = used.map(|own| &own.held.volume);
         let named = spec.volumes.iter().filter_map(|mount| mount.volume(slot));
         let named: BTreeSet<VolumeId> = named.chain(replica.of_image().iter().cloned()).collect();
-        // Those without a name are the slot's, whoever asks for them.
+        // Anonymous volumes belong to the slot, whether the specification or the image declares them.
         used.filter(|volume| named.contains(volume) || volumes::is_unnamed_of(volume, slot))
             .cloned()
             .collect()
     }
 
-    /// Data has come from elsewhere, or been begun anew by a person: it takes the place of all
-    /// copies that are known, and of one of this `generation`. Beyond the bound it is not reported, since no node
-    /// takes a longer list.
+    /// Records data that was brought from elsewhere or that a user started empty. It supersedes all known copies and
+    /// any copy of this `generation`. Beyond the volume limit it is not reported, since no node accepts a longer list.
     pub(crate) fn put(
         &mut self,
         volume: VolumeId,
@@ -402,7 +399,7 @@ impl Volumes {
         self.insert(volume, (known.saturating_add(1), true), 0, view, now);
     }
 
-    /// Notes which node the data is given to, or that it stays.
+    /// Records which node the data is handed over to, or that it stays.
     pub(super) fn mark_given(&mut self, volumes: &BTreeSet<VolumeId>, given: Option<Given>) {
         for volume in volumes {
             if let Some(own) = self.own.get_mut(volume)
@@ -415,7 +412,7 @@ impl Volumes {
         }
     }
 
-    /// Whether the disk has taken note of all that is known of a volume.
+    /// Whether the record of a volume is fully saved to disk.
     pub(crate) fn is_saved(&self, volume: &VolumeId) -> bool {
         let own = self.own.get(volume);
         own.is_some_and(|own| own.written && own.held.succeeds.is_none())
@@ -438,7 +435,7 @@ impl Volumes {
         }
     }
 
-    /// Forgets a volume whose data was deleted; returns whether it was known.
+    /// Forgets a volume after its data was deleted; returns whether it was known.
     pub(crate) fn remove(&mut self, volume: &VolumeId) -> bool {
         let had = self.own.remove(volume).is_some();
         if had {
@@ -468,7 +465,7 @@ pub(super) fn needed_files(
     restored.chain(own).collect()
 }
 
-/// Most volumes that this node may report: all others have to believe it.
+/// The maximum number of volumes that this node may report, so that all other nodes accept its register.
 fn most(view: &ClusterView) -> usize {
     let members = view
         .cluster

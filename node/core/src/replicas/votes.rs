@@ -1,4 +1,4 @@
-//! Leases of what must never run twice, and votes for what must never be begun twice.
+//! Leases for strict singletons, and grants for job parts that must never start twice.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,26 +10,26 @@ use crate::cluster::volumes::{self, KnownData};
 use crate::commitments::lease::parts::{self, Grants, Wanted};
 use crate::commitments::lease::{self, Leases, Memory, Message, Part};
 
-/// What this node has of the votes that its replicas need, and what it has given away as a voter.
+/// The votes that this node's replicas hold, and those that this node has cast as a voter.
 #[derive(Debug)]
 pub(crate) struct Votes {
     me: NodeId,
     pub(super) leases: Leases,
     pub(super) parts: Grants,
-    /// Whether there are services of which there must never be two.
+    /// Whether any service is a strict singleton.
     any_strict: bool,
 }
 
-/// What follows from a change of votes.
+/// An effect of a change of votes.
 #[derive(Debug)]
 pub(super) enum Effect {
     Send {
         to: NodeId,
         message: Message,
     },
-    /// The lease of a slot lasts longer, or has begun.
+    /// The lease of a slot has begun or been extended.
     Leased(SlotId),
-    /// This node may begin a part of a job.
+    /// This node may start a part of a job.
     Granted(SlotId),
 }
 
@@ -43,7 +43,7 @@ impl From<lease::Effect> for Effect {
 }
 
 impl Votes {
-    /// `parts` is what this node had granted as a voter before it was restarted.
+    /// `parts` holds this node's grants as a voter from before its restart.
     pub(super) fn new(me: NodeId, seed: u64, parts: Memory, now: u64) -> Self {
         Self {
             me,
@@ -58,7 +58,7 @@ impl Votes {
         times.into_iter().flatten().min()
     }
 
-    /// Whether a majority of the slot's voters has noted what data this node has for it, or is about to have.
+    /// Whether a majority of the slot's voters has recorded the data that this node has for it, or is about to have.
     pub(super) fn know_data(
         &mut self,
         slot: &SlotId,
@@ -75,7 +75,7 @@ impl Votes {
         self.leases.until(slot)
     }
 
-    /// Desired state is another one.
+    /// Updates `any_strict` after desired state has changed.
     pub(super) fn note_strict(&mut self, view: &ClusterView) {
         let mut services = view.desired.services.values();
         self.any_strict = services.any(|s| s.spec.policy.is_strict());
@@ -101,7 +101,7 @@ impl Votes {
         }
     }
 
-    /// Asks again for votes that are about to lapse, or that others have not given yet.
+    /// Asks again for votes that are about to expire or have not been granted yet.
     pub(super) fn handle_timeout(&mut self, view: &ClusterView, now: Now) -> Vec<Effect> {
         let due = self.leases.poll_timeout();
         let mut effects = Vec::new();
@@ -113,7 +113,7 @@ impl Votes {
         effects
     }
 
-    /// Asks for votes for what this node holds, and gives back those for what it does not hold any more.
+    /// Requests votes for the slots that this node holds, and releases those for slots that it no longer holds.
     pub(super) fn review<'c, I: Iterator<Item = &'c Claim>>(
         &mut self,
         claims: impl Fn() -> I,
@@ -143,7 +143,7 @@ impl Votes {
         effects
     }
 
-    /// Notes the parts of jobs that this node holds and must not begin without the word of voters.
+    /// Records the job parts that this node holds and must not start without a grant from the voters.
     fn want_parts<'c>(
         &mut self,
         claims: impl Iterator<Item = &'c Claim>,
@@ -174,7 +174,7 @@ impl Votes {
         self.deliver(effects, view, now)
     }
 
-    /// What this node has given away as a voter is on disk, or is not.
+    /// Handles the success or failure of writing this node's grants as a voter.
     pub(super) fn written(&mut self, written: bool, view: &ClusterView, now: Now) -> Vec<Effect> {
         let effects = self.parts.written(written, now.mono);
         self.deliver(effects, view, now)
@@ -196,7 +196,7 @@ impl Votes {
         self.parts.handle(from, message, open, now.mono)
     }
 
-    /// Hands this node its own messages, and lets the others out.
+    /// Handles this node's messages to itself, and returns the other effects.
     fn deliver(
         &mut self,
         effects: Vec<parts::Effect>,
@@ -221,7 +221,7 @@ impl Votes {
     }
 }
 
-/// What this node knows, as a voter, of the data with which a node wants to run a slot.
+/// This voter's knowledge of the data with which a node wants to run a slot.
 fn known_data(slot: &SlotId, node: NodeId, view: &ClusterView) -> KnownData {
     let service = view.desired.services.get(&slot.service);
     service.map_or_else(KnownData::default, |service| {
@@ -230,7 +230,7 @@ fn known_data(slot: &SlotId, node: NodeId, view: &ClusterView) -> KnownData {
     })
 }
 
-/// Whether a part is to be done as far as this node knows, and this node has a vote about it.
+/// Whether a part is outstanding as far as this node knows, and this node is one of its voters.
 fn is_open(part: &Part, view: &ClusterView) -> bool {
     let Some(service) = view.desired.services.get(&part.slot.service) else {
         return false;

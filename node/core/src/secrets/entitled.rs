@@ -1,4 +1,4 @@
-//! Who may have the key of a secret, by what this node knows.
+//! Decides, from this node's knowledge, which nodes are entitled to the key of a secret.
 
 use std::collections::BTreeSet;
 
@@ -61,8 +61,8 @@ impl SecretKeys {
     }
 }
 
-/// The secrets with certificates for the HTTP proxy, which every member answers: those that routes of services of
-/// their namespace name.
+/// The certificate secrets for the HTTP proxy, which runs on every member: those named by a route of a service in the
+/// same namespace.
 pub(super) fn certificates(desired: &Desired) -> BTreeSet<ItemKey> {
     let services = desired.services.iter();
     let named = services.flat_map(|(key, service)| {
@@ -72,13 +72,13 @@ pub(super) fn certificates(desired: &Desired) -> BTreeSet<ItemKey> {
     named.collect()
 }
 
-/// Whether it is the address of a receiver of alerts or logs: every node may have to send.
+/// Whether the secret is the address of a receiver of alerts or logs, to which every node may have to send.
 pub(super) fn leads_outside(secret: &ItemKey) -> bool {
     Receiver::name(secret).is_some() || LogTarget::name(secret).is_some()
 }
 
-/// Whether every member may have it: what opens a place with backups, or what the provider of logins to the panel
-/// knows it by.
+/// Whether every member may have the secret: the credentials of a backup target, or the panel's credentials for its
+/// login provider.
 pub(super) fn opens_backups(secret: &ItemKey) -> bool {
     [BACKUP_TARGETS, PanelSite::NAMESPACE].contains(&secret.namespace())
 }
@@ -102,7 +102,7 @@ fn certificate_of(service: &ServiceKey, route: &HttpRoute) -> Option<ItemKey> {
     }
 }
 
-/// The key of desired state under which a secret stands: what rights are about.
+/// The secret's key in desired state, which permissions are checked against.
 pub(super) fn register_key(secret: &ItemKey) -> String {
     format!("{}/{secret}", ItemKind::Secret)
 }
@@ -170,7 +170,8 @@ fn holds_slot(node: NodeId, key: &ServiceKey, secret: &ItemKey, view: View<'_>) 
             (Slot::Node(of), Mode::Global) => of == node,
             (Slot::Replica(_), Mode::Global) | (Slot::Node(_), Mode::Replicated) => false,
         };
-        // One of another revision is about to change to the present specification, and needs its secrets before.
+        // A replica of another revision is about to change to the current specification, and needs its secrets
+        // beforehand.
         let own = service.spec_of(&claim.revision);
         let mut specs = own.into_iter().chain([&service.spec]);
         claim.slot.service == *key
@@ -180,7 +181,7 @@ fn holds_slot(node: NodeId, key: &ServiceKey, secret: &ItemKey, view: View<'_>) 
     })
 }
 
-/// Whether another living node has a better claim to the slot.
+/// Whether another live node has a better claim to the slot.
 fn is_beaten(node: NodeId, claim: &Claim, view: View<'_>) -> bool {
     let others = view.cluster.alive().filter(|other| *other != node);
     let mut registers = others.filter_map(|other| Some((other, view.cluster.register(other)?)));

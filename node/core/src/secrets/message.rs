@@ -1,4 +1,4 @@
-//! Messages between nodes about secrets, and inputs of the holder of keys.
+//! Messages between nodes about secrets, and requests to the key store.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ pub enum Message {
     Want {
         secret: ItemKey,
         content: ContentId,
-        /// The asker's certificates, when they are the reason why it may have it.
+        /// The requester's certificates, if they are what entitles it.
         proof: Option<Bytes>,
     },
     /// The key, sealed to the node that asked for it.
@@ -36,8 +36,8 @@ impl std::fmt::Debug for Message {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
-    /// Try to open a version of a secret: with what is kept from before, with the box for this node
-    /// in desired state, or with this one. Answered by [`Answer::Opened`].
+    /// Try to open a version of a secret: with a stored key, with the box for this node in desired state, or with the
+    /// box given here. Answered by [`Answer::Opened`].
     Open {
         secret: ItemKey,
         item: Arc<Item>,

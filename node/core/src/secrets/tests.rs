@@ -1,4 +1,4 @@
-//! Who proves what with a certificate. What several nodes do together is tested with the agent.
+//! Tests which certificates entitle a node to a key. Behaviour across several nodes is tested with the controller.
 
 use dunlin_state::desired::Revocation;
 use dunlin_trust::{

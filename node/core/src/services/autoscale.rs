@@ -1,14 +1,14 @@
-//! How many replicas a service shall have that follows its load.
+//! Autoscaling: derives a service's replica count from its load.
 //!
-//! Three small machines, all of them functions of their inputs and of the time:
+//! It has three small state machines, all pure functions of their inputs and the time:
 //!
-//! - [`Meter`]: what one node measures of a service, smoothed, and reported to others only when it
-//!   has changed by more than a step. So a steady load costs nothing.
-//! - [`Scaler`]: the reports of all nodes, turned into a number of replicas. It goes up at once and
-//!   down late, never down on what it does not know, and never out of the bounds.
-//! - [`forecast`]: what a load that repeats itself will be soon.
+//! - [`Meter`] smooths one node's measurements of a service, and reports them only when they have changed by more than
+//!   a step. So a steady load costs nothing.
+//! - [`Scaler`] turns the reports of all nodes into a replica count. It scales up at once and down after a delay, never
+//!   scales down on missing data, and stays within the bounds.
+//! - [`forecast`] predicts a periodic load.
 //!
-//! Who decides, and how any other node goes on where one has ended, is the part of [`Scaling`].
+//! [`Scaling`] chooses the node that decides, and lets another node continue when that one is gone.
 
 pub mod forecast;
 mod meter;

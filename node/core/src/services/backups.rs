@@ -1,9 +1,9 @@
-//! When volumes are backed up.
+//! Decides when volumes are backed up.
 //!
-//! No node is the scheduler: the one whose copy of a volume counts derives what is due from the schedule and from the
-//! newest backup, which it reports with the volume. A time that has passed is made up for, once, as soon as the node
-//! is back; and the repository knows for which time each backup was made, so that a node that takes the data over
-//! makes none twice.
+//! There is no central scheduler. The node with the authoritative copy of a volume derives the due backups from the
+//! schedule and from the newest backup, which it reports with the volume. A missed time is caught up once, as soon as
+//! the node is back. The repository records the scheduled time of each backup, so that a node that takes over the data
+//! does not repeat one.
 
 use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{BackupPolicy, HeldVolume, ServiceKey, VolumeId};
@@ -14,16 +14,16 @@ use dunlin_state::timetable::Timetable;
 pub struct DueBackup {
     pub volume: VolumeId,
     pub policy: BackupPolicy,
-    /// When it was to be made, in milliseconds since the Unix epoch.
+    /// The scheduled time, in milliseconds since the Unix epoch.
     pub at: u64,
 }
 
-/// How a volume is backed up: as the first service says that has it and says anything.
+/// A volume's backup policy, taken from the first service that uses the volume and sets one.
 pub(crate) fn policy_of<'a>(desired: &'a Desired, volume: &VolumeId) -> Option<&'a BackupPolicy> {
     among(&with_policies(desired), volume)
 }
 
-/// Services that say how volumes are backed up: few of many.
+/// The services that have backup policies, which are usually few.
 fn with_policies(desired: &Desired) -> Vec<(&ServiceKey, &Service)> {
     let services = desired.services.iter();
     services
@@ -46,7 +46,8 @@ fn among<'a>(
     })
 }
 
-/// What is due of the volumes whose data is here and counts. Earlier copies on other nodes tell what they had done.
+/// The due backups of the volumes that are authoritative here. Earlier copies on other nodes show which backups were
+/// already made.
 pub(crate) fn due<'a>(
     held: impl Iterator<Item = &'a HeldVolume>,
     copies: impl Fn(&VolumeId) -> Vec<&'a HeldVolume>,
@@ -63,7 +64,7 @@ pub(crate) fn due<'a>(
         let mut all = copies(&held.volume);
         all.push(held);
         let done = all.iter().filter_map(|copy| copy.backup.as_ref()?.due);
-        // Data that is new has not missed anything.
+        // New data has not missed any backup.
         let begun = all.iter().map(|copy| copy.since).min();
         (at > done.max().or(begun).unwrap_or(0)).then(|| DueBackup {
             volume: held.volume.clone(),
@@ -147,7 +148,7 @@ mod tests {
         assert!(due.is_empty());
     }
 
-    /// A year of three nodes that die at random. Now and then a person brings the data to another one, mostly when its
+    /// A year of three nodes that die at random. Now and then a user moves the data to another node, mostly when its
     /// node is dead.
     #[test]
     fn each_night_has_one_backup_that_is_made_up_for_within_an_hour() {

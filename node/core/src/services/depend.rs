@@ -1,16 +1,16 @@
-//! Whether what a service depends on is there.
+//! Checks whether a service's dependencies are met.
 //!
-//! The gate stands before the first replica of a revision, and nowhere else: an auctioneer does not
-//! give a slot away, a node does not claim its slot of a daemon service, and a holder does not
-//! replace what it runs, until the conditions hold. It stands before the auction and not before the
-//! start, so that whoever waits reserves nothing: else a service could take the room that the one
-//! which it waits for needs. Once a slot has been given away at that revision the gate stays open:
-//! it orders the start of an application and not its life. So nothing that runs is stopped because
-//! a dependency fails later, a replica whose node has died is not held back by that, and a rolling
-//! update either waits with all its old replicas or goes through.
+//! The gate applies only to the first replica of a revision. Until the conditions hold, an auctioneer does not award a
+//! slot, a node does not claim its slot of a daemon service, and a holder does not replace its replica. The gate comes
+//! before the auction and not before the start, so that a waiting service reserves nothing. Otherwise it could take the
+//! capacity that its dependency needs.
 //!
-//! Nobody polls: the claims of dependencies are indexed where they matter, and when a condition has
-//! changed the services that wait for it are looked at again.
+//! Once a slot has been awarded at that revision the gate stays open: it orders only the startup of an application. So
+//! no running replica is stopped because a dependency fails later, a replica of a dead node is replaced regardless, and
+//! a rolling update either waits with all its old replicas or goes through.
+//!
+//! There is no polling: the claims of dependencies are indexed on the nodes that need them, and when a condition
+//! changes, the services that wait for it are re-evaluated.
 
 use std::collections::BTreeSet;
 
@@ -42,13 +42,13 @@ pub(crate) enum State {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
-    /// What the service waits for, phrased to follow the service's name.
+    /// Describes the wait, phrased to follow the service's name.
     pub text: String,
     /// Whether the wait never ends unless a user changes something.
     pub in_vain: bool,
 }
 
-/// All conditions of a service that others may wait for, to see when one changes.
+/// All conditions of a service that others may depend on, kept to detect changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Conditions {
     started: bool,
@@ -57,7 +57,7 @@ pub(crate) struct Conditions {
     rolled_out: bool,
     /// Whether a condition that does not hold now never will.
     failed: bool,
-    /// When its runs began and ended last, by what is recorded: runs of the same time wait for that.
+    /// The recorded times of its last run's start and end. Runs scheduled for the same time wait for these.
     runs: (Option<u64>, Option<u64>),
 }
 
@@ -75,11 +75,11 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// What the slot has to wait for before it is filled with its specification, if anything.
+    /// The dependency that the slot must wait for before it is filled with its specification, if any.
     pub(crate) fn bars(&self, key: &ServiceKey, service: &Service, slot: Slot) -> Option<Wait> {
         let (revision, _) = service.target(slot);
         if revision != service.revision {
-            // What was there before is not held back by what the new one needs.
+            // The previous revision is not held back by the new revision's dependencies.
             return None;
         }
         self.wait(key, service)
@@ -96,7 +96,7 @@ impl<'a> Gate<'a> {
         past.next().is_none().then_some(wait)
     }
 
-    /// Why a run by schedule will never begin: what it waits for had its time and did not succeed.
+    /// Why a scheduled run will never start: its dependency's run for the same time did not succeed.
     pub(crate) fn is_lost(&self, run: &Service) -> Option<String> {
         let mut dependencies = run.spec.depends_on.iter();
         dependencies.find_map(|dependency| {
@@ -203,13 +203,13 @@ impl<'a> Gate<'a> {
     }
 }
 
-/// Whether a replica answers and its check passes, where it has one: one whose image has a broken
-/// check gets traffic, and is not what somebody waits for who asks for health.
+/// Whether a replica is ready and passes its health check, if it has one. A replica with a broken image check gets
+/// traffic, but does not satisfy a dependency on health.
 fn is_well(claim: &Claim) -> bool {
     claim.ready && claim.health.is_none_or(|health| health == Health::Healthy)
 }
 
-/// Whether all slots of a service that is no job have ended with success, and are left so.
+/// Whether all slots of a service that is not a job have exited successfully and will not restart.
 fn completed(service: &Service, claims: &[&Claim]) -> State {
     let newest = || claims.iter().filter(|c| c.revision == service.revision);
     if let Some(failed) = newest().find(|c| c.phase == Phase::Failed) {
@@ -232,18 +232,18 @@ fn completed(service: &Service, claims: &[&Claim]) -> State {
     State::Waiting(format!("{} of {wanted} replicas have ended", done.len()))
 }
 
-/// Slots whose programs have done their work by what is recorded, wherever their nodes are now.
+/// Slots that are recorded as completed, whatever the state of their nodes.
 fn recorded(service: &Service) -> impl Iterator<Item = Slot> + '_ {
     let slots = service.jobs.ended.slots.iter().copied().map(Slot::Replica);
     slots.filter(|slot| service.has_ended(*slot))
 }
 
-/// How a job stands: by what is recorded of its runs, which every node sees alike.
+/// The state of a job according to its recorded runs, which are the same on every node.
 fn of_job(service: &Service, condition: Condition) -> State {
     let jobs = &service.jobs;
     let well = |id: &RunId| match id {
         RunId::Revision(revision) => *revision == service.revision,
-        // Of any specification: one that failed was put right, or its time came again.
+        // These runs count for any specification: a failed one has been fixed, or has been scheduled again.
         RunId::Instant(_) | RunId::Asked(_) => true,
         RunId::Pre(..) | RunId::Post(..) => false,
     };
@@ -279,12 +279,12 @@ fn of_job(service: &Service, condition: Condition) -> State {
     }
 }
 
-/// Whether all slots have proven the present revision.
+/// Whether all slots have proven the current revision.
 fn rolled_out(service: &Service, claims: &[&Claim]) -> State {
     let proven = |c: &&&Claim| c.revision == service.revision && c.trial == Trial::Proven;
     let mut slots: BTreeSet<Slot> = claims.iter().filter(proven).map(|c| c.slot.slot).collect();
     slots.extend(recorded(service));
-    // Those that the service was scaled down from may still end.
+    // Slots beyond a scale-down may still be stopping.
     let is_wanted = |slot: &Slot| match slot {
         Slot::Replica(index) => *index < service.wanted_replicas(),
         Slot::Node(_) => true,
@@ -301,10 +301,10 @@ fn rolled_out(service: &Service, claims: &[&Claim]) -> State {
     State::Waiting(format!("{} of {wanted} replicas are proven", slots.len()))
 }
 
-/// What a service waits for that has a hook before its deploy.
+/// The wait for a service's pre-deploy hook, if any.
 fn before_deploy(service: &Service) -> Option<Wait> {
     let hook = service.pre_hook()?;
-    // A hook that was changed later must not keep down what has been out for long.
+    // A hook that was changed later must not block a revision that is already rolled out.
     if service.rollout.done {
         return None;
     }

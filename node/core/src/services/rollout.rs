@@ -1,24 +1,22 @@
-//! How a service moves from one specification to the next, and when it must not.
+//! Decides when each slot of a service changes to the next specification, and when the rollout halts.
 //!
-//! Nobody directs a rollout. What is wanted stands in desired state (the specification, the one
-//! before it, whether it is held), how far it is stands in the claims (which revision each replica
-//! runs, and its [`Trial`]), and every holder of a slot computes from these alone whether its turn
-//! has come. So any node can fail at any time, and both sides of a partition go on.
+//! No node directs a rollout. Desired state has the goal (the specification, the previous one, whether the rollout is
+//! held), and the claims have the progress (each replica's revision and its [`Trial`]). Every holder of a slot computes
+//! from these alone whether its turn has come. So any node can fail at any time, and both sides of a partition
+//! continue.
 //!
-//! - A slot may change when fewer than `parallelism` slots are on their way: those before it that
-//!   still have to change, and those at the new revision that are not proven. Those that serve nobody
-//!   come first, then the lowest.
-//! - A slot changes when its node has what the new specification needs ([`crate::replicas`]); where that is in
-//!   vain, the replica runs on and the slot has failed.
-//! - A replica is proven once it was ready for `monitor` without a break. It has failed when it ends,
-//!   cannot be started, or is not ready in time before that. A slot that failed stays on its way, so
-//!   that a bad specification never replaces more than `parallelism` replicas and those that the
-//!   failure ratio allows.
-//! - When more have failed than that ratio allows, no slot changes any more. The node that ranks first
-//!   for the service then writes the failure action into desired state: paused, or the specification
-//!   before. Two nodes that both think they rank first write the same.
-//! - When every slot has proven itself, the same node writes that the rollout is over. From then on
-//!   nothing goes back by itself: a replica that fails next month says nothing about the update.
+//! - A slot may change when fewer than `parallelism` slots are in progress: earlier slots that still have to change,
+//!   and slots at the new revision that are not proven. Slots that do not serve go first, then the lowest.
+//! - A slot changes once its node has prepared the new specification ([`crate::replicas`]). If that fails permanently,
+//!   the replica keeps running and the slot has failed.
+//! - A replica is proven once it has been continuously ready for `monitor`. It has failed if, before that, it exits,
+//!   cannot be started, or is not ready in time. A failed slot stays in progress, so that a bad specification never
+//!   replaces more than `parallelism` replicas plus those that the failure ratio allows.
+//! - When more have failed than that ratio allows, no more slots change. The node that ranks first for the service then
+//!   writes the failure action into desired state: a pause, or the previous specification. Two nodes that both think
+//!   they rank first write the same.
+//! - When every slot is proven, the same node records that the rollout is finished. After that there is no automatic
+//!   rollback: a replica that fails next month says nothing about the update.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +61,7 @@ impl<'a> Rollout<'a> {
         self.service.update()
     }
 
-    /// The current claims to a slot, from nodes whose claims count.
+    /// The current, valid claims to a slot.
     fn claims(&self, slot: Slot) -> impl Iterator<Item = (NodeId, &'a Claim)> + '_ {
         let claims = self.cluster.claims_of(self.key, slot);
         claims.filter(|(node, _)| {
@@ -81,8 +79,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// The slot beyond the wanted ones in which the new specification may be tried first, where no other
-    /// node can take it.
+    /// The extra slot in which the new specification may be tried first, if no other node can take it.
     pub(crate) fn surge(&self) -> Option<Slot> {
         let service = self.service;
         let wanted = service.wanted_replicas();
@@ -121,20 +118,20 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Whether a replica of an earlier specification runs on, since what this one needs cannot be made ready.
+    /// Whether a replica keeps running an earlier specification because this one could not be prepared.
     fn has_failed_to_change(&self, claim: &Claim) -> bool {
         let round = self.service.rollout.round;
         let failed = claim.failed_update.as_ref();
         failed.is_some_and(|f| f.round == round && f.revision == self.service.revision)
     }
 
-    /// Whether this specification has failed there in this round.
+    /// Whether the claim shows a failure of this specification in this round.
     fn is_failure(&self, claim: &Claim) -> bool {
         let failed = claim.trial == Trial::Failed(self.service.rollout.round);
         (failed && claim.revision == self.service.revision) || self.has_failed_to_change(claim)
     }
 
-    /// How many slots the failure ratio counts against.
+    /// The denominator of the failure ratio.
     fn size(&self) -> usize {
         match self.service.spec.mode {
             Mode::Replicated => self.service.wanted_replicas() as usize,
@@ -148,7 +145,7 @@ impl<'a> Rollout<'a> {
         excess && !self.service.rollout.done
     }
 
-    /// Whether every slot has proven the newest specification, and there is one.
+    /// Whether there is at least one slot, and every slot has proven the newest specification.
     fn is_complete(&self) -> bool {
         let Some(watch) = self.cluster.watch(self.key) else {
             return false;
@@ -159,7 +156,7 @@ impl<'a> Rollout<'a> {
         let slots: BTreeSet<Slot> = watch.slots().map(|(slot, _)| slot).collect();
         let newest = |claim: &Claim| claim.revision == self.service.revision && is_proven(claim);
         let mut proven = 0;
-        // What has done its work has proven itself, and its node may be gone.
+        // A completed slot counts as proven, even if its node is gone.
         let ended = self.service.closed_slots().into_iter().map(Slot::Replica);
         for slot in slots.into_iter().chain(ended).collect::<BTreeSet<Slot>>() {
             let mut claims = self.claims(slot).map(|(_, claim)| claim).peekable();
@@ -171,7 +168,7 @@ impl<'a> Rollout<'a> {
         }
         let wanted = match self.service.spec.mode {
             Mode::Replicated => self.service.wanted_replicas() as usize,
-            // Which nodes match is not counted here; those that have it speak for the others.
+            // Matching nodes are not counted here; the nodes that run the service stand for the rest.
             Mode::Global => 1,
         };
         proven > 0 && proven >= wanted
@@ -193,8 +190,8 @@ impl<'a> Rollout<'a> {
         })
     }
 
-    /// Whether replicas of another specification are left: of those that still have to change, or that a
-    /// canary or a pause leaves alone.
+    /// Whether replicas of another specification remain, either still to be updated or left alone by a canary or a
+    /// pause.
     pub(crate) fn has_earlier(&self) -> bool {
         let watch = self.cluster.watch(self.key).into_iter();
         let mut slots = watch.flat_map(|w| w.slots()).map(|(slot, _)| slot);
@@ -218,18 +215,18 @@ impl<'a> Rollout<'a> {
         let Some(watch) = self.cluster.watch(self.key) else {
             return false;
         };
-        // A slot that nobody holds is filled with the new specification anyway, and not waited for.
+        // A vacant slot is filled with the new specification anyway, so it is not waited for.
         let outdated = |other: &Slot| {
             let mut claims = self.claims(*other).peekable();
-            // One that has failed to change is counted already.
+            // A slot that has failed to change is already counted.
             claims.peek().is_some()
                 && claims.all(|(_, claim)| {
                     !self.service.allows(*other, &claim.revision)
                         && !self.has_failed_to_change(claim)
                 })
         };
-        // Those that serve nobody come first: they are away already, and would be beside the one that
-        // is away for its update. What has to leave and cannot does not hold up the others.
+        // Slots that do not serve go first: they are down already, and updating another one would take down a second. A
+        // replica that has to leave and cannot does not hold up the others.
         let serves = |slot| {
             let any = self.claims(slot).any(|(_, claim)| claim.ready);
             any || self.claims(slot).all(|(_, claim)| claim.leaving)
@@ -249,8 +246,8 @@ impl<'a> Rollout<'a> {
         before.filter(outdated).take(room).count() < room
     }
 
-    /// Whether a new claim to the slot goes on with what has proven itself: the replica moves, and
-    /// its specification is not new.
+    /// Whether a new claim to the slot continues a proven revision: the replica is only moving, and its specification
+    /// is not new.
     pub(crate) fn is_proven_revision(&self, slot: Slot, revision: &str) -> bool {
         let mut earlier = self.cluster.claims_of(self.key, slot);
         let same = |claim: &Claim| claim.revision == revision && is_proven(claim);
@@ -260,13 +257,13 @@ impl<'a> Rollout<'a> {
         let Some(watch) = self.cluster.watch(self.key) else {
             return false;
         };
-        // Those of nodes that are gone say nothing, and no claims at all prove nothing.
+        // Claims of gone nodes do not count, and an absence of claims proves nothing.
         let others = watch.slots().flat_map(|(other, _)| self.claims(other));
         let mut others = others.map(|(_, claim)| claim).peekable();
         others.peek().is_some() && others.all(same)
     }
 
-    /// How many slots have failed, and how the first of them did: later nobody may know any more.
+    /// Describes how many slots have failed and why the first one did, since that reason may be lost later.
     fn describe_failure(&self, tally: Tally) -> String {
         let text = format!("{} of {} slots failed", tally.failed, self.size());
         let watch = self.cluster.watch(self.key).into_iter();
@@ -284,7 +281,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// What is to be written of the rollout, if it is complete or has failed and nobody has done so.
+    /// The change to write if the rollout is complete or has failed, and that is not recorded yet.
     pub(crate) fn outcome(&self) -> Option<RolloutChange> {
         let rollout = &self.service.rollout;
         if rollout.paused || rollout.done {
@@ -304,8 +301,8 @@ impl<'a> Rollout<'a> {
         let reason = Some(self.describe_failure(tally));
         match self.policy().failure_action {
             FailureAction::Continue => None,
-            // What is being undone has failed too, or nothing is known of what was before: there is nowhere
-            // to go back to.
+            // Pause if a rollback is impossible: the rollback itself has failed, or the previous specification is
+            // unknown.
             FailureAction::Rollback if can_go_back => Some(RolloutChange::Rollback { reason }),
             FailureAction::Rollback | FailureAction::Pause => Some(RolloutChange::Pause { reason }),
         }

@@ -1,7 +1,7 @@
-//! Which node writes what all nodes see has to be written of a service, and when.
+//! Decides which node writes a record that all nodes see is due for a service, and when.
 //!
-//! The node that ranks first for the service does it. Each of the next ones does when nothing has come of that:
-//! those before it may be dying, or have no right to change the service.
+//! The node that ranks first for the service writes it. Each of the next nodes does so if no record appears, since the
+//! nodes before it may be dying or lack the right to change the service.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,10 @@ use dunlin_state::model::ServiceKey;
 use crate::cluster::Cluster;
 use crate::timers::Timers;
 
-/// Milliseconds until a change that was proposed and has not come is proposed again: the disk may have
-/// refused it.
+/// Milliseconds until a proposed change that has not appeared is proposed again. The disk write may have failed.
 pub(super) const PROPOSE_AGAIN_MS: u64 = 5_000;
 
-/// Milliseconds that a node gives each node that ranks before it: long enough for its change to arrive here.
+/// Milliseconds that a node allows each higher-ranked node: long enough for that node's change to arrive here.
 const TURN_MS: u64 = 500;
 
 /// The longest such wait in milliseconds, in a cluster of any size.
@@ -28,11 +27,11 @@ pub(super) struct Turns {
     timers: Timers<ServiceKey>,
 }
 
-/// In milliseconds of the monotonic clock.
+/// The times of a turn, in milliseconds of the monotonic clock.
 #[derive(Debug)]
 struct Turn {
     begins: u64,
-    /// When to propose again what was proposed.
+    /// When to repeat the proposal.
     again: u64,
 }
 
@@ -45,8 +44,8 @@ impl Turns {
         self.timers.take_due(now.mono)
     }
 
-    /// Whether this node proposes now what is missing. Its turn begins `rest_ms` after this was asked first, or
-    /// later if others rank before it. Until the record has come it proposes it again every `again_ms`.
+    /// Whether this node should propose the missing record now. Its turn begins `rest_ms` after the first call, or
+    /// later if other nodes rank before it. It then repeats the proposal every `again_ms` until the record appears.
     pub(super) fn has_come(
         &mut self,
         service: &ServiceKey,
@@ -69,21 +68,21 @@ impl Turns {
         has_come
     }
 
-    /// What is missing is another record than the one that was proposed, which does not wait for that.
+    /// Clears the retry delay, because the missing record differs from the one that was proposed.
     pub(super) fn renew(&mut self, service: &ServiceKey) {
         if let Some(turn) = self.known.get_mut(service) {
             turn.again = 0;
         }
     }
 
-    /// Nothing is missing any more.
+    /// Ends the turn, because no record is missing any more.
     pub(super) fn end(&mut self, service: &ServiceKey) {
         self.known.remove(service);
         self.timers.set(service, None);
     }
 }
 
-/// Milliseconds until it is this node's turn to write something of a service.
+/// Milliseconds until it is this node's turn to write a record for a service.
 pub(super) fn turn(service: &ServiceKey, cluster: &Cluster) -> u64 {
     let ahead = cluster.ahead_of_me(service).unwrap_or(usize::MAX);
     let ahead = u64::try_from(ahead).unwrap_or(u64::MAX);

@@ -1,4 +1,4 @@
-//! The protocol of `sftp`, version 3, with many questions under way at once.
+//! An SFTP version 3 client that pipelines requests.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read, Write as _};
@@ -6,11 +6,11 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use bytes::Bytes;
 
-/// Questions under way: with 32 KiB each, 2 MiB, for a round trip of 100 ms at 160 Mbit/s.
+/// Maximum requests in flight. At 32 KiB each that is 2 MiB, enough for 160 Mbit/s with a round trip of 100 ms.
 const UNDER_WAY: usize = 64;
-/// Bytes that every server takes in one question.
+/// Bytes per request that every server accepts.
 const PIECE: usize = 32 * 1024;
-/// Bytes of an answer. The protocol has servers send no longer ones.
+/// Maximum response size in bytes. Conforming servers send nothing longer.
 const MAX_ANSWER: usize = 256 * 1024;
 
 const INIT: u8 = 1;
@@ -39,9 +39,9 @@ pub(super) struct Session {
     to: ChildStdin,
     from: BufReader<ChildStdout>,
     next: u32,
-    /// False when an answer is missing, so that further ones could not be told apart.
+    /// False when a response is missing, so that later ones could not be matched to their requests.
     in_order: bool,
-    /// Whether the server can replace a file by another, and sync one.
+    /// Whether the server supports renaming over an existing file, and fsync.
     replaces: bool,
     syncs: bool,
 }
@@ -61,7 +61,7 @@ struct Answer {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // It may have ended.
+        // The child may already have exited.
         let _ended = self.child.kill();
         let _ended = self.child.wait();
     }
@@ -112,12 +112,12 @@ impl Session {
         Ok(())
     }
 
-    /// What the program says about its failure.
+    /// Builds an error from the child's stderr.
     fn why(&mut self, error: &io::Error) -> io::Error {
         let _ended = self.child.kill();
         let mut said = String::new();
         if let Some(stderr) = self.child.stderr.take() {
-            // Whatever it has said is better than nothing.
+            // Partial output is better than none.
             let _cut = stderr.take(4_096).read_to_string(&mut said);
         }
         match said.trim() {
@@ -130,7 +130,7 @@ impl Session {
         self.in_order
     }
 
-    /// Reads one answer, without its number for a greeting.
+    /// Reads one response. The body of the server's greeting is returned without its version number.
     fn receive(&mut self) -> io::Result<Answer> {
         let mut head = [0; 5];
         self.from.read_exact(&mut head)?;
@@ -138,7 +138,7 @@ impl Session {
         if !(5..=MAX_ANSWER).contains(&length) {
             return Err(io::Error::other("it does not speak sftp"));
         }
-        // The number of the question, or the version.
+        // The body starts with the request id, or with the version in a greeting.
         let mut body = vec![0; length - 1];
         self.from.read_exact(&mut body)?;
         let kind = head[4];
@@ -148,7 +148,7 @@ impl Session {
         Ok(Answer { kind, body })
     }
 
-    /// Asks all questions and returns the answers in their order.
+    /// Sends all requests and returns the responses in the same order.
     fn ask(&mut self, questions: Vec<Question>) -> io::Result<Vec<Answer>> {
         self.in_order = false;
         let first = self.next;
@@ -202,7 +202,7 @@ impl Session {
             (MAKE_FOLDER, body)
         });
         self.ask(questions.collect())?;
-        // Servers say only "failure" where one is there already.
+        // Servers report only "failure" for a folder that already exists, so check the result.
         for folder in folders.iter().take(1).chain(folders.last()) {
             if self.size(folder)?.is_none() {
                 let text = format!("{folder} cannot be made there");
@@ -227,7 +227,7 @@ impl Session {
         }
     }
 
-    /// What is in these folders. One that is missing has nothing in it.
+    /// Lists the entries of these folders. A missing folder counts as empty.
     pub(super) fn list(&mut self, folders: &[String]) -> io::Result<Vec<Entry>> {
         let questions = folders
             .iter()
@@ -267,7 +267,7 @@ impl Session {
     fn open_file(&mut self, path: &str, flags: u32) -> io::Result<Vec<u8>> {
         let mut body = text(path.as_bytes());
         body.extend(flags.to_be_bytes());
-        // Permissions, which count for a new file.
+        // The permissions, which apply only to a new file.
         body.extend([0, 0, 0, 4]);
         body.extend(0o600_u32.to_be_bytes());
         self.ask_one(OPEN, body)?.handle()
@@ -307,7 +307,7 @@ impl Session {
                 let data = Reader(&answer.body).text()?;
                 bytes.extend_from_slice(data);
                 offset = at + data.len() as u64;
-                // A server may send less than was asked for: it is asked again from there.
+                // A server may return a short read. The rest is requested again.
                 if data.len() < length {
                     break;
                 }
@@ -316,7 +316,7 @@ impl Session {
         Ok(())
     }
 
-    /// Writes a new file, and has it synced where the server can.
+    /// Writes a new file, and fsyncs it if the server supports that.
     pub(super) fn write(&mut self, path: &str, content: &[Bytes]) -> io::Result<()> {
         // Write, create, truncate.
         let handle = self.open_file(path, 2 | 8 | 16)?;
@@ -356,7 +356,7 @@ impl Session {
             let body = [text(b"posix-rename@openssh.com"), names].concat();
             return self.ask_one(EXTENDED, body)?.done();
         }
-        // Others refuse where the file is there: from an earlier try, with the same content.
+        // Other servers refuse to overwrite. An existing target is from an earlier attempt and has the same content.
         let _absent = self.remove(to);
         self.ask_one(RENAME, names)?.done()
     }
@@ -366,7 +366,7 @@ impl Session {
     }
 }
 
-/// The protocol has no word for a full disk.
+/// The protocol has no status code for a full disk.
 fn unwritten(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::Other => {
@@ -377,7 +377,7 @@ fn unwritten(error: io::Error) -> io::Error {
     }
 }
 
-/// A text with its length before it.
+/// Encodes a length-prefixed string.
 fn text(bytes: &[u8]) -> Vec<u8> {
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     [&length.to_be_bytes(), bytes].concat()
@@ -407,7 +407,7 @@ impl Answer {
         Err(io::Error::new(kind, message))
     }
 
-    /// Whether there is no more to read; other faults are errors.
+    /// Accepts an end-of-file status; any other failure is an error.
     fn ends(&self) -> io::Result<()> {
         match self.status()? {
             (END, _) => Ok(()),
@@ -415,7 +415,7 @@ impl Answer {
         }
     }
 
-    /// The handle of an opened file, as further questions have it.
+    /// The handle of an opened file, encoded for use in later requests.
     fn handle(self) -> io::Result<Vec<u8>> {
         match self.kind {
             HANDLE => Ok(self.body),

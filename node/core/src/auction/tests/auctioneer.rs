@@ -120,7 +120,7 @@ fn a_round_closes_when_all_have_answered_and_awards_the_best() {
             assert_eq!(awards, expected, "losers are released");
         }
     }
-    // Pending slots are not auctioned again before their time.
+    // Pending slots are not auctioned again before they time out.
     assert!(hall.review().is_empty());
     let again = hall.wait(2_000);
     assert_eq!(again.first().map(|(at, ..)| *at), Some(11_500));
@@ -174,7 +174,7 @@ fn epochs_grow_with_every_award() {
     assert_eq!(epochs, [1, 2, 3]);
 }
 
-/// All but one of those that were called bid for a replica.
+/// Every called node except `silent` bids for a replica.
 fn bid_without(hall: &mut Hall, calls: &[(NodeId, Message)], silent: NodeId) {
     let round = open_round(calls);
     for (to, _) in calls.iter().filter(|(to, _)| *to != silent) {
@@ -184,7 +184,7 @@ fn bid_without(hall: &mut Hall, calls: &[(NodeId, Message)], silent: NodeId) {
     }
 }
 
-/// A host that joined while it was busy got nothing, although it had most room.
+/// Regression: a host that was busy while joining got no slots, although it had the most capacity.
 #[test]
 fn a_new_member_gets_time_for_its_first_bid_and_only_for_that() {
     for answers in [true, false] {
@@ -205,7 +205,7 @@ fn a_new_member_gets_time_for_its_first_bid_and_only_for_that() {
         }
         let sent = hall.wait(100);
         assert_eq!(sent.first().map(|(at, ..)| *at), Some(12_000));
-        // The slot has no claim. From now on the silent one is waited for like all others.
+        // No claim appears for the slot. From now on the silent node gets no extra time.
         let again = hall.wait(1_500).into_iter();
         let calls: Vec<(NodeId, Message)> = again.map(|(_, to, message)| (to, message)).collect();
         bid_without(&mut hall, &calls, newcomer);
@@ -214,8 +214,7 @@ fn a_new_member_gets_time_for_its_first_bid_and_only_for_that() {
     }
 }
 
-/// Its start can keep a new member so busy that it is suspected. One that has been there for longer has probably
-/// died.
+/// Startup can keep a new member so busy that it is suspected. An older suspect member has probably died.
 #[test]
 fn only_a_new_member_is_waited_for_while_it_is_suspected() {
     for (age, is_waited_for) in [(0, true), (NEWCOMER_MS - 1, true), (NEWCOMER_MS, false)] {
@@ -255,7 +254,7 @@ fn silent_candidates_delay_a_round_by_its_window_only() {
     );
     let sent = hall.wait(1_000);
     assert_eq!(sent.first().map(|(at, ..)| *at), Some(10_500));
-    // With most answers there, it is much less.
+    // When most answers have arrived, the wait is much shorter.
     let mut hall = Hall::new(0, 1);
     let calls = hall.review();
     let round = open_round(&calls);
@@ -270,7 +269,7 @@ fn silent_candidates_delay_a_round_by_its_window_only() {
     }
     let sent = hall.wait(1_000);
     assert_eq!(sent.first().map(|(at, ..)| *at), Some(10_150));
-    // Nobody waits for a node that is known to be lost.
+    // The round does not wait for a node that is known to be lost.
     let mut hall = Hall::new(0, 1);
     let calls = hall.review();
     let round = open_round(&calls);
@@ -323,7 +322,7 @@ fn the_next_in_rank_takes_over_an_unfilled_vacancy() {
         let sent = hall.wait(4_000);
         assert_eq!(sent.first().map(|(at, ..)| *at), Some(expected));
     }
-    // Not while a better one is seen at work.
+    // No takeover while a higher-ranked auctioneer is active.
     let mut hall = Hall::new(1, 1);
     let _ = hall.review();
     for _ in 0..10 {
@@ -335,8 +334,8 @@ fn the_next_in_rank_takes_over_an_unfilled_vacancy() {
 }
 
 proptest! {
-    /// Every slot goes to at most one node, no node gets more than it offered or what is forbidden
-    /// to it, no slot is left that somebody could have taken, and better scores come first.
+    /// Every slot goes to at most one node, no node gets more than it offered or a forbidden slot, no assignable slot
+    /// is left over, and better scores come first.
     #[test]
     fn assignments_cover_what_can_be_covered(
         offers in proptest::collection::btree_map(

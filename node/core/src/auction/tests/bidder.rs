@@ -42,7 +42,7 @@ impl Bench {
         sent(|out| self.bidder.handle_timeout(&mut self.replicas, now, out))
     }
 
-    /// For how many replicas it bids.
+    /// The number of replicas that the bidder bids for.
     fn bids(&mut self, seq: u64, slots: u32, now: u64) -> usize {
         match self.receive(9, call(seq, "r1", slots), now) {
             Some(Message::Bid { scores, .. }) => scores.len(),
@@ -50,7 +50,7 @@ impl Bench {
         }
     }
 
-    /// How many of so many calls of one auctioneer are not refused.
+    /// Sends `calls` calls from one auctioneer and counts those that are not refused.
     fn taken(&mut self, from: u8, calls: u64, revision: &str) -> usize {
         let taken = (0..calls).filter(|seq| {
             let answer = self.receive(from, call(*seq, revision, 1), 0);
@@ -92,7 +92,7 @@ fn nothing_is_offered_twice_until_the_offer_ends() {
     // Released by an empty award.
     assert_eq!(bench.receive(9, award(1, []), 10), None);
     assert_eq!(bench.bids(4, 9, 10), 3);
-    // Lapsed.
+    // Expired.
     assert_eq!(bench.bidder.poll_timeout(), Some(OFFER_MS));
     let _ = bench.wait(10 + OFFER_MS);
     assert_eq!(bench.bids(5, 9, 4_000), 4);
@@ -164,13 +164,13 @@ fn one_auctioneer_gets_a_quarter_of_the_room_and_all_together_no_more_than_there
         assert_eq!(bench.taken(auctioneer, 5_000, revision), 512);
     }
     assert_eq!(bench.taken(5, 1, "r1"), 0);
-    // What ends makes room, for the same one as well.
+    // Expired offers free the quota, for the same auctioneer too.
     let _ = bench.wait(OFFER_MS);
     assert_eq!(bench.taken(1, 5_000, "r1"), 512);
 }
 
 proptest! {
-    /// Whatever auctioneers ask and award in whatever order, the node never promises more than it has.
+    /// For any sequence of calls and awards, the node never commits more than its capacity.
     #[test]
     fn offers_and_claims_never_exceed_the_capacity(
         steps in proptest::collection::vec((0..3u8, 0..12u64, 0..6u32, 0..2_000u64), 1..60),
@@ -182,7 +182,7 @@ proptest! {
             let _ = bench.wait(now);
             let message = match kind {
                 0 => call(seq, "r1", slots),
-                // Each round is about slots of its own.
+                // Each round uses different slots.
                 _ => award(seq, (0..slots).map(|n| Slot::Replica(seq as u32 * 6 + n))),
             };
             let out = &mut Outbox::new(id(99));
@@ -195,7 +195,7 @@ proptest! {
     }
 }
 
-/// A node that has just joined hears of an auction before it has the services.
+/// A node that has just joined gets a call before it has the desired state.
 #[test]
 fn a_node_without_desired_state_waits_for_it_before_it_refuses() {
     let mut bench = Bench::new(500);

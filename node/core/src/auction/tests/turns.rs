@@ -71,7 +71,7 @@ fn nothing_waits_for_a_placed_slot() {
         Claim::won(slot, 1, "r1", &spec, 0)
     };
     for node in 0..5 {
-        // The last two slots are second ones of their nodes.
+        // The last two slots go to nodes that already have one.
         let held = [node, node + 5].into_iter().filter(|index| *index < 7);
         report_claims(&mut view.cluster, node, 2, held.map(won).collect());
     }

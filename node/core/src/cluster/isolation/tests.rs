@@ -41,7 +41,7 @@ fn what_runs_goes_on_for_its_patience_and_what_does_not_waits() {
     assert_eq!(isolation.bars(&patient, true, 14_999), None);
     assert!(isolation.bars(&patient, false, 10_001).is_some());
     assert!(isolation.bars(&patient, true, 15_000).is_some());
-    // Back, it first learns what has happened.
+    // After reconnecting, the node first catches up.
     isolation.observe(2, 3, 20_000);
     assert!(isolation.bars(&patient, false, 20_001).is_some());
     assert_eq!(isolation.bars(&patient, true, 20_001), None);

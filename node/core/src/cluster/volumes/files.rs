@@ -1,9 +1,9 @@
-//! Files of hosts that services have by bind mounts.
+//! Host files that services use through bind mounts.
 //!
-//! Only a service that names its nodes is tied to its files: for all others every host has its own, or
-//! all have the same. Its specification says where it runs, and this keeps it from beginning anew there:
-//! another node of that name does not take it, and one that is named in place of the first has to have
-//! the files, which its runtime finds out.
+//! Only a service that names its nodes is tied to its files. For other services, either every host has its own files or
+//! all hosts have the same. The specification says where a tied service runs, and this module keeps it from starting
+//! there without its data: a different node with the same name does not take it, and a node that is named instead of
+//! the original must have the files, which its runtime checks.
 
 use dunlin_state::model::{Constraint, NodeId, ServiceSpec, SlotId, VolumeId};
 
@@ -38,7 +38,7 @@ pub(crate) fn elsewhere<'a>(
     })
 }
 
-/// The same where they keep the slot from this node.
+/// Like [`elsewhere`], but only the files that keep the slot off this node.
 pub(super) fn kept_elsewhere<'a>(
     cluster: &'a Cluster,
     spec: &'a ServiceSpec,
@@ -49,7 +49,7 @@ pub(super) fn kept_elsewhere<'a>(
         .filter(move |files| !is_named_instead(cluster, spec, node, files.node))
 }
 
-/// Whether the specification means this node, and not only one that is called like it.
+/// Whether the specification really means this node, and not just another node with the same name.
 pub(crate) fn is_named_instead(
     cluster: &Cluster,
     spec: &ServiceSpec,
@@ -75,7 +75,7 @@ pub(crate) fn is_named_instead(
     is_named(node) && (!is_named(home) || name(node) != name(home))
 }
 
-/// What the user can do where files are on a node that does not run their service.
+/// Advice for the user when files are on a node that does not run their service.
 pub(super) fn fix(files: &Elsewhere) -> String {
     let name = &files.name;
     let first = match files.data_node {
@@ -120,7 +120,7 @@ mod tests {
         spec
     }
 
-    /// Nodes of these names, numbered from 1; the first one has the files. This is the second one.
+    /// A cluster with these node names, numbered from 1, as node 2 sees it. Node 1 has the files.
     fn cluster(names: [&str; 2]) -> Cluster {
         let mut cluster = Cluster::new(id(2));
         let files = HeldVolume {
@@ -154,7 +154,7 @@ mod tests {
         cluster
     }
 
-    /// What keeps the slot from a node, and which files it would have to find.
+    /// The reasons that keep the slot off a node, and the files that the node would need.
     fn asked(names: [&str; 2], constraint: &str, node: u8) -> (Vec<String>, Vec<String>) {
         let (cluster, spec, slot) = (cluster(names), spec(constraint), slot());
         let lacks = lacks(&cluster, &slot.service, &spec, slot.slot, id(node));
@@ -188,7 +188,7 @@ mod tests {
         }
     }
 
-    /// Its files are the same everywhere, or each host has its own.
+    /// Such a service has the same files everywhere, or separate files on each host.
     #[test]
     fn a_service_that_names_no_node_is_not_tied() {
         let (lacks, needed) = asked(["n1", "n2"], "node.platform.os == linux", 2);

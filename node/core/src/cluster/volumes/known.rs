@@ -1,8 +1,9 @@
-//! What a voter knows of the data with which a node wants to run a strict singleton.
+//! A voter's knowledge of the data with which a node wants to run a strict singleton.
 //!
-//! Data may go on elsewhere while its node is away, and the new node may be cut off just when the old one returns. So
-//! the old one must not depend on hearing of it: its voters do not vote for data that they know to be outdated, and the
-//! new one writes nothing before a majority of them has noted on disk that it goes on. Two majorities share a voter.
+//! A standby may take over while the original node is away, and may be cut off just when the original node returns. So
+//! safety must not depend on the original node learning of the takeover. Voters do not vote for data that they know is
+//! outdated, and the new node writes nothing until a majority of voters has recorded the takeover on disk. Any two
+//! majorities share a voter.
 
 use dunlin_state::model::{HeldVolume, NodeId, ServiceSpec, SlotId, VolumeId};
 
@@ -10,16 +11,16 @@ use super::Atlas;
 use crate::cluster::Cluster;
 use crate::hashing::{mix, text_hash};
 
-/// What a voter knows of the data with which a node wants to run a slot.
+/// A voter's knowledge of the data with which a node wants to run a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct KnownData {
-    /// Later data is elsewhere: only who has the vote already keeps it.
+    /// Newer data is elsewhere, so only a node that already has the vote may keep it.
     pub(crate) outdated: bool,
-    /// Identifies what the voter's disk knows of that node's data.
+    /// The stamp of that node's data as recorded on the voter's disk.
     pub(crate) noted: Option<u64>,
 }
 
-/// What this node knows, as a voter, of the data that another one, or itself, has for the slot.
+/// This voter's knowledge of the data that `node`, which may be the voter itself, has for the slot.
 pub(crate) fn known_data(
     cluster: &Cluster,
     spec: &ServiceSpec,
@@ -35,8 +36,8 @@ pub(crate) fn known_data(
     }
 }
 
-/// Whether another node has later data than this one, or is about to have it. Of two that want to take the place of the
-/// same data none may: one of them may have done so.
+/// Whether another node has newer data than this one, or is about to. If two nodes want to take over the same data,
+/// both are refused, since either may have done so already.
 fn is_outdated(atlas: &Atlas, volume: &VolumeId, node: NodeId) -> bool {
     let copies = atlas.copies.get(volume);
     let own = copies.and_then(|copies| copies.get(&node));
@@ -49,7 +50,7 @@ fn is_outdated(atlas: &Atlas, volume: &VolumeId, node: NodeId) -> bool {
     })
 }
 
-/// A volume of the slot whose data is on this node, and the node that was about to go on with a copy of it.
+/// A volume of the slot that has its data on this node, and the node that was about to take over with a copy.
 pub(crate) fn successor(
     cluster: &Cluster,
     spec: &ServiceSpec,
@@ -67,8 +68,8 @@ pub(crate) fn successor(
     })
 }
 
-/// Identifies what a node said last of its data for the slot. It stays the same when a copy is in the place whose
-/// taking was announced.
+/// Identifies a node's latest report of its data for the slot. The stamp does not change when an announced takeover
+/// completes.
 pub(crate) fn stamp(
     cluster: &Cluster,
     spec: &ServiceSpec,
@@ -85,7 +86,8 @@ pub(crate) fn stamp(
     stamps.reduce(mix)
 }
 
-/// Whether another node may go on with other data of the slot, so that voters have to know which counts.
+/// Whether another node has data that it could run the slot with, so that the voters must confirm which data is
+/// authoritative.
 pub(crate) fn needs_confirmation(
     cluster: &Cluster,
     spec: &ServiceSpec,
@@ -124,7 +126,7 @@ mod tests {
         }
     }
 
-    /// Data of this generation, or a copy that is about to take the place of it.
+    /// Data of this generation, or a copy that is about to replace it.
     fn held(generation: u64, since: u64, succeeds: bool) -> HeldVolume {
         let at = since;
         HeldVolume {

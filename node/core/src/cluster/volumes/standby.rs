@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 
-/// What can take the place of data whose node is lost.
+/// A standby copy that can replace the data of a lost node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spare {
     pub node: NodeId,
     /// The node's name.
     pub name: String,
-    /// When the data was like this copy, in milliseconds since the Unix epoch.
+    /// The time of the state that the copy reflects, in milliseconds since the Unix epoch.
     pub at: u64,
 }
 
 impl Spare {
-    /// `silent` says since when the node with the data has not answered.
+    /// `silent` is when the node with the data stopped responding.
     pub(crate) fn fix(&self, volume: &VolumeId, silent: Option<u64>) -> String {
         let age = match silent {
             Some(silent) => format!("that was {} old then", age(silent.saturating_sub(self.at))),
@@ -31,7 +31,7 @@ impl Spare {
     }
 }
 
-/// A span of milliseconds in words.
+/// Formats a duration in milliseconds for people.
 pub(crate) fn age(ms: u64) -> String {
     match ms / 1_000 {
         seconds @ 0..=120 => format!("{seconds} s"),
@@ -40,7 +40,7 @@ pub(crate) fn age(ms: u64) -> String {
     }
 }
 
-/// What a service says of copies of a volume that it uses.
+/// The failover policy that a service sets for one of its volumes.
 fn said(volume: &VolumeId, service: &ServiceKey, spec: &ServiceSpec) -> Option<Failover> {
     let is_it = |source: &str| {
         ServiceKey::place_of(service.namespace(), source) == (volume.namespace(), volume.name())
@@ -50,7 +50,7 @@ fn said(volume: &VolumeId, service: &ServiceKey, spec: &ServiceSpec) -> Option<F
     Some(standby.failover)
 }
 
-/// The newest copy on a node that answers.
+/// The newest copy on a live node.
 pub(super) fn spare(
     cluster: &Cluster,
     volume: &VolumeId,
@@ -75,9 +75,9 @@ pub(super) fn spare(
     })
 }
 
-/// The node that goes on by itself with the volumes of a slot whose nodes are lost: that with the newest copies of all
-/// of them. It needs the votes of a strict singleton before it does. A copy of data in whose place other data has come
-/// since, or may have, is for people to choose.
+/// The node that automatically takes over a slot's lost volumes: the one with the newest copies of all of them. It must
+/// first win the votes of the strict singleton. A copy of data that has since been replaced, or may have been, can only
+/// be promoted manually.
 pub(super) fn heir(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Option<NodeId> {
     if spec.policy.voters.len() < Standby::LEAST_VOTERS || spec.policy.standby.is_empty() {
         return None;
@@ -105,7 +105,7 @@ pub(super) fn heir(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Opti
     ages.max().map(|(_, node)| node)
 }
 
-/// Whether the data of a volume is on a node that does not answer any more.
+/// Whether the data of a volume is on a node that is gone or has left.
 pub(super) fn is_lost(cluster: &Cluster, volume: &VolumeId) -> bool {
     let home = cluster.atlas().home(volume);
     home.is_some_and(|(home, _)| match cluster.health(home) {

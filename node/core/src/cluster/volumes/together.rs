@@ -1,4 +1,5 @@
-//! What has to be at one place: a slot needs all its data there, and all slots that share a volume run where that is.
+//! Finds the slots and volumes that must be on one node: a slot needs all its data on its node, and all slots that
+//! share a volume run on that volume's node.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,8 @@ pub struct Together {
 }
 
 impl Together {
-    /// The slots that need a volume, with all that they need of the volumes `here`, and so on.
+    /// The transitive closure from `volume`: the slots that need it, the volumes in `here` that those slots need, and
+    /// so on.
     pub fn find(desired: &Desired, volume: &VolumeId, here: &BTreeSet<VolumeId>) -> Self {
         let mut found = Self {
             volumes: BTreeSet::from([volume.clone()]),
@@ -43,7 +45,7 @@ fn is_wanted(slot: &SlotId, service: &Service) -> bool {
     matches!(slot.slot, Slot::Replica(index) if index < service.replicas)
 }
 
-/// Those that the service has, and those with data here, which come back when it is scaled up.
+/// The service's slots, plus slots with data here, which come back when the service is scaled up.
 fn slots(
     key: &ServiceKey,
     service: &Service,

@@ -1,4 +1,4 @@
-//! What a voter has given away for good: parts of jobs that must never be begun twice.
+//! A voter's permanent grants: parts of jobs that must never start twice.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -8,35 +8,34 @@ use serde::{Deserialize, Serialize};
 
 use super::parts::Message;
 
-/// Parts that a voter remembers, the newest; one takes some two hundred bytes, and all are written
-/// together.
+/// Number of most recent parts that a voter remembers. Each takes about 200 bytes, and all are written together.
 const MAX_PARTS: usize = 512;
 
-/// The most jobs whose latest forgotten instant a voter remembers.
+/// Maximum number of jobs for which a voter remembers the latest forgotten instant.
 const MAX_FORGOTTEN: usize = 512;
 
-/// Milliseconds before a list is written again that the disk has refused.
+/// Milliseconds before a failed write is retried.
 const WRITE_AGAIN_MS: u64 = 5_000;
 
 /// One slot of one run of a job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Part {
     pub slot: SlotId,
-    /// When the revision was deployed that the run comes with, in milliseconds since the Unix epoch:
-    /// deployed anew, it runs anew. Zero for a run by schedule or by request, of which there is one.
+    /// When the run's revision was deployed, in milliseconds since the Unix epoch: a new deploy runs the job again.
+    /// Zero for a scheduled or requested run, which is unique already.
     pub deployed: u64,
 }
 
 /// One attempt of a node to be granted a part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Try {
-    /// Drawn by chance when the node claims the slot: in another life it is another one.
+    /// Drawn at random when the node claims the slot, so it differs after a restart.
     pub id: u64,
-    /// Counts how often the node has given back what it had and begun to ask anew.
+    /// How often the node has released its grants and started over.
     pub round: u32,
 }
 
-/// A part that a voter has granted for good.
+/// A part that a voter has granted permanently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub part: Part,
@@ -45,18 +44,18 @@ pub struct Grant {
     pub by: Try,
 }
 
-/// What a voter remembers across restarts.
+/// A voter's persistent state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Memory {
     /// The granted parts, the oldest first.
     pub given: Vec<Grant>,
-    /// Of each job, the latest instant of its schedule of which parts were forgotten, in seconds
-    /// since the Unix epoch: nothing is given of it, or of an earlier one.
+    /// For each job, the latest scheduled instant of which parts were forgotten, in seconds since the Unix epoch. No
+    /// part of that instant or an earlier one is granted.
     pub forgotten: BTreeMap<ServiceKey, u64>,
 }
 
-/// The parts that this node has given away as a voter.
+/// The parts that this node has granted as a voter.
 #[derive(Debug)]
 pub(super) struct Ledger {
     entries: BTreeMap<Part, Entry>,
@@ -96,8 +95,8 @@ impl Ledger {
         }
     }
 
-    /// A node wants a part. `open` says whether this node, too, knows it as one to be done. An
-    /// answer that grants it leaves once it is written.
+    /// Handles a request for a part. `open` is whether this node also considers the part outstanding. A grant is sent
+    /// only after it is on disk.
     pub(super) fn ask(
         &mut self,
         from: NodeId,
@@ -134,7 +133,7 @@ impl Ledger {
             Ordering::Less => None,
             Ordering::Equal => known.written.then_some(Message::Given { part, by }),
             Ordering::Greater => {
-                // It says itself that nothing has come of the round before.
+                // By starting a new round, the node confirms that it did not start the part in the previous one.
                 (known.by, known.written) = (by, false);
                 self.write_at = Some(now);
                 None
@@ -184,7 +183,7 @@ impl Ledger {
         }
     }
 
-    /// A node says that it has not begun a part, and never will by this try.
+    /// Withdraws a grant: the node states that this attempt has not started the part and never will.
     pub(super) fn take_back(&mut self, from: NodeId, part: &Part, by: Try, now: u64) {
         let known = self.entries.get(part);
         let own = known.is_some_and(|known| {
@@ -226,7 +225,7 @@ impl Ledger {
         answers.collect()
     }
 
-    /// Schedules another write after the disk has refused one.
+    /// Schedules a retry after a failed write.
     pub(super) fn not_written(&mut self, now: u64) {
         let again = now.saturating_add(WRITE_AGAIN_MS);
         self.write_at.get_or_insert(again);

@@ -1,14 +1,13 @@
-//! Grants of jobs that must never be begun twice: `singleton` of a job.
+//! Grants for jobs that must never start twice: `singleton` on a job.
 //!
-//! A lease keeps two replicas from running at the same time; it knows nothing of what ran before. So
-//! the voters of such a job give each part away for good, to one attempt of one node, and have that on
-//! disk before they say so. With the word of a majority the part may be begun, and as two majorities
-//! share a voter, no other attempt can ever begin it. Nothing lapses, so nothing has to be stopped in
-//! time: a node that is cut off goes on with what it has begun.
+//! A lease keeps two replicas from running at the same time, but has no record of earlier runs. So the voters of such a
+//! job grant each part permanently to one attempt of one node, and write the grant to disk before they answer. With
+//! grants from a majority the part may start. Any two majorities share a voter, so no other attempt can ever start it.
+//! Grants never expire, so nothing has to be fenced: a node that is cut off continues the parts that it has started.
 //!
-//! An attempt that finds others with votes and gets no majority gives back what it has, so that one of
-//! several can have all. One that comes to nothing is taken back. One of a node that has died is not:
-//! at worst its part is never begun, and has failed as soon as that is certain.
+//! An attempt that competes with others and gets no majority releases its grants, so that one of the competitors can
+//! win. An abandoned attempt is withdrawn. An attempt of a dead node is not: at worst its part never starts, and counts
+//! as failed as soon as that is certain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,20 +18,19 @@ use serde::{Deserialize, Serialize};
 
 use super::given::{Ledger, Memory, Part, Try};
 
-/// Milliseconds between two times that a node asks for a part.
+/// Milliseconds between a node's requests for a part.
 const ASK_MS: u64 = 500;
 
-/// The same for a part that another attempt has, and will most likely keep.
+/// Like `ASK_MS`, for a part that another attempt has won and will most likely keep.
 const ASK_AGAIN_MS: u64 = 5_000;
 
-/// Milliseconds without a majority, while others have votes, after which a node gives back its own.
+/// Milliseconds of contention without a majority after which a node releases its votes.
 const CONTEST_MS: u64 = 2_000;
 
 /// The longest random pause after giving votes back, in milliseconds.
 const MAX_PAUSE_MS: u64 = 3_000;
 
-/// Milliseconds for which voters are notified of an attempt that has come to nothing: the first
-/// message may be lost.
+/// Milliseconds for which the withdrawal of an attempt is resent to the voters, in case a message is lost.
 const TAKE_BACK_MS: u64 = 10_000;
 
 /// The most withdrawn attempts that are reported to voters at a time.
@@ -44,19 +42,19 @@ const MAX_TAKEN_BACK: usize = 256;
 pub enum Message {
     /// Holder to voter: asks to start this part.
     Ask { part: Part, by: Try },
-    /// Voter to holder: granted for good, and to no other attempt.
+    /// Voter to holder: granted permanently, and to no other attempt.
     Given { part: Part, by: Try },
     /// Voter to holder: another attempt has it.
     Taken {
         part: Part,
         /// The attempt that asked.
         by: Try,
-        /// Whose the other one is; nobody knows any more when absent.
+        /// The node of the other attempt; `None` if the voter has forgotten it.
         node: Option<NodeId>,
         /// The attempt that has the part.
         other: Try,
     },
-    /// Holder to voter: I have not begun it, and by this attempt I never will.
+    /// Holder to voter: this attempt has not started the part and never will.
     TakeBack { part: Part, by: Try },
 }
 
@@ -69,14 +67,14 @@ pub(crate) enum Effect {
     Granted(SlotId),
 }
 
-/// How a part stands for the node that holds its slot.
+/// The status of a part for the node that holds its slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// So many voters have given it to this node, which are not enough.
+    /// Some voters have granted it to this node, but not a majority.
     Open {
         given: usize,
     },
-    /// This node may begin it.
+    /// This node may start it.
     Mine,
     Begun,
     /// Another attempt has it; `by` is that attempt's node, if known.
@@ -94,7 +92,7 @@ pub(crate) struct Wanted {
     pub(crate) begun: bool,
 }
 
-/// What this node has granted as a voter, and what it asks for.
+/// This node's grants as a voter, and its requests as a holder.
 #[derive(Debug)]
 pub(crate) struct Grants {
     rng: ChaCha8Rng,
@@ -115,13 +113,13 @@ struct GrantRequest {
     begun: bool,
 }
 
-/// The word of a voter that has given the part to another attempt.
+/// A voter's answer that it has granted the part to another attempt.
 #[derive(Debug, Clone, Copy)]
 struct Refusal {
     /// The node of the other attempt, if the voter remembers it.
     node: Option<NodeId>,
     other: Try,
-    /// Since when this node knows of that attempt.
+    /// When this node learned of that attempt.
     since: u64,
     /// Whether the refusal came in the current round.
     counts: bool,
@@ -176,8 +174,7 @@ impl GrantRequest {
         }
     }
 
-    /// Asks those who have not agreed yet; or, when others stand in the way for long, gives back what
-    /// there is.
+    /// Asks the voters that have not granted the part yet, or releases all grants after prolonged contention.
     fn pursue(&mut self, rng: &mut ChaCha8Rng, now: u64, effects: &mut Vec<Effect>) {
         let is_lost = self.winner().is_some();
         let contested = !is_lost && self.refusals.values().any(|refusal| refusal.counts);
@@ -219,13 +216,13 @@ impl Grants {
         self.requests.is_empty()
     }
 
-    /// How a part stands, if this node has asked for it.
+    /// The status of a part, if this node has requested it.
     pub(crate) fn fate(&self, slot: &SlotId) -> Option<Fate> {
         self.requests.get(slot).map(GrantRequest::fate)
     }
 
-    /// Whether this node will never be given a part: too many voters have given it to attempts that
-    /// are over. `is_over` gets the node of an attempt, and since when this node knows of it.
+    /// Whether this node can never win a part, because too many voters have granted it to attempts that are over.
+    /// `is_over` gets the attempt's node and the time when this node learned of the attempt.
     pub(crate) fn is_unobtainable(
         &self,
         slot: &SlotId,
@@ -240,7 +237,7 @@ impl Grants {
         left <= request.voters.len() / 2
     }
 
-    /// Takes note of which slots this node holds that need the word of voters.
+    /// Sets the slots on this node that need a grant from voters.
     pub(crate) fn want(&mut self, wanted: BTreeMap<SlotId, Wanted>, now: u64) {
         let mut given_up = Vec::new();
         self.requests.retain(|slot, request| {
@@ -284,8 +281,8 @@ impl Grants {
         }
     }
 
-    /// Takes a message of a node. `open` says whether this node knows the part as one that is to be
-    /// done, and itself as one of its voters.
+    /// Handles a message from a node. `open` is whether this node considers the part outstanding and itself one of its
+    /// voters.
     pub(crate) fn handle(
         &mut self,
         from: NodeId,
@@ -360,12 +357,12 @@ impl Grants {
             .min()
     }
 
-    /// What this node has to remember as a voter, if that has changed.
+    /// The voter state to persist, if it has changed.
     pub(crate) fn take_unwritten(&mut self, now: u64) -> Option<Memory> {
         self.ledger.take_unwritten(now)
     }
 
-    /// What was to be written last is on disk, or is not.
+    /// Handles the success or failure of the last write.
     pub(crate) fn written(&mut self, written: bool, now: u64) -> Vec<Effect> {
         if !written {
             self.ledger.not_written(now);
@@ -378,7 +375,7 @@ impl Grants {
     }
 }
 
-/// The wish that a voter answers, if it is the present one.
+/// The request that a voter's answer refers to, if it is still current.
 fn asked<'a>(
     requests: &'a mut BTreeMap<SlotId, GrantRequest>,
     from: NodeId,

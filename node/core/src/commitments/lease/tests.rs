@@ -15,7 +15,7 @@ fn slot() -> SlotId {
     }
 }
 
-/// Five nodes, of which the first three vote; each has a clock of its own speed.
+/// Five nodes, of which the first three vote. Their clocks run at different speeds.
 struct TestCluster {
     nodes: Vec<Leases>,
     now: u64,
@@ -71,7 +71,7 @@ impl TestCluster {
         }
     }
 
-    /// A daemon starts anew: what it has given and got is forgotten, what it runs goes on.
+    /// Restarts a daemon: it forgets the votes that it cast and received, and its replica keeps running.
     fn restart(&mut self, node: u8) {
         let at = usize::from(node);
         let held = self.nodes[at].held.contains_key(&slot());
@@ -116,11 +116,11 @@ impl TestCluster {
                         .bars(&slot(), self.runs.contains_key(&node), now)
                         .is_none()
                 {
-                    // The time that a runtime was given before a restart of the daemon still holds.
+                    // A deadline that the runtime got before the daemon's restart still holds.
                     let known = self.runs.entry(node).or_default();
                     *known = leases.until(&slot()).max(*known);
                 }
-                // The runtime kills at the last moment, and nobody stops before.
+                // Worst case: the runtime kills the replica at the deadline, and nothing stops it earlier.
                 if self.runs.get(&node).is_some_and(|until| *until <= now) {
                     self.runs.remove(&node);
                 }
@@ -174,7 +174,7 @@ fn a_voter_that_has_just_started_gives_no_votes() {
     assert!(world.runs.contains_key(&4));
 }
 
-/// As in an upgrade: every daemon is restarted, voters and the holder among them, and what runs goes on.
+/// As in an upgrade: every daemon restarts, including the voters and the holder, and the replica keeps running.
 #[test]
 fn nothing_stops_while_all_daemons_are_restarted_one_after_the_other() {
     for pause in [2_000, 5_000, 9_000] {
@@ -193,7 +193,7 @@ fn nothing_stops_while_all_daemons_are_restarted_one_after_the_other() {
     }
 }
 
-/// What a holder said before a voter's start may be over when it arrives.
+/// A request sent before a voter's start may be stale when it arrives.
 #[test]
 fn a_late_question_of_a_previous_holder_gets_no_vote() {
     let mut voter = Leases::new(id(0), 7, 0);
@@ -228,7 +228,7 @@ fn a_late_question_of_a_previous_holder_gets_no_vote() {
     ));
 }
 
-/// Its node was away, and another one has gone on with a copy.
+/// The holder was away, and another node has taken over with a copy.
 #[test]
 fn a_voter_votes_for_outdated_data_only_while_it_has_done_so() {
     let outdated = KnownData {
@@ -262,7 +262,7 @@ fn a_voter_votes_for_outdated_data_only_while_it_has_done_so() {
     assert_eq!(answer(again), granted(3, None));
 }
 
-/// A copy counts only when a majority knows of it.
+/// A copy becomes authoritative only when a majority has recorded it.
 #[test]
 fn what_a_majority_has_noted_is_known() {
     let mut leases = Leases::new(id(3), 1, 0);
@@ -311,7 +311,7 @@ fn fewer_cases() -> ProptestConfig {
 
 proptest! {
     #![proptest_config(fewer_cases())]
-    /// Whatever is cut and whoever wants it, and with clocks that differ by a tenth, never two run.
+    /// Two replicas never run at once, with any partition, any candidates and 10% clock drift.
     #[test]
     fn never_two_run(
         drift in proptest::array::uniform5(0..10_u64),

@@ -90,7 +90,7 @@ impl Node {
     }
 }
 
-/// What runs there, what the newcomer needs, and who goes for it.
+/// The running replicas, the new replica's CPU, and the expected victims.
 type Case<'a> = (&'a [(u64, i32)], u64, Option<&'a [&'a str]>);
 
 #[test]
@@ -154,7 +154,7 @@ fn what_goes_anyway_or_belongs_to_the_node_is_no_victim() {
 }
 
 proptest! {
-    /// Victims have a lower priority, without them it fits, and none of them could stay.
+    /// Victims have a lower priority, the new replica fits without them, and none of them could stay.
     #[test]
     fn no_victim_could_be_spared(
         replicas in proptest::collection::vec((1..1_500_u64, 0..6), 1..12),

@@ -1,4 +1,4 @@
-//! What the controller does so that people hear when something is wrong.
+//! The controller's part in sending alerts.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ impl Controller {
         }
     }
 
-    /// The shell has delivered a message to a receiver, or has not been able to.
+    /// Handles the shell's report that a delivery to a receiver succeeded or failed.
     pub fn notified(&mut self, id: u64, delivered: bool, now: Now) -> Outbox {
         let mut out = self.outbox();
         if self.alerts.answered(id, delivered, now) {
@@ -25,7 +25,7 @@ impl Controller {
         out
     }
 
-    /// Others hear what was sent at once, so that nobody sends it again.
+    /// Publishes the notices at once, so that no other node sends the same alert.
     fn notices_changed(&mut self, now: Now, out: &mut Outbox) {
         let notices = self.alerts.notices();
         out.push(Request::Save(Write::Notices(notices.clone())));
@@ -33,7 +33,7 @@ impl Controller {
         self.publish_own(now);
     }
 
-    /// What this node finds wrong at itself.
+    /// Sets the problems that this node has detected locally.
     pub fn problems_found(&mut self, mut problems: Vec<Problem>, now: Now) -> Outbox {
         let mut out = self.outbox();
         problems.truncate(MAX_PROBLEMS);
@@ -45,7 +45,7 @@ impl Controller {
         out
     }
 
-    /// A register is about to replace the one before.
+    /// Called before a register replaces its previous version.
     pub(super) fn note_register(&mut self, register: &Arc<NodeRegister>, now: Now) {
         if !self.alerts.is_active() {
             return;

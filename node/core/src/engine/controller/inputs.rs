@@ -23,11 +23,11 @@ use crate::io::{Effect, Event, Outbox, RuntimeEvent};
 use crate::placement::Reason;
 use crate::secrets;
 
-/// Milliseconds before a list of volumes is written again that the disk has refused.
+/// Milliseconds before a failed write of the volume list is retried.
 const WRITE_AGAIN_MS: u64 = 5_000;
 
 impl Controller {
-    /// A message of an auction.
+    /// Handles an auction message.
     pub fn message(&mut self, from: NodeId, message: Message, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.deliver(from, message, now, &mut out);
@@ -35,7 +35,7 @@ impl Controller {
         out
     }
 
-    /// Gives a message of an auction, also one of this node to itself, to whom it is for.
+    /// Routes an auction message, including one from this node itself, to the component that handles it.
     pub(super) fn deliver(&mut self, from: NodeId, message: Message, now: Now, out: &mut Outbox) {
         let Self {
             view,
@@ -69,7 +69,7 @@ impl Controller {
         }
     }
 
-    /// A node answers whether it takes a replica that should move.
+    /// Handles a node's answer to a call for a move.
     fn on_move_answer(&mut self, from: NodeId, message: &Message, now: Now, out: &mut Outbox) {
         let round = match message {
             Message::Bid { round, .. } => *round,
@@ -91,15 +91,15 @@ impl Controller {
         out.bid(from, Message::Award { round, slots });
     }
 
-    /// Which of the replicas that are to stop have connections. Set before the time, which decides
-    /// about them.
+    /// Sets the draining replicas that still have connections. Call this before the timeout, which decides whether to
+    /// stop them.
     pub fn set_in_use(&mut self, slots: BTreeSet<SlotId>) {
         self.replicas.set_in_use(slots);
     }
 
     pub fn desired_changed(&mut self, desired: Arc<Desired>, now: Now) -> Outbox {
         let mut out = self.outbox();
-        // What others send first may be a part of it, in which services are missing.
+        // The first state that peers send may be partial and lack services.
         self.view.desired_known |= !self.view.recalling;
         self.take_desired(desired, now, &mut out);
         self.settle(now, &mut out);
@@ -187,7 +187,7 @@ impl Controller {
         out
     }
 
-    /// What this node's proxies and replicas do for services that follow their load.
+    /// Records the local load of autoscaled services.
     pub fn measured(&mut self, samples: BTreeMap<ServiceKey, Load>, now: Now) -> Outbox {
         let mut out = self.outbox();
         if self.services.scaling.measured(samples, &self.view, now) {
@@ -224,7 +224,7 @@ impl Controller {
         out
     }
 
-    /// A device was connected to this host, or taken from it.
+    /// A device was added to this host or removed from it.
     pub fn devices_changed(&mut self, devices: BTreeMap<String, u32>, now: Now) -> Outbox {
         let mut out = self.outbox();
         if self.view.host.facts.devices != devices {
@@ -255,7 +255,7 @@ impl Controller {
         out
     }
 
-    /// Hands over what this node runs, for the rest of its life: its daemon is about to be stopped.
+    /// Hands over this node's replicas and takes no more until it restarts: its daemon is about to be stopped.
     pub fn pause(&mut self, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.services.pause();
@@ -264,8 +264,8 @@ impl Controller {
         out
     }
 
-    /// This node is about to leave: it takes nothing more, and ends what it runs, which others
-    /// start again once they have heard the goodbye.
+    /// Prepares to leave: this node takes no more slots and stops its replicas. Other nodes restart them once they
+    /// learn of the leave.
     pub fn leave(&mut self, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.view.leaving = true;
@@ -285,7 +285,7 @@ impl Controller {
         out
     }
 
-    /// Votes, asked for and given.
+    /// Handles a vote request or answer.
     pub fn lease_message(&mut self, from: NodeId, message: lease::Message, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.replicas
@@ -294,7 +294,7 @@ impl Controller {
         out
     }
 
-    /// Whom to believe, and what this node can prove, is another now.
+    /// Updates the trust rules and this node's own credentials.
     pub fn set_authority(&mut self, rules: &Rules, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.replicas.set_authority(rules);
@@ -318,12 +318,12 @@ impl Controller {
         out
     }
 
-    /// The claims could not be written: they are to be written again at `at`.
+    /// Schedules a retry at `at` after a failed write of the claims.
     pub fn claims_not_written(&mut self, at: u64) {
         self.saves.claims_at.get_or_insert(at);
     }
 
-    /// What this node has given away as a voter is on disk, or is not.
+    /// Handles the success or failure of writing this node's grants as a voter.
     pub fn parts_written(&mut self, written: bool, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.replicas
@@ -332,7 +332,7 @@ impl Controller {
         out
     }
 
-    /// The list of volumes that was asked to be written last is on disk, or is not.
+    /// Handles the success or failure of the last write of the volume list.
     pub fn volumes_written(&mut self, written: bool, now: Now) -> Outbox {
         let mut out = self.outbox();
         if written {
@@ -347,7 +347,7 @@ impl Controller {
         out
     }
 
-    /// This node has other copies of volumes, or newer ones.
+    /// Updates the standby copies that this node reports.
     pub fn copies_changed(&mut self, copies: Vec<StandbyCopy>, now: Now) -> Outbox {
         let mut out = self.outbox();
         if self.view.host.copies != copies {
@@ -358,7 +358,7 @@ impl Controller {
         out
     }
 
-    /// Data of this node that goes to another one.
+    /// Handles the progress of a data transfer to another node.
     pub fn handover(&mut self, change: handover::Change, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.replicas.handover(change, &self.view, now, &mut out);
@@ -366,7 +366,7 @@ impl Controller {
         out
     }
 
-    /// A volume's data has arrived on this node, in place of data of this generation or a later one.
+    /// A volume's data has arrived on this node. It replaces data of this generation or a later one.
     pub fn put_volume(&mut self, volume: VolumeId, generation: u64, now: Now) -> Outbox {
         let mut out = self.outbox();
         let volumes = self.replicas.volumes_mut();
@@ -375,7 +375,7 @@ impl Controller {
         out
     }
 
-    /// A copy on this node is in the place of lost data of this generation.
+    /// A copy on this node has replaced lost data of this generation.
     pub fn take_over(&mut self, volume: VolumeId, generation: u64, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.replicas
@@ -391,12 +391,12 @@ impl Controller {
         out
     }
 
-    /// Others are being asked what this node had, or are not there.
+    /// Sets whether this node is asking peers for its lost state. False if there are no peers.
     pub fn set_recalling(&mut self, recalling: bool) {
         self.view.recalling = recalling;
     }
 
-    /// Others have had the time to say what this node reported before it forgot that.
+    /// Ends the recall: peers have had time to send the report that this node has lost.
     pub fn recall(&mut self, previous: Option<&NodeReport>, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.view.recalling = false;
@@ -415,7 +415,7 @@ impl Controller {
         out
     }
 
-    /// What a node has said of its volumes, from elsewhere than its present register.
+    /// Learns a node's volumes from a source other than its current register.
     pub fn learn_volumes(&mut self, register: &NodeRegister, now: Now) -> Outbox {
         let mut out = self.outbox();
         let is_own = register.node == self.view.me();
@@ -426,18 +426,18 @@ impl Controller {
         out
     }
 
-    /// What a node has said of its volumes is on the disk of this one.
+    /// Records that a node's volume report is saved on the local disk.
     pub fn note_saved(&mut self, register: &NodeRegister) {
         let NodeRegister { node, report, .. } = register;
         self.view.cluster.note_saved(*node, &report.volumes);
     }
 
-    /// All is known that this node knew before it was restarted.
+    /// Records that all state from before the restart has been loaded.
     pub fn set_recovered(&mut self) {
         self.homes_changed = Some(true);
     }
 
-    /// What a node has said of its volumes is not kept any more.
+    /// Forgets a node's volume report.
     pub fn forget_volumes(&mut self, node: NodeId, now: Now) -> Outbox {
         let mut out = self.outbox();
         if self.view.cluster.forget_volumes(node) {
@@ -448,7 +448,7 @@ impl Controller {
     }
 }
 
-/// Both sides of a partition may have given one port to two services: somebody has to decide.
+/// The two sides of a partition may have given one port to two services. A user has to resolve that.
 pub(super) fn report_port_clash(
     (desired, ports): (&Desired, &OnceCell<PublishedPorts>),
     service: &ServiceKey,

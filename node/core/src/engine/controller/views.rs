@@ -1,4 +1,4 @@
-//! What the controller shows of itself.
+//! Read-only views of the controller's state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,12 +62,12 @@ impl Controller {
         self.view.cluster.health(node)
     }
 
-    /// The registers of all nodes, ordered; this node's is as fresh as its decisions.
+    /// The registers of all nodes, ordered. This node's register reflects its latest decisions.
     pub fn registers(&self) -> impl Iterator<Item = &Arc<NodeRegister>> {
         self.view.cluster.registers()
     }
 
-    /// Who answers for each service right now; this node takes virtual addresses from `range`.
+    /// The current backends of each service. This node takes virtual addresses from `range`.
     pub fn route_table(&self, range: VipRange) -> RouteTable {
         let desired = &self.view.desired;
         let mut table = route::of_services(desired, range);
@@ -84,7 +84,7 @@ impl Controller {
         table
     }
 
-    /// Why a service is as it is; `None` when there is no such service.
+    /// Explains a service's state; `None` if there is no such service.
     pub fn explain(&self, service: &ServiceKey, now: u64) -> Option<Explanation> {
         let sources = Sources {
             cluster: &self.view.cluster,
@@ -96,13 +96,13 @@ impl Controller {
         explain(service, &sources)
     }
 
-    /// What the present revision of a service waits for, if anything.
+    /// The dependency that the current revision of a service waits for, if any.
     pub fn waits_for(&self, key: &ServiceKey) -> Option<Wait> {
         let service = self.view.desired.services.get(key)?;
         Gate::of(&self.view).wait(key, service)
     }
 
-    /// Whether the present specification of a service has proven itself everywhere.
+    /// Whether the current specification of a service has proven itself everywhere.
     pub fn is_proven(&self, key: &ServiceKey) -> bool {
         let service = self.view.desired.services.get(key);
         service.is_some_and(|service| {
@@ -117,7 +117,7 @@ impl Controller {
         self.replicas.running(slot)
     }
 
-    /// What that attempt was started with, as far as that is known.
+    /// The specification that the slot's running attempt was started with, if known.
     pub fn running_spec(&self, slot: &SlotId) -> Option<Arc<ServiceSpec>> {
         self.replicas.running_spec(slot)
     }
@@ -127,8 +127,7 @@ impl Controller {
         self.replicas.draining()
     }
 
-    /// Every copy of every volume, by volume and node.
-    /// All copies of volumes. Files of bind mounts are none: they are in folders of their hosts.
+    /// Every copy of every volume, by volume and node. Bind-mounted host files are not included.
     pub fn volumes(&self) -> Vec<VolumeCopy> {
         let atlas = self.view.cluster.atlas();
         let volumes = atlas.copies().filter(|(_, held)| !held.volume.is_files());
@@ -160,27 +159,27 @@ impl Controller {
         backups::policy_of(&self.view.desired, volume)
     }
 
-    /// The slots on this node that have the volume and may be running.
+    /// The slots on this node that use the volume and may be running.
     pub fn volume_users(&self, volume: &VolumeId) -> Vec<SlotId> {
         self.replicas.users_of(volume)
     }
 
-    /// Whether data of this node, and what uses it, is on its way to that one.
+    /// Whether this node is moving data, with its replicas, to `node`.
     pub fn gives_to(&self, node: NodeId) -> bool {
         self.replicas.handovers().any_to(node)
     }
 
-    /// Whether this node hands over what it runs, since it is being stopped.
+    /// Whether this node is handing over its replicas because it is being stopped.
     pub fn is_pausing(&self) -> bool {
         self.services.is_pausing()
     }
 
-    /// Whether data of this node is on its way to another one.
+    /// Whether this node is moving data to another node.
     pub fn moves_data(&self) -> bool {
         self.replicas.handovers().any()
     }
 
-    /// The volumes of this node of which others are to have copies.
+    /// This node's volumes that should have standby copies on other nodes.
     pub fn copied(&self) -> Vec<Copied> {
         let (cluster, desired) = (&self.view.cluster, &self.view.desired);
         let handovers = self.replicas.handovers();
@@ -189,35 +188,35 @@ impl Controller {
         wanted(cluster, desired, self.view.me(), own)
     }
 
-    /// Whether the disk has taken note of all that this node knows of a volume here.
+    /// Whether the record of a local volume is fully saved to disk.
     pub fn is_volume_saved(&self, volume: &VolumeId) -> bool {
         self.replicas.volumes().is_saved(volume)
     }
 
-    /// Services whose load has to be measured here.
+    /// The autoscaled services, for which this node has to measure load.
     pub fn followed(&self) -> &BTreeSet<ServiceKey> {
         self.services.scaling.followed()
     }
 
-    /// The decision that this node acts on, of a service that follows its load.
+    /// The scaling decision that this node follows for an autoscaled service.
     pub fn scale_decision(&self, key: &ServiceKey) -> Option<&ScaleDecision> {
         self.services.scaling.decision(key)
     }
 
-    /// The nodes that a new version of a secret should be sealed to at once: this one, and those
-    /// that run what uses it.
+    /// The nodes that a new version of a secret should be sealed to at once: this one, and those that run a service
+    /// that uses it.
     pub fn secret_recipients(&self, secret: &ItemKey) -> BTreeSet<NodeId> {
         let mut nodes = recipients(secret, &self.view.cluster, &self.view.desired);
         nodes.insert(self.view.me());
         nodes
     }
 
-    /// Whether this node can open the present version of a secret.
+    /// Whether this node can open the current version of a secret.
     pub fn opens(&self, secret: &ItemKey) -> bool {
         self.replicas.opens(secret, &self.view)
     }
 
-    /// What commands would do; an error is what they would be refused with.
+    /// Dry-runs commands. Returns the same error that a real run would.
     pub fn plan(&self, commands: &[Command]) -> Result<Plan, Rejection> {
         plan(&self.view.cluster, &self.view.desired, commands)
     }

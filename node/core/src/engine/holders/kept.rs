@@ -1,10 +1,9 @@
-//! Which registers with volumes have room here.
+//! Limits the stored registers that report volumes.
 //!
-//! Every holder of a key can sign a register that reports volumes, so there are bounds on how many
-//! are kept and on their bytes. Within these all are. Beyond, one that reports a volume which a
-//! service names has room before one that reports none, and among the former a member's before that
-//! of a node that was removed. Of the weaker ones the newest goes first. Nobody has to go for its
-//! equal, so what was there before stays, whatever is invented later.
+//! Any holder of a key can sign a register that reports volumes, so their number and total size are limited. Within the
+//! limits all are kept. Beyond them, a register that reports a volume named by a service outranks one that does not,
+//! and among those, a member's outranks a removed node's. Of the lower-ranked registers the newest is evicted first. A
+//! register never evicts one of equal rank, so invented registers cannot displace existing ones.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,11 +13,10 @@ use dunlin_state::desired::Desired;
 use dunlin_state::model::{HeldVolume, NodeId, ServiceKey};
 use dunlin_state::observed::Register;
 
-/// Nodes with volumes that are remembered: as many as clusters are designed for.
+/// Maximum number of nodes with stored registers: the design size of a cluster.
 pub(in crate::engine) const MAX_HOLDERS: usize = 1_000;
 
-/// Bytes of all their registers. The design size, 1,000 nodes with ten replicas each, takes five
-/// million.
+/// Maximum total bytes of stored registers. The design size, 1,000 nodes with ten replicas each, takes five million.
 pub(in crate::engine) const MAX_HOLDER_BYTES: usize = 16 * 1024 * 1024;
 
 #[derive(Default)]
@@ -35,12 +33,12 @@ pub(in crate::engine) struct Kept {
 struct Entry {
     register: Arc<Register>,
     bytes: usize,
-    /// Higher for nodes that were first heard of later.
+    /// Higher for nodes that were first seen later.
     came: u64,
     needed: bool,
 }
 
-/// What is asked of the rest of the node when there is little room.
+/// The node state needed to rank registers when space is short.
 #[derive(Clone, Copy)]
 pub(in crate::engine) struct Needs<'a> {
     pub(in crate::engine) desired: &'a Desired,
@@ -52,7 +50,7 @@ pub(in crate::engine) struct Needs<'a> {
 enum Rank {
     /// No service names a volume that the node has.
     Idle,
-    /// Some service does, but the node is no member any more.
+    /// A service names one of its volumes, but the node is no longer a member.
     Removed,
     Needed,
 }
@@ -62,7 +60,7 @@ impl Kept {
         self.nodes.get(&node).map(|entry| &entry.register)
     }
 
-    /// Services have changed, and with them perhaps which volumes they name.
+    /// Invalidates the set of named volumes after services have changed.
     pub(super) fn services_changed(&mut self) {
         self.is_current = false;
     }
@@ -73,8 +71,8 @@ impl Kept {
         }
     }
 
-    /// Keeps a register in place of the one before. Returns who had to go for it, or `None` when it
-    /// has no room: then nothing has changed.
+    /// Stores a register, replacing the node's previous one. Returns the evicted nodes, or `None` if it does not fit,
+    /// in which case nothing changes.
     pub(super) fn put(
         &mut self,
         register: &Arc<Register>,
@@ -117,7 +115,7 @@ impl Kept {
         (others, self.bytes - own.map_or(0, |own| own.bytes))
     }
 
-    /// Who has to go so that this one fits in; `None` when it would not even then.
+    /// The nodes to evict so that this register fits; `None` if it would not fit even then.
     fn make_room(
         &mut self,
         register: &Register,
@@ -149,7 +147,7 @@ impl Kept {
         fits((others, taken), bytes).then_some(gone)
     }
 
-    /// Finds out anew whose volumes are named, if services have changed in that since last time.
+    /// Recomputes which nodes have named volumes, if the set of named volumes has changed.
     fn look_at_services(&mut self, desired: &Desired) {
         if std::mem::replace(&mut self.is_current, true) {
             return;
@@ -169,7 +167,7 @@ impl Kept {
     }
 }
 
-/// Whether there is room for one more of so many bytes beside these.
+/// Whether one more register of this size fits beside the given count and bytes.
 fn fits((others, taken): (usize, usize), bytes: usize) -> bool {
     others < MAX_HOLDERS && taken + bytes <= MAX_HOLDER_BYTES
 }

@@ -1,13 +1,12 @@
-//! How much of a disk and of a network others' volumes may take.
+//! Rate-limits the disk writes and network traffic for other nodes' volume reports.
 
-/// Bytes a second. Whatever members invent, it takes a fiftieth of an uplink of 100 Mbit/s.
+/// Even a flood of invented reports takes only a fiftieth of a 100 Mbit/s uplink.
 pub(in crate::engine) const BYTES_PER_SECOND: usize = 256 * 1024;
 
 /// The shortest round in milliseconds.
 const ROUND_MS: u64 = 1_000;
 
-/// Allows so many bytes in a round. One that takes more, since the last thing in it was large, is
-/// longer in the same proportion.
+/// Allows a fixed number of bytes per round. If a large last item exceeds that, the round is lengthened in proportion.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     begun: u64,

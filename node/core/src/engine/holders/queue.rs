@@ -1,8 +1,8 @@
-//! Which node's volumes are reported next, to which peer, and when.
+//! Schedules which volume report is sent next, to which peer, and when.
 //!
-//! What is news goes to all peers, and everything to one that has just connected; but slowly, since
-//! a member can invent news without an end. Peers take turns, so that one which connects over and
-//! over does not keep the others waiting.
+//! New reports go to all peers, and all reports go to a peer that has just connected. Sending is rate-limited, since a
+//! member can invent reports without end. Peers are served round-robin, so that one that keeps reconnecting does not
+//! starve the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -14,7 +14,7 @@ use super::pace::Pace;
 /// Which registers each peer has been sent.
 #[derive(Default)]
 pub(super) struct SendQueue {
-    /// The nodes whose registers are to be sent, in the order in which they came.
+    /// The nodes with a register to send, in order of arrival.
     changed: BTreeMap<u64, NodeId>,
     numbers: BTreeMap<NodeId, u64>,
     last: u64,
@@ -28,7 +28,7 @@ pub(super) struct SendQueue {
 struct Peer {
     /// The peer has been sent every register up to this number.
     sent_up_to: u64,
-    /// What it has said itself of what is yet to come.
+    /// Queued registers that the peer has itself sent to this node, and so does not need.
     knows: BTreeSet<u64>,
 }
 
@@ -58,7 +58,7 @@ impl SendQueue {
         }
     }
 
-    /// A peer has said of this node what is known here.
+    /// Records that a peer already has the stored register of `node`.
     pub(super) fn heard_from(&mut self, peer: NodeId, node: NodeId) {
         if let Some(number) = self.numbers.get(&node)
             && let Some(peer) = self.peers.get_mut(&peer)
@@ -75,7 +75,7 @@ impl SendQueue {
         waits.then(|| self.pace.until())
     }
 
-    /// The next peer, and the node whose register it gets, of those that are `worth` it.
+    /// The next peer, and the node of the register to send it. Skips nodes for which `worth` is false.
     pub(super) fn next(
         &mut self,
         worth: impl Fn(NodeId) -> bool,
@@ -86,7 +86,7 @@ impl SendQueue {
         }
         let after = self.turn.map_or(Unbounded, Excluded);
         let rest = self.peers.range((after, Unbounded));
-        // All of them again: who was passed over has nothing to wait for.
+        // Wrap around to all peers. Visiting a peer twice is harmless, since it has nothing left to get.
         let order = rest.chain(&self.peers).map(|(peer, _)| *peer);
         for id in order.collect::<Vec<_>>() {
             let Some(peer) = self.peers.get_mut(&id) else {
@@ -94,7 +94,7 @@ impl SendQueue {
             };
             while let Some((number, node)) = self.changed.range(peer.sent_up_to + 1..).next() {
                 peer.sent_up_to = *number;
-                // The node itself gets it as well: it may have forgotten what it had.
+                // A node also gets its own register: it may have lost its state.
                 if !peer.knows.remove(number) && worth(*node) {
                     self.turn = Some(id);
                     return Some((id, *node));

@@ -1,4 +1,4 @@
-//! One node, and what its peers report of volumes on nodes that it does not know.
+//! One node that gets volume reports of unknown nodes from its peers.
 
 use std::collections::BTreeMap;
 
@@ -150,7 +150,7 @@ impl Bench {
         nodes
     }
 
-    /// In no span of time was more sent than may be: what two seconds more allow, and one message.
+    /// Asserts the rate limit for every time span, with a slack of two seconds and one message.
     fn assert_paced(&self) {
         for (index, first) in self.sent.iter().enumerate() {
             let mut sent = 0;
@@ -174,7 +174,7 @@ fn outsider(number: u16) -> NodeId {
     NodeId::from_bytes(bytes)
 }
 
-/// What a node that has this volume, and so many claims, has signed.
+/// The signed register of a node with this volume and this many claims.
 fn said(node: NodeId, seq: u64, volume: &str, claims: u32) -> Bytes {
     let claim = |replica| {
         let slot = SlotId {
@@ -212,7 +212,7 @@ fn invented_holders_stay_within_both_bounds_and_who_was_there_before_stays() {
     let honest = outsider(999);
     bench.hear(1, said(honest, 1, "data", 5));
     for number in 0..100 {
-        // They say what is most likely to be kept.
+        // They report a named volume, which is the most likely to be kept.
         bench.hear(1, said(outsider(number), 1, "data", GIANT));
     }
     bench.run(120_000);
@@ -223,7 +223,7 @@ fn invented_holders_stay_within_both_bounds_and_who_was_there_before_stays() {
     assert!(bench.disk.len() == nodes && written <= MAX_HOLDER_BYTES);
     let known = bench.known();
     assert!(known.len() == nodes && known.contains(&honest));
-    // And so after a power loss.
+    // The same holds after a power loss.
     let again = Bench::start(bench.disk.into_values().collect());
     assert_eq!(again.known(), known);
 }
@@ -285,7 +285,7 @@ fn an_update_is_passed_on_slowly_once_and_whole() {
     bench.run(60_000);
     assert_eq!(bench.sent_to(1), []);
     assert_eq!(bench.sent_to(3), all);
-    // The first one was on its way already when the second peer said it.
+    // The first one had already been sent when the second peer reported it.
     let sent = bench.sent_to(2);
     assert!(sent.ends_with(&all[4..]) && sent.len() <= 97);
     bench.assert_paced();

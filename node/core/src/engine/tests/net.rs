@@ -400,7 +400,7 @@ impl Net {
         self.push(RUNTIME, id, Input::Runtime(event));
     }
 
-    /// Whether every living node sees each slot of the service ready exactly once.
+    /// Whether every live node sees each slot of the service ready exactly once.
     pub(super) fn is_settled(&self) -> bool {
         let mut engines = self.engines();
         engines.all(|engine| {

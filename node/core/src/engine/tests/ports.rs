@@ -1,4 +1,4 @@
-//! What containers listen on, as every node offers it.
+//! Every node offers the ports that containers listen on.
 
 use dunlin_state::model::{Endpoint, PortSpec, Protocol};
 use dunlin_state::observed::MAX_ENDPOINTS;
@@ -58,7 +58,7 @@ fn a_port_that_opens_is_offered_by_all_nodes_at_once_and_gone_when_it_closes() {
     assert!(took <= 300, "took {took} ms");
     net.input(node_id(index), listening(&id, ends([5432])));
     all_offer(&mut net, &[5432]);
-    // News of an attempt that is over.
+    // An event for an attempt that is not the current one.
     let mut old = id.clone();
     old.attempt += 1;
     net.input(node_id(index), listening(&old, ends([7])));

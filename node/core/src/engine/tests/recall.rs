@@ -1,4 +1,4 @@
-//! A node that has lost its state file still has its data, and the others know of it.
+//! A node that has lost its state file still has its data, and its peers remember that.
 
 use dunlin_state::desired::Command;
 use dunlin_state::model::{HeldVolume, VolumeMount};
@@ -6,7 +6,7 @@ use dunlin_state::model::{HeldVolume, VolumeMount};
 use super::net::{Net, deploy, node_id};
 use crate::io::Recovered;
 
-/// A cluster of three whose service has its data on the returned host.
+/// A cluster of three with a service that has its data on the returned host.
 fn with_data() -> (Net, u8, HeldVolume) {
     let mut net = Net::new(3);
     let Command::Deploy {
@@ -39,7 +39,7 @@ fn with_data() -> (Net, u8, HeldVolume) {
     (net, host.expect("a host"), copy.held.clone())
 }
 
-/// The host starts with nothing but its data, of which it knows no more than the name.
+/// Makes the host start with only its data, of which it knows just the name.
 fn forget(net: &mut Net, host: u8, held: &HeldVolume) {
     let lost = net.host(host);
     lost.document = None;
@@ -59,7 +59,7 @@ fn forget(net: &mut Net, host: u8, held: &HeldVolume) {
     };
 }
 
-/// Whether all know that the host has the data, as it was.
+/// Whether all nodes know that the host has the data, with its original record.
 fn is_known(net: &Net, host: u8, held: &HeldVolume) -> bool {
     let mut engines = net.engines();
     engines.all(|engine| {
@@ -98,7 +98,7 @@ fn others_remember_it_after_a_power_loss_of_all() {
         .expect("it runs where its data is");
 }
 
-/// Its file system is not mounted: it still counts as the place of the data.
+/// The host's file system is not mounted, but the host remains the location of the data.
 #[test]
 fn data_that_is_not_found_is_missed_and_not_forgotten() {
     let (mut net, host, held) = with_data();
@@ -111,7 +111,7 @@ fn data_that_is_not_found_is_missed_and_not_forgotten() {
     net.run_until(30_000, known).expect("it is known");
 }
 
-/// It has reached none of the others for long, and is asked nothing before it has asked them.
+/// The node has been isolated for a long time, and reports nothing until it has asked its peers.
 #[test]
 fn a_node_that_is_alone_asks_the_first_that_it_meets() {
     let (mut net, host, held) = with_data();

@@ -1,4 +1,4 @@
-//! What stands between a service and its goal: slots without a node, and replicas that are not ready.
+//! Finds why a service is not ready: slots without a node, and replicas that are not ready.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use crate::cluster::liveness::NodeHealth;
 use crate::placement::devices::nowhere;
 use crate::placement::{Reason, Verdict};
 
-/// The most node names in one sentence; above it, only their number.
+/// Maximum node names in one sentence; beyond that only the count is given.
 const MAX_NAMES: usize = 8;
 
-/// What is wrong with the service, in one sentence without the counts.
+/// Describes the service's problem in one sentence, without replica counts.
 pub(super) fn cause(
     slots: &[SlotExplanation],
     nodes: &[NodeExplanation],
@@ -57,8 +57,8 @@ pub(super) fn cause(
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// Why a slot stays vacant until a person changes something: every node that may run the service has
-/// tried to start it, and says that trying again is pointless.
+/// Why a slot stays vacant until a user changes something: every eligible node has tried to start the service and
+/// reported a permanent failure.
 pub(super) fn unstartable(slots: &[SlotExplanation], nodes: &[NodeExplanation]) -> Option<String> {
     slots.iter().find(|slot| slot.node.is_none())?;
     let mut failed: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -91,7 +91,7 @@ fn failure(reason: &Reason) -> Option<&str> {
     None
 }
 
-/// Whether a node refuses for a reason that does not pass by itself.
+/// Whether a refusal persists until something is changed.
 fn keeps_out(reason: &Reason) -> bool {
     matches!(
         reason,
@@ -111,8 +111,8 @@ fn counted(count: usize, one: &str, many: &str) -> String {
     }
 }
 
-/// The reason that says most about the service, and how many nodes give it: a failed start before
-/// what a node lacks, that before nodes which take nothing at all; then the commonest.
+/// The most informative reason, and how many nodes give it. In order: data on another node, a failed start, any other
+/// missing requirement, and nodes that accept no replicas at all. Ties go to the most common reason.
 fn main_reason(nodes: &[NodeExplanation]) -> Option<(String, usize)> {
     let mut counts: BTreeMap<String, (u8, usize)> = BTreeMap::new();
     for node in nodes {

@@ -1,4 +1,4 @@
-//! Whether a service is where the data of its project is.
+//! Explains whether a service is on the same node as its project's data.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ pub(super) fn project<'a>(key: &'a ServiceKey, sources: &Sources<'a>) -> Option<
     })
 }
 
-/// What decides the place of a service with data, beside its own file.
+/// Describes how the project's data affects a stateful service's placement.
 pub(super) fn explain(
     key: &ServiceKey,
     service: &Service,

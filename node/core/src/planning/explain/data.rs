@@ -7,8 +7,8 @@ use super::{NodeExplanation, SlotExplanation, Sources};
 use crate::cluster::volumes;
 use crate::placement::{Reason, Verdict};
 
-/// Adds to what nodes would say what stands against the first vacant slot, if anything does. Where all have a node,
-/// files of a host are still the reason why others do not take the service.
+/// Adds the data-related refusals for the first vacant slot to the nodes' verdicts. If no slot is vacant, still adds
+/// host files as the reason why other nodes do not take the service.
 pub(super) fn refuse(
     key: &ServiceKey,
     service: &Service,
@@ -25,7 +25,7 @@ pub(super) fn refuse(
         lacks.retain(|reason| vacant.is_some() || reason.is_about_files());
         match &mut node.verdict {
             Verdict::Refused(reasons) => {
-                // That the specification names the node with the files is no further reason.
+                // The constraint that names the node with the files would be redundant as a reason.
                 let files = lacks.iter().any(Reason::is_about_files);
                 reasons.retain(|reason| !(files && reason.is_about_names()));
                 reasons.extend(lacks);
@@ -36,8 +36,8 @@ pub(super) fn refuse(
     }
 }
 
-/// Adds that a second replica would write to what the only one has for itself. While that one is sought a
-/// node, the question is another one.
+/// Adds the refusal that a second replica would write to the only replica's exclusive data. Skipped while that replica
+/// has no node, since the verdicts are then about placing it.
 pub(super) fn keep_apart(
     service: &Service,
     slots: &[SlotExplanation],
@@ -56,7 +56,7 @@ pub(super) fn keep_apart(
     }
 }
 
-/// Where the data of a slot is that nobody holds, when that node does not take it.
+/// Describes where the data of a vacant slot is, when that node does not take the slot.
 pub(super) fn vacancy(
     key: &ServiceKey,
     service: &Service,

@@ -1,4 +1,4 @@
-//! Who had to make way for whom, and for whom room is being made.
+//! Explains preemptions: which replicas were evicted for which, and which slots wait for evictions.
 
 use dunlin_state::model::{Preempted, ServiceKey, Slot};
 
@@ -28,7 +28,7 @@ impl<'a> Preemptions<'a> {
         }
     }
 
-    /// Why a slot that nobody holds waits, if it is for that.
+    /// Why a vacant slot waits, if the cause is a preemption.
     pub(super) fn of_slot(&self, slot: Slot) -> Option<String> {
         let mine = |id: &dunlin_state::model::SlotId| id.service == *self.key && id.slot == slot;
         let made_way = self.reported.iter().filter(|(_, p)| mine(&p.slot));

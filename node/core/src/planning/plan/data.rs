@@ -1,7 +1,7 @@
-//! Where the data of volumes is that slots need, and where it would be begun by a plan.
+//! Tracks where the volumes that slots need are, and where a plan would create new ones.
 //!
-//! A volume that nobody has is made by the first replica that needs it, and all others follow that
-//! one. So a plan remembers what it has given away.
+//! A new volume is created by the first replica that needs it, and all others follow that replica. So a plan remembers
+//! the volumes that it has assigned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use crate::placement::together::nodes_of;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumePlan {
     pub volume: VolumeId,
-    /// The node whose copy decides, or that would create the volume.
+    /// The node with the authoritative copy, or the node that would create the volume.
     pub node: NodeId,
     /// The node's name.
     pub name: String,
     /// Whether no node has the volume yet.
     pub begins: bool,
-    /// Names of nodes that have a copy which does not count.
+    /// Names of nodes that have a copy that is not authoritative.
     pub unused: Vec<String>,
 }
 
@@ -61,12 +61,12 @@ impl<'d> Data<'d> {
         lacks
     }
 
-    /// Where a service runs or has its data now.
+    /// The nodes where a service runs or has its data now.
     pub(super) fn nodes(&self, service: &ServiceKey, spec: &ServiceSpec) -> BTreeSet<NodeId> {
         nodes_of(self.cluster, service, spec)
     }
 
-    /// Notes that the node creates the slot's volumes that no node has.
+    /// Records that the node creates those of the slot's volumes that do not exist yet.
     pub(super) fn begin(&mut self, slot: &SlotId, spec: &ServiceSpec, node: NodeId) {
         for volume in pinning(spec, slot) {
             if self.cluster.atlas().home(&volume).is_none() {

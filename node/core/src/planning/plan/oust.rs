@@ -1,4 +1,4 @@
-//! Which replicas of lower priorities would give way to one that finds no room.
+//! Predicts which replicas of lower priority would be evicted for one that does not fit.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use dunlin_state::model::{Claim, NodeId, SlotId};
 use super::room::{FreeCapacity, Seeker};
 use crate::commitments::preempt::{self, Eviction};
 
-/// The node that would win an auction that is held by force, and who would have to go there.
+/// The node that would win an auction with preemption, and the replicas that it would evict.
 pub(super) fn best(
     room: &FreeCapacity<'_>,
     service: &Service,
@@ -34,7 +34,7 @@ pub(super) fn best(
             Some((score, node, victims))
         });
     let best = bids.reduce(|best, next| {
-        // As an auction breaks ties.
+        // Break ties as an auction does.
         if next.0 > best.0 { next } else { best }
     });
     best.map(|(_, node, victims)| (node, victims))

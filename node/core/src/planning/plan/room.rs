@@ -1,4 +1,4 @@
-//! What nodes have free, as replicas are planned onto them and off them.
+//! Tracks the nodes' free capacity as a plan adds and removes replicas.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use crate::cluster::liveness::NodeHealth;
 use crate::placement::together::ProjectData;
 use crate::placement::{Domains, NodeView, Reason, Verdict, judge, matches_constraints};
 
-/// The most nodes whose refusals are listed.
+/// Maximum number of nodes for which refusals are listed.
 const MAX_REFUSALS: usize = 64;
 
 /// All nodes that have reported their claims.
@@ -29,7 +29,7 @@ pub(crate) struct Seeker<'a> {
     pub(crate) domains: &'a Domains,
     /// Refusals because the node lacks data that the slot needs.
     pub(crate) lacks: &'a dyn Fn(NodeId) -> Vec<Reason>,
-    /// Data of the same project that it should be near to.
+    /// Data of the same project that the slot should be co-located with.
     pub(crate) data: Option<ProjectData<'a>>,
 }
 

@@ -1,4 +1,4 @@
-//! What rebalancing would do, all at once: `dunlin rebalance --plan`.
+//! Predicts all moves of a rebalancing at once: `dunlin rebalance --plan`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,10 @@ use crate::cluster::Cluster;
 use crate::placement::fullness;
 use crate::planning::plan::room::FreeCapacity;
 
-/// Moves that a forecast lists: more may be made, but no one reads a longer list.
+/// Maximum moves in a forecast. More may be made, but a longer list is of no use to a reader.
 const MAX_MOVES: usize = 256;
 
-/// What would move, and how full nodes are before and after.
+/// The predicted moves, and how full nodes are before and after.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Forecast {
     /// In the order in which they would be made.
@@ -23,7 +23,7 @@ pub struct Forecast {
     /// Whether the forecast leaves out further moves.
     pub more: bool,
     pub nodes: Vec<NodeUse>,
-    /// Services whose replicas stay where they are, and why.
+    /// Services that will not be moved, and why.
     pub stays: Vec<(ServiceKey, Stays)>,
     pub moving: usize,
 }
@@ -33,12 +33,11 @@ pub struct NodeUse {
     pub node: NodeId,
     /// Its replicas now and afterwards.
     pub replicas: (u32, u32),
-    /// How full it is now and afterwards, in millionths of what it has least left of.
+    /// How full it is now and afterwards, in millionths of its most used resource.
     pub full_ppm: (u64, u64),
 }
 
-/// Goes through all services again and again, and carries out the best move on paper. Each replica
-/// moves at most once.
+/// Repeatedly goes through all services and simulates the best move. Each replica moves at most once.
 pub(crate) fn forecast(cluster: &Cluster, desired: &Desired) -> Forecast {
     let ledger = Ledger::read(cluster);
     let mut room = FreeCapacity::new(cluster, desired);

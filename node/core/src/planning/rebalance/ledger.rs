@@ -1,4 +1,4 @@
-//! Who runs what, and what of it may be moved.
+//! Indexes which node runs which replica, and which replicas may be moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,9 +17,9 @@ use crate::cluster::liveness::NodeHealth;
 #[serde(rename_all = "snake_case")]
 pub enum Stays {
     OptedOut,
-    /// It has volumes that it could begin anew elsewhere, and does not say that they may be left.
+    /// It has volumes that could start empty elsewhere, and does not allow leaving them behind.
     Volumes,
-    /// It has volumes that it can run with only where their data is.
+    /// It has volumes that pin it to the node with their data.
     Data,
     /// The service must never run twice at the same time.
     Strict,
@@ -47,8 +47,8 @@ impl fmt::Display for Stays {
     }
 }
 
-/// Whether anything of a service could ever be moved: jobs end by themselves, and services for every
-/// node are everywhere.
+/// Whether a service's replicas could ever be moved. Jobs end by themselves, and global services already run on every
+/// node.
 pub(super) fn is_placed(service: &Service) -> bool {
     service.spec.mode == Mode::Replicated
         && service.jobs.run.is_none()
@@ -57,12 +57,12 @@ pub(super) fn is_placed(service: &Service) -> bool {
 
 pub(super) struct Ledger<'a> {
     held: BTreeMap<&'a ServiceKey, Vec<(NodeId, &'a Claim)>>,
-    /// Nodes that take, or give away, a replica right now.
+    /// Nodes that a replica is currently moving to or from.
     pub(super) busy: BTreeSet<NodeId>,
     pub(super) moving: usize,
     /// When a replica was last moved, by the wall clock of its node.
     pub(super) last: Option<u64>,
-    /// Whether a replica that was driven out waits for a place.
+    /// Whether a preempted replica is waiting for a node.
     pub(super) preempted: bool,
 }
 
@@ -105,7 +105,7 @@ impl<'a> Ledger<'a> {
         claims.any(|(_, claim)| claim.slot == *slot)
     }
 
-    /// Who holds the slots of a service, if it may be moved at all.
+    /// The holders of a service's slots, or why the service may not be moved.
     pub(super) fn holders(
         &self,
         key: &ServiceKey,
@@ -150,7 +150,7 @@ fn may_move(key: &ServiceKey, service: &Service, desired: &Desired) -> Result<()
         None if !spec.volumes.is_empty() => return Err(Stays::Volumes),
         Some(true) | None => {}
     }
-    // With its data, the old replica ends before the new one starts.
+    // In a move with data, the old replica stops before the new one starts.
     if spec.policy.is_strict() && !with_data {
         return Err(Stays::Strict);
     }
@@ -164,7 +164,8 @@ fn is_bound(mount: &VolumeMount) -> bool {
     !mount.is_bind() && !mount.allow_empty
 }
 
-/// Whether its data moves with a replica: the service says so, and no other replica needs that data where it is.
+/// Whether a replica's data moves with it: the service opts in, and no other replica needs that data on its current
+/// node.
 pub(super) fn takes_data(key: &ServiceKey, service: &Service, desired: &Desired) -> bool {
     let slot = SlotId {
         service: key.clone(),
@@ -186,7 +187,7 @@ pub(super) fn takes_data(key: &ServiceKey, service: &Service, desired: &Desired)
         && !bound.any(|mount| mount.pinning(&slot).is_some_and(is_shared))
 }
 
-/// Services whose replicas can move, even if they opt out; ordered.
+/// Services with movable replicas, including those that opt out; ordered.
 pub(super) fn placed(desired: &Desired) -> impl Iterator<Item = (&ServiceKey, &Service)> {
     desired.services.iter().filter(|(_, s)| is_placed(s))
 }

@@ -1,19 +1,18 @@
-//! The best move of one service, if any is worth it.
+//! Finds the best move for one service, if any is worthwhile.
 //!
-//! A move counts as worth it only if it strictly lowers a potential, of which the parts come in this
-//! order:
+//! A move is worthwhile only if it strictly lowers a potential with these components, in this order:
 //!
-//! 1. *Evenness*: over the rules of `spread`, the weighted sum of the pairs of replicas that share a
-//!    value. Moving one from a value with `a` replicas to one with `b` lowers it by `a - 1 - b`.
-//! 2. *Company*: the pairs of replicas of the service that share a node, against preferences for
-//!    what nodes are; a pair is worth 200 of their weight, as in auctions.
-//! 3. *Fullness*: the nodes' fullness, sorted, the fullest first. Moving from a node to one that is
-//!    less full even afterwards lowers it.
+//! 1. *Evenness*: over the rules of `spread`, the weighted sum of the pairs of replicas that share a value. Moving one
+//!    from a value with `a` replicas to one with `b` lowers it by `a - 1 - b`.
+//! 2. *Company*: the pairs of replicas of the service that share a node, offset by preferences about node properties. A
+//!    pair is worth a preference weight of 200, as in auctions.
+//! 3. *Fullness*: the nodes' fullness, sorted with the fullest first. Moving to a node that is less full even
+//!    afterwards lowers it.
 //!
-//! The first two concern the replicas of one service only, and a move for the third may not raise
-//! them, so that the sums over all services, followed by the third, fall with every move whichever
-//! service it is of. Hence no sequence of moves comes back to where it was. Conditions of placement
-//! and company that others seek only forbid moves, which cannot make a circle either.
+//! The first two concern only the replicas of one service, and a move made for the third may not raise them. So their
+//! sums over all services, followed by the third, fall with every move of any service, and no sequence of moves can
+//! form a cycle. Placement conditions and other services' affinities only forbid moves, so they cannot cause a cycle
+//! either.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,34 +24,34 @@ use serde::{Deserialize, Serialize};
 use crate::placement::{Domains, NodeView, Verdict, fullness, preference_scores};
 use crate::planning::plan::room::FreeCapacity;
 
-/// What sharing a node with a replica of the same service weighs against preferences.
+/// The cost of sharing a node with a replica of the same service, in preference weights.
 const COMPANY_WEIGHT: i64 = 200;
 
-/// The least gain in company and preferences: that of one preference of the weight that is worth a
-/// full node. Smaller wishes decide where a replica starts, and are not worth ending one.
+/// The minimum gain in company and preferences: one preference with the weight of a full node. Weaker preferences
+/// decide where a replica starts, but are not worth stopping one.
 const LEAST_COMPANY: i64 = 100;
 
-/// What the node that a replica leaves gains at least, in millionths: where it takes nothing of what
-/// there is least of, moving it helps nobody.
+/// The minimum relief for the source node, in millionths. Moving a replica that uses none of the node's scarcest
+/// resource does not help.
 const LEAST_RELIEF_PPM: u64 = 1_000;
 
-/// Nodes that replicas may leave, of one service, in one look: the fullest.
+/// Maximum source nodes per service and search; the fullest are chosen.
 const MAX_SOURCES: usize = 32;
 
-/// Nodes that a replica may come to, in one look: those with the fewest replicas of the service, and
-/// of these the emptiest.
+/// Maximum target nodes per search. Those with the fewest replicas of the service are chosen, and among them the
+/// emptiest.
 const MAX_TARGETS: usize = 64;
 
-/// Why a replica should be moved; of two, the greater goes first.
+/// Why a replica should be moved. The greater gain goes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Gain {
-    /// Its node is fuller than the other will be with it, by so many millionths.
+    /// Its node is fuller than the target will be with it, by this many millionths.
     Room(i64),
-    /// It shares its node with more replicas of its service, or the other is preferred: so much in
-    /// the weights of preferences.
+    /// It shares its node with more replicas of its service, or the target is preferred. Measured in preference
+    /// weights.
     Company(i64),
-    /// Its service is spread less evenly over labels: so much in the weights of `spread`.
+    /// The move spreads its service more evenly over labels. Measured in `spread` weights.
     Evenness(i64),
 }
 
@@ -76,7 +75,7 @@ pub(super) struct Search<'a, 'd> {
     pub(super) busy: &'a BTreeSet<NodeId>,
     /// Whether no replica may move to this node.
     pub(super) closed: &'a dyn Fn(NodeId) -> bool,
-    /// How many millionths emptier the other node has to be, with the replica.
+    /// How much emptier, in millionths, the target must be with the replica on it.
     pub(super) least_ppm: u64,
 }
 
@@ -161,8 +160,8 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Of each node the highest slot that may be moved: the lowest ones are those that people look
-    /// at, and that canaries run in.
+    /// The highest movable slot of each node. The lowest slots are the ones that users look at and that canaries run
+    /// in.
     fn sources(&self) -> Vec<Source<'_>> {
         let mut highest: BTreeMap<NodeId, u32> = BTreeMap::new();
         for (index, node) in self.holders {
@@ -197,7 +196,7 @@ impl Search<'_, '_> {
         sources.filter(|source| !self.is_followed(source)).collect()
     }
 
-    /// Whether another service seeks the company of this replica, which nobody else there would give.
+    /// Whether another service on the node has affinity to this service, and this is its only replica there.
     fn is_followed(&self, source: &Source<'_>) -> bool {
         let alone = !source.without.services.contains_key(self.key);
         let mut others = source.without.services.keys();

@@ -1,7 +1,7 @@
-//! Finding out after a restart of the daemon what has become of a replica.
+//! Recovers a replica's state after a restart of the daemon.
 //!
-//! Claims come from the disk, running replicas from the runtimes, and the two are matched by attempt. What runs
-//! goes on running. What does not waits until the other nodes had a chance to say that they have taken it over.
+//! Claims come from the disk and running replicas from the runtimes, and the two are matched by attempt. A running
+//! replica keeps running. Any other waits until peers have had a chance to report that they have taken over its slot.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl LocalReplica {
         } = found;
         let id = running.id.clone();
         let newer = id.epoch > self.claim.epoch;
-        // What runs is taken up although the next attempt was about to take its place.
+        // Adopt a running attempt even if the next attempt was about to replace it.
         let same = id.epoch == self.claim.epoch && (exited.is_none() || id.attempt >= self.attempt);
         if self.stage != Stage::Recovering || !(newer || same) {
             self.clear_away(id, exited.is_some(), around.out);
@@ -49,7 +49,7 @@ impl LocalReplica {
         let started_at = self.claim.started_at;
         self.set_running(running, around.now.wall, around.now.mono);
         self.claim.started_at = started_at.or(self.claim.started_at);
-        // They may have changed while nobody looked.
+        // Secrets and configs may have changed while the daemon was down.
         self.refresh(around.out);
         self.use_volumes(around);
         self.run_due(around);
@@ -65,8 +65,8 @@ impl LocalReplica {
         }
     }
 
-    /// It ended while nobody watched. The daemon's absence is no failure of the replica, so the
-    /// policy decides only whether it starts again, not when.
+    /// Handles an exit while the daemon was down. That is not counted against the replica, so the policy decides only
+    /// whether it restarts, not when.
     fn exited_unseen(&mut self, end: End, around: &mut Surroundings<'_>) {
         let trial = self.claim.trial;
         self.stage = Stage::Starting {
@@ -81,7 +81,7 @@ impl LocalReplica {
                 },
                 false => Stage::Parked,
             };
-            // Power may have been lost. Whether its specification is any good shows when it runs again.
+            // Power may have been lost. The next run will show whether the specification works.
             self.claim.trial = trial;
             self.trial_since = None;
             if RunId::of_service(&self.claim.slot.service).is_none() {
@@ -91,13 +91,14 @@ impl LocalReplica {
         self.set_timer(around);
     }
 
-    /// The runtimes have said all that they have found: what was held and does not run waits for the gate.
+    /// Called when the runtimes have reported all replicas. A claim without a running replica then waits for the
+    /// startup gate.
     pub(crate) fn park_missing(&mut self, around: &mut Surroundings<'_>) {
         if self.stage != Stage::Recovering {
             return;
         }
         if self.lacks_engine(around.view) {
-            // Its container may run all the same.
+            // Its container may still be running.
             self.wait_for_engine(around.now);
             return around.look(&self.claim.slot, around.now.mono);
         }
@@ -111,7 +112,7 @@ impl LocalReplica {
         self.stage == Stage::Parked
     }
 
-    /// It may be started now.
+    /// Allows a parked replica to start.
     pub(crate) fn unpark(&mut self, around: &mut Surroundings<'_>) {
         if self.is_parked() && self.spec.is_some() {
             self.stage = Stage::Waiting {
@@ -121,7 +122,7 @@ impl LocalReplica {
         self.run_due(around);
     }
 
-    /// Has its secrets and configs brought up to date, if it runs and has some.
+    /// Refreshes its secrets and configs, if it runs and has any.
     pub(super) fn refresh(&self, out: &mut Outbox) {
         let Some(spec) = &self.spec else {
             return;
@@ -136,8 +137,8 @@ impl LocalReplica {
         }
     }
 
-    /// What becomes of another attempt than the one that is taken up. The newest dead one stays: the next
-    /// attempt goes on with its container. If that was started by others, the next attempt takes it over.
+    /// Cleans up an attempt other than the adopted one. The newest dead attempt is kept, because the next attempt
+    /// reuses its container. If another program has started that container, the next attempt takes it over.
     fn clear_away(&mut self, id: WorkloadId, dead: bool, out: &mut Outbox) {
         if self.id() == id {
             if self.stage == Stage::Ended {

@@ -1,4 +1,4 @@
-//! Health checks of a running replica: probes that are due, and what their answers change.
+//! Health checks of a running replica: sends due probes and acts on their results.
 
 use dunlin_state::model::{Endpoint, Health, Protocol};
 
@@ -8,7 +8,7 @@ use crate::cluster::ClusterView;
 use crate::io::{Probe, ProbeId, ProbeOrder, RuntimeCommand, WorkloadId};
 
 impl LocalReplica {
-    /// Checks whether an engine would report its end.
+    /// Updates whether a container engine is available to report the replica's exit.
     pub(super) fn mind_engine(&mut self, around: &mut Surroundings<'_>) {
         let unwatched = self.lacks_engine(around.view);
         if let Stage::Running { health, .. } = &mut self.stage {
@@ -58,7 +58,7 @@ impl LocalReplica {
         let changed = before != state;
         match verdict {
             Verdict::Same => {
-                // It has passed at last, and what was said of it is over.
+                // The check has finally passed, so clear its message.
                 if changed && self.claim.ready {
                     self.claim.message = None;
                 }
@@ -109,7 +109,7 @@ impl LocalReplica {
         }
     }
 
-    /// Ends an attempt that is unwell; the restart policy decides what follows.
+    /// Stops an unhealthy attempt; the restart policy decides what follows.
     fn condemn(&mut self, why: String, around: &mut Surroundings<'_>) {
         let slot = &self.claim.slot;
         around.event(slot, true, format!("{slot} is stopped: {why}"));
@@ -119,15 +119,15 @@ impl LocalReplica {
         self.stop(Then::Recover, around);
     }
 
-    /// Returns whether it has said something else before.
+    /// Sets the claim's message. Returns whether it has changed.
     fn say_anew(&mut self, message: &str) -> bool {
         let before = self.claim.message.take();
         self.say(message);
         before != self.claim.message
     }
 
-    /// Why a replica that was ready is taken for dead although its end was not reported: its engine is
-    /// away, and so is what answered. One that answers goes on without its engine.
+    /// Why a replica that was ready is presumed dead although no exit was reported: neither its engine nor its port
+    /// responds. A replica that responds keeps running without its engine.
     pub(super) fn is_lost(&self, view: &ClusterView) -> Option<String> {
         if self.is_stranded {
             return Some("the container engine of its node does not answer".to_owned());
@@ -139,8 +139,8 @@ impl LocalReplica {
         lost.then(|| "neither the replica nor the container engine of its node answers".to_owned())
     }
 
-    /// Gives a new monitor what is known from before it, and forgets that. Returns whether the claim
-    /// has changed.
+    /// Passes the state known from before to a new monitor, and clears that state. Returns whether the claim has
+    /// changed.
     fn meet_monitor(&mut self, wall: u64) -> bool {
         let Stage::Running { health, .. } = &mut self.stage else {
             return false;
@@ -153,7 +153,7 @@ impl LocalReplica {
         if written.next().is_some() || !self.own_volumes.is_empty() {
             health.set_holds_data();
         }
-        // An attempt that began before this moment was taken over from an earlier life of the daemon.
+        // An attempt that started before now was adopted after a restart of the daemon.
         let is_taken_over = self.claim.started_at.is_some_and(|at| at < wall);
         if is_taken_over {
             health.set_taken_over();
@@ -177,7 +177,7 @@ fn probe_id(workload: &WorkloadId, ask: &Ask) -> ProbeId {
     }
 }
 
-/// The probe in terms of the replica's own addresses; `None` when it has no such port.
+/// Resolves the probe to the replica's own addresses; `None` if it has no such port.
 fn order(id: &WorkloadId, ask: &Ask, endpoints: &[Endpoint]) -> Option<Box<ProbeOrder>> {
     let address = |port: Option<u16>| {
         let mut ends = endpoints.iter();

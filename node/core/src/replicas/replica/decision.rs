@@ -1,4 +1,4 @@
-//! What should become of a claim, given what the cluster wants and who else holds the slot.
+//! Decides the fate of a claim from desired state and from other nodes' claims to the slot.
 
 use dunlin_state::Now;
 use dunlin_state::desired::{NodeIntent, Service};
@@ -18,24 +18,24 @@ use crate::replicas::votes::Votes;
 use crate::services::depend::Gate;
 use crate::services::rollout::Rollout;
 
-/// What should become of a claim.
+/// The action to take for a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Decision {
     Keep,
     /// Stay until another node has the slot.
     Leave(String),
-    /// Stop it, and start it again when it may run; whether that has to be quick.
+    /// Stop it, and restart it when it may run again. The flag says whether the stop is urgent.
     Halt(String, bool),
     /// End it: the slot is not wanted, or another node has it.
     Stop(String),
-    /// Change to the present specification.
+    /// Change to the current specification.
     Replace,
-    /// Change to it when what it needs is not on offer elsewhere any more: look again soon.
+    /// Change to it once open offers release the resources that it needs: check again soon.
     ReplaceSoon,
 }
 
 impl LocalReplica {
-    /// Decides what should become of it. `node` is this node without its claim.
+    /// Decides the action for this claim. `node` is this node without the claim.
     pub(crate) fn decide(
         &self,
         evicted: Option<&Evicted>,
@@ -67,7 +67,7 @@ fn decide(
     let claim = &held.claim;
     if view.leaving {
         return match is_unrecorded(held, view) {
-            // With the claim its end would be forgotten, and others would do the work again.
+            // Dropping the claim would lose the record of its end, and other nodes would repeat the work.
             true => Decision::Keep,
             false => Decision::Stop("the node leaves the cluster".to_owned()),
         };
@@ -145,7 +145,7 @@ fn go(held: &LocalReplica, service: &Service, view: &ClusterView, why: String) -
     let SlotId { service: key, slot } = &held.claim.slot;
     let (_, spec) = service.target(*slot);
     if service.is_once() && held.may_run() {
-        // Nobody else may do its work: it ends here.
+        // No other node may run this part, so it finishes here.
         return Decision::Keep;
     }
     let me = view.me();
@@ -157,10 +157,10 @@ fn go(held: &LocalReplica, service: &Service, view: &ClusterView, why: String) -
         ));
     }
     match held.claim.slot.slot {
-        // There must never be two, so the old one goes first.
+        // Two replicas must never run at once, so the old one stops first.
         Slot::Replica(_) if strict => Decision::Stop(why),
         Slot::Replica(_) => Decision::Leave(why),
-        // Nobody else can have this slot.
+        // No other node can hold this slot.
         Slot::Node(_) => Decision::Stop(why),
     }
 }
@@ -177,7 +177,7 @@ fn update(
         .bars(&claim.slot.service, service, claim.slot.slot)
         .is_some()
     {
-        // Its update waits, and what there is goes on.
+        // The update waits, and the current replica keeps running.
         return Decision::Keep;
     }
     let rollout = Rollout::of(&claim.slot.service, service, &view.cluster);
@@ -187,7 +187,7 @@ fn update(
             return Decision::Keep;
         }
     } else if held.spec.is_some() && rollout.is_halted() {
-        // What cannot be trusted replaces nothing more, not even what is just starting again.
+        // A halted rollout replaces no more replicas, not even one that is restarting anyway.
         return Decision::Keep;
     }
     if let Some(decision) = surge::step(held, service, view, &node) {
@@ -215,7 +215,7 @@ fn update(
     }
 }
 
-/// What has to go looks for another node first, where start-first can win anything.
+/// Lets an evicted replica look for another node first, if start-first can avoid a gap.
 fn make_way(
     held: &LocalReplica,
     evicted: &Evicted,
@@ -242,8 +242,8 @@ fn make_way(
     }
 }
 
-/// Whether the new replica is started before this one stops. That takes another node: one holds a
-/// slot only once. A node that is alone has to stop first.
+/// Whether the new replica is started before this one stops. That needs another node, since a node holds a slot only
+/// once. A lone node has to stop first.
 fn goes_elsewhere(held: &LocalReplica, service: &Service, view: &ClusterView) -> bool {
     let moves = match held.claim.slot.slot {
         Slot::Replica(_) => true,
@@ -280,8 +280,8 @@ pub(crate) fn done(slot: Slot, service: &Service) -> Option<&'static str> {
     }
 }
 
-/// Whether a part of a run, or a program that runs once, has ended here and only this claim says so.
-/// Nothing is recorded of what runs on every node.
+/// Whether a part of a run, or a program that runs once, has ended here and only this claim shows that. Ends of global
+/// services are never recorded.
 fn is_unrecorded(held: &LocalReplica, view: &ClusterView) -> bool {
     let SlotId { service, slot } = &held.claim.slot;
     let known = view.desired.services.get(service).filter(|service| {
@@ -313,10 +313,10 @@ pub(crate) fn unwanted(slot: Slot, service: &Service, me: NodeId) -> Option<&'st
     }
 }
 
-/// A replica stays where it is on a node that only takes nothing new.
+/// Whether a refusal rules out an update in place. Reasons that only bar new replicas do not.
 pub(crate) fn forbids_update(reason: &Reason) -> bool {
     match reason {
-        // Releases that did not count GPUs have let some be shared.
+        // Releases that did not count GPUs may have overcommitted them.
         Reason::Constraint { constraint, .. } => !constraint.is_about_free_gpus(),
         Reason::Cpu { .. }
         | Reason::Memory { .. }
@@ -326,7 +326,7 @@ pub(crate) fn forbids_update(reason: &Reason) -> bool {
         | Reason::AntiAffinity(_)
         | Reason::Runtime(_)
         | Reason::NoCommand => true,
-        // What a replica follows may come and go; it stays, as after its first start.
+        // The target of an affinity may come and go. The replica stays, as it does after its first start.
         Reason::Affinity(_) | Reason::Skew { .. } => false,
         Reason::Unavailable(_)
         | Reason::Maintenance { .. }
@@ -346,7 +346,7 @@ pub(crate) fn forbids_update(reason: &Reason) -> bool {
     }
 }
 
-/// Who runs what must never run twice, so that this node waits for votes in vain.
+/// The node that already runs this strict singleton, which makes waiting for votes pointless.
 fn runs_elsewhere(held: &LocalReplica, view: &ClusterView) -> Option<NodeId> {
     if held.may_run() {
         return None;
@@ -364,8 +364,8 @@ fn runs_elsewhere(held: &LocalReplica, view: &ClusterView) -> Option<NodeId> {
     runs.map(|(node, _)| node)
 }
 
-/// Who else holds the slot with a better claim. A replica that may be running goes only when the
-/// other is running and ready (no gap); a claim with nothing behind it goes at once.
+/// Another node that holds the slot with a better claim. A replica that may be running yields only when the other is
+/// running and ready, so there is no gap. A claim without a replica yields at once.
 fn beaten_by(held: &LocalReplica, service: &Service, view: &ClusterView) -> Option<NodeId> {
     let me = view.me();
     let slot = &held.claim.slot;
@@ -387,9 +387,8 @@ fn beaten_by(held: &LocalReplica, service: &Service, view: &ClusterView) -> Opti
         .map(|(node, _)| node)
 }
 
-/// Whether the specification names the nodes that may run it, and this is none of them. Everything
-/// else that constraints look at, a node says of itself: a member that claims what is not its to
-/// claim can lie about that, and not about who it is.
+/// Whether the specification's `node.id` constraints exclude this node. All other constraints test self-reported
+/// properties: a malicious member can lie about those, but not about its id.
 fn is_excluded(node: NodeId, service: &Service) -> bool {
     let id = node.to_string();
     let constraints = service.spec.placement.constraints.iter();
@@ -397,8 +396,8 @@ fn is_excluded(node: NodeId, service: &Service) -> bool {
     by_id.any(|constraint| !constraint.holds(Some(&id)))
 }
 
-/// Whether the other replica may stop any moment for an update that this one has had already: to
-/// yield to it now could leave the slot empty. While a rollout is halted, nothing that runs changes.
+/// Whether the other replica may stop at any moment for an update that this one already has. Yielding to it now could
+/// leave the slot empty. While a rollout is halted, no running replica changes.
 fn is_about_to_change(other: &Claim, mine: &Claim, service: &Service, view: &ClusterView) -> bool {
     let slot = mine.slot.slot;
     mine.ready
@@ -407,8 +406,8 @@ fn is_about_to_change(other: &Claim, mine: &Claim, service: &Service, view: &Clu
         && !Rollout::of(&mine.slot.service, service, &view.cluster).is_halted()
 }
 
-/// Whether a replica neither serves nor runs what is wanted, so that it goes when any other serves: after a
-/// partition the one with the better claim may be of a specification that never works.
+/// Whether a replica neither serves nor runs a wanted revision, so that it yields to any serving replica. After a
+/// partition, the better claim may have a specification that never works.
 fn is_pointless(mine: &Claim, service: &Service) -> bool {
     !mine.ready && !service.allows(mine.slot.slot, &mine.revision)
 }

@@ -12,8 +12,8 @@ use crate::cluster::ClusterView;
 use crate::io::{RuntimeCommand, WorkloadId};
 use crate::services::depend::Gate;
 
-/// Hopeless starts in a row after which the slot goes to another node: the second try is for a
-/// registry or a disk that was just hiccuping.
+/// Consecutive permanent start failures after which the slot goes to another node. The second try covers a hiccup of a
+/// registry or a disk.
 pub(super) const PERMANENT_TRIES: u32 = 2;
 
 /// Milliseconds before the second try of a start that the runtime calls permanent.
@@ -22,7 +22,7 @@ pub(super) const PERMANENT_DELAY_MS: u64 = 500;
 /// Milliseconds before the second try of a start that failed.
 pub(super) const START_DELAY_MS: u64 = 1_000;
 
-/// Short runs in a row that are worth an alarm: once may be an accident.
+/// Consecutive short runs that raise an alarm; a single one may be an accident.
 const BRIEF_RUNS: u32 = 2;
 
 /// How a replica has ended, if that is known, and its outputs.
@@ -32,7 +32,7 @@ pub(crate) struct End {
 }
 
 impl End {
-    /// It is gone, and nobody has seen how.
+    /// The replica is gone, and its exit status is unknown.
     pub(crate) fn unknown() -> Self {
         Self {
             exit: None,
@@ -91,13 +91,13 @@ impl LocalReplica {
         self.set_timer(around);
         let slot = &self.claim.slot;
         around.event(slot, true, format!("{slot} did not start: {reason}"));
-        // What the attempt before has left stays: its log, and its container for the next one.
+        // Keep the previous attempt's leftovers: its log, and its container for the next attempt.
         around.order(remove(id));
         Next::Nothing
     }
 
-    /// A part of a run could not be started, often enough: that is seen, instead of going round all
-    /// nodes.
+    /// Fails a part of a run after too many failed starts, so that the failure is visible and the part does not cycle
+    /// through all nodes.
     pub(super) fn fail_run(&mut self, reason: &str, around: &mut Surroundings<'_>) {
         self.say(&format!("did not start: {reason}"));
         self.set_ended(Phase::Failed);
@@ -119,7 +119,7 @@ impl LocalReplica {
         Next::Release
     }
 
-    /// Has this node refuse its revision for a while.
+    /// Makes this node refuse the replica's revision for a while.
     pub(super) fn refuse(&self, reason: &str, around: &mut Surroundings<'_>) {
         let slot = &self.claim.slot;
         let (now, refusals) = (around.now.mono, &mut around.shared.refusals);
@@ -158,14 +158,14 @@ impl LocalReplica {
         }
     }
 
-    /// Takes up the current revision after the old one has stopped.
+    /// Switches to the current revision after the old one has stopped.
     fn renew(&mut self, around: &mut Surroundings<'_>) {
         let view = around.view;
         let slot = &self.claim.slot;
         let service = view.desired.services.get(&slot.service);
-        // While it was stopping another revision may have come, which waits for something.
+        // While it was stopping, another revision may have arrived that waits for a dependency.
         let bars = |service: &Service| Gate::of(view).bars(&slot.service, service, slot.slot);
-        // Or one of which nothing is here yet.
+        // Or a revision that has not been prepared here yet.
         let is_there = |service: &Service| {
             let (revision, _) = service.target(slot.slot);
             revision == self.claim.revision || self.is_ready_for(revision)
@@ -237,14 +237,14 @@ impl LocalReplica {
         previous.into_iter().for_each(|id| around.order(remove(id)));
     }
 
-    /// Notes whether the run that it is a part of is recorded to have ended.
+    /// Updates whether the end of its run is recorded.
     pub(super) fn note_recorded(&mut self, view: &ClusterView) {
         let service = view.desired.services.get(&self.claim.slot.service);
         let run = service.and_then(|service| service.jobs.run.as_ref());
         self.is_recorded = run.is_some_and(|run| run.result.is_some());
     }
 
-    /// Makes room for the outputs of others.
+    /// Drops its outputs once they are recorded, to make space for others.
     pub(crate) fn forget_recorded(&mut self) {
         if self.is_recorded {
             self.claim.outputs = Outputs::default();
@@ -261,8 +261,8 @@ impl LocalReplica {
     }
 }
 
-/// The warning to an operator about a replica that fails too often, at the fifth time in a row and at
-/// each doubling, or that runs too briefly, the second time.
+/// The operator warning for a replica that fails too often (at the fifth consecutive failure and at each doubling) or
+/// that runs too briefly (the second time).
 fn alarm(
     slot: &SlotId,
     failures: u32,
@@ -291,7 +291,7 @@ pub(crate) fn remove(id: WorkloadId) -> RuntimeCommand {
     RuntimeCommand::Remove { id }
 }
 
-/// The newest of the lines, within what a claim may carry.
+/// The newest lines that fit in a claim.
 pub(crate) fn cut_words(lines: Vec<String>) -> Vec<String> {
     let mut kept = Vec::new();
     let mut room = MAX_LAST_WORDS_BYTES;
@@ -313,8 +313,8 @@ pub(crate) fn cut_words(lines: Vec<String>) -> Vec<String> {
     kept
 }
 
-/// Whether a start has failed because of this host, so that it says nothing about the specification and
-/// another node may do better. Engines pass on in words what the system said to them.
+/// Whether a start failed because of this host, so that the specification is not at fault and another node may succeed.
+/// Engines report system errors only as text.
 pub(super) fn is_of_host(reason: &str) -> bool {
     const READ_ONLY: &str = "read-only file system";
     const FAULTS: [&str; 10] = [
@@ -330,21 +330,21 @@ pub(super) fn is_of_host(reason: &str) -> bool {
         "transport endpoint is not connected",
     ];
     let reason = reason.to_lowercase();
-    // A container's own root that lacks a mount point is the same on every node.
+    // A missing mount point in the container's own root is the same on every node.
     let of_image = ["mountpoint", "rootfs"]
         .iter()
         .any(|word| reason.contains(word));
     FAULTS.iter().any(|fault| reason.contains(fault)) || (reason.contains(READ_ONLY) && !of_image)
 }
 
-/// The last signal that Linux knows.
+/// The highest Linux signal number.
 const LAST_SIGNAL: i32 = 64;
 
 fn describe_exit(exit: Option<&ExitReport>) -> String {
     match exit {
         None => "disappeared".to_owned(),
         Some(exit) if exit.oom => "ran out of memory and was killed (OOM)".to_owned(),
-        // Engines give 255 to what a power cut has ended.
+        // Engines report 255 for a container that a power cut has ended.
         Some(exit) if (129..=128 + LAST_SIGNAL).contains(&exit.code) => {
             format!(
                 "was ended by signal {} (exit code {})",

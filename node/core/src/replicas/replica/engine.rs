@@ -1,11 +1,11 @@
-//! Replicas whose container engine does not answer: it is late after a boot, is being restarted, or was
-//! stopped by a person.
+//! Handles replicas when their container engine does not respond: it is late after a boot, is restarting, or was
+//! stopped by a user.
 //!
-//! Their containers may run on without it, and their files are here. So the slot stays for a while, and for
-//! as long as no other node could run it; nothing is started in place of the container.
+//! Their containers may keep running without it, and their files are here. So the slot stays for a while, and for as
+//! long as no other node could run it. Nothing is started in place of the container.
 //!
-//! One that is known not to run, and has nothing here that another node lacks, looks for another node after a
-//! moment. Whoever is ready first has the slot.
+//! A replica that is known not to run, and is not tied to this node, looks for another node after a moment. The replica
+//! that is ready first keeps the slot.
 
 use dunlin_state::model::{Slot, SlotId};
 
@@ -14,24 +14,24 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes;
 
-/// Milliseconds for which a slot waits for the engine of its node before another one may have it: engines
-/// are back sooner after an upgrade or a boot.
+/// Milliseconds for which a slot waits for its node's engine before it may move. Engines return sooner than that after
+/// an upgrade or a boot.
 const PATIENCE_MS: u64 = 60_000;
 
-/// Milliseconds until what waits is looked at again; changes are reported at once.
+/// Milliseconds until a waiting slot is rechecked. This is a fallback: changes are reported at once.
 const LOOK_AGAIN_MS: u64 = 5_000;
 
-/// Milliseconds after which a slot that nothing ties to its node looks for another one: an engine that is only
-/// started again is mostly back by then.
+/// Milliseconds after which a slot that is not tied to its node looks for another one. An engine that is only
+/// restarting is usually back by then.
 const STRANDED_MS: u64 = 5_000;
 
 impl LocalReplica {
-    /// Finds out whether it should be tried elsewhere, as it does not run since its engine does not answer.
+    /// Decides whether to try another node for a replica that is not running because its engine does not respond.
     pub(super) fn mind_stranded(&mut self, around: &mut Surroundings<'_>) {
         let (view, now) = (around.view, around.now.mono);
         let since = match self.stage {
             Stage::Waiting { .. } => self.engineless_since,
-            // An engine that hangs says neither yes nor no.
+            // A hung engine reports neither success nor failure.
             Stage::Starting { asked } if self.lacks_engine(view) => Some(asked),
             Stage::Starting { .. }
             | Stage::Recovering
@@ -71,8 +71,8 @@ impl LocalReplica {
     }
 }
 
-/// Whether a slot must not be filled elsewhere while its engine is away: it is this node's, its data is here, or
-/// there must never be two, and whether one runs here nobody can say.
+/// Whether a slot must not be filled elsewhere while its engine is down: it is this node's own slot, its data is here,
+/// or it is a strict singleton that may still be running here.
 fn is_tied(slot: &SlotId, view: &ClusterView) -> bool {
     let SlotId { service: key, slot } = slot;
     let Some(service) = view.desired.services.get(key) else {

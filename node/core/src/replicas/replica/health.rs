@@ -1,33 +1,32 @@
-//! Whether a replica is well: when to probe it, and what the answers mean.
+//! Decides when to probe a replica, and interprets the results.
 //!
-//! A [`Monitor`] goes with one attempt of a replica from its start to its end. It holds up to two
-//! checks, one about traffic, one about restarts, or one about both, and a connect to the port that
-//! gets the traffic where no check shows that it is open. It asks for probes
-//! ([`Ask`]) and turns their answers into [`Verdict`]s; who carries out a probe, and what follows
-//! from a verdict, is decided elsewhere.
+//! A [`Monitor`] follows one attempt of a replica from start to end. It has up to two checks (one for traffic and one
+//! for restarts, or one for both), plus a connect to the traffic port if no check shows that this port is open. It
+//! requests probes ([`Ask`]) and turns their results into [`Verdict`]s. Other modules run the probes and act on the
+//! verdicts.
 //!
 //! Rules:
-//! - A replica is ready once its check has succeeded `successes` times in a row, and stays so until
-//!   the check has failed `retries` times in a row. Both thresholds together keep a replica that
-//!   answers now and then from flapping in and out of the routes.
-//! - Until the first success probes come quickly, so that a replica is ready as soon as it can be.
-//!   Their failures count only from the moment at which Docker's own schedule would have counted
-//!   `retries` of them: after `start_period + retries * interval`. What a check says is reported sooner, so
-//!   that `deploy` can say why the replica is not ready.
-//! - A check about restarts that fails condemns the attempt once, and only after it has passed: a
-//!   database that fills itself for minutes would never get to its end, and be damaged each time.
-//!   What comes after, with which delay, is the restart policy's.
-//! - A check that only the image brings and that has not passed by then keeps no traffic away any
-//!   longer. It is often broken, and nobody notices while Docker runs the image.
-//! - Of a replica that holds data, a `healthcheck` says after its first success only whether it is
-//!   well. Nobody else has its data, so without traffic its callers would have nobody, and a database
-//!   that is slow under load would be killed for it. `readiness` and `liveness` are taken at their word.
-//! - A replica with a TCP port is ready only once that port has accepted a connection, whatever a
-//!   command or another port says. A readiness that is defined by name is taken at its word. Of several ports
-//!   the first one decides, and after a while any of them: some images never open all that they declare.
-//! - A replica whose specification declares no port, and whose image or predecessor has one, gets a moment to
-//!   open it. One that never does serves nobody, and is ready all the same.
-//! - Probes of many replicas that started together are spread by a tenth of the interval.
+//! - A replica is ready once its check has succeeded `successes` times in a row, and stays ready until the check has
+//!   failed `retries` times in a row. Together the thresholds keep an intermittent replica from flapping in and out of
+//!   the routes.
+//! - Until the first success, probes are frequent, so that a replica is ready as early as possible. Their failures
+//!   count only from the time at which Docker's own schedule would have counted `retries` of them: after `start_period
+//!   + retries * interval`. The failure reason is reported sooner, so that `deploy` can show why the replica is not
+//!   ready.
+//! - A failing restart check stops the attempt once, and only if the check has passed before. Otherwise a database that
+//!   initialises for minutes would never finish, and would be damaged each time. The restart policy decides what
+//!   follows, and with which delay.
+//! - A check that comes only from the image, and has not passed by that time, no longer blocks traffic. Such checks are
+//!   often broken, which goes unnoticed under Docker.
+//! - For a replica that holds data, a `healthcheck` only reports health after its first success. No other replica has
+//!   its data, so taking it out of the routes would leave its clients without a backend, and a database that is slow
+//!   under load would be killed. `readiness` and `liveness` are always enforced.
+//! - A replica with a TCP port is ready only once that port has accepted a connection, regardless of commands or other
+//!   ports. An explicit `readiness` overrides this. With several ports the first one decides, and after a while any of
+//!   them: some images never open all the ports that they declare.
+//! - If the specification declares no port but the image or the predecessor has one, the replica gets a moment to open
+//!   it. If it never does, it is treated as having no clients and becomes ready anyway.
+//! - Probes of replicas that started together are jittered by a tenth of the interval.
 
 mod plan;
 #[cfg(test)]
@@ -38,25 +37,25 @@ use dunlin_state::model::{Health, HttpTest};
 pub(crate) use plan::Plan;
 use plan::{Origin, Pace, Role};
 
-/// Milliseconds beyond a probe's timeout after which a lost answer is not waited for any more. The
-/// shell may hold a probe back until others have ended.
+/// Milliseconds beyond a probe's timeout after which its answer counts as lost. The shell may queue a probe until
+/// others have finished.
 const PATIENCE_MS: u64 = 30_000;
 
 /// Milliseconds before the second probe after a start; the delay then grows by half.
 const FIRST_DELAY_MS: u64 = 50;
 
-/// Milliseconds after the start from which the reason is reported why a check has not passed yet. Most replicas are ready by
-/// then, and each reason is news to the whole cluster.
+/// Milliseconds after the start from which a check's failure reason is reported. Most replicas are ready by then, and
+/// each reported reason is gossiped to the whole cluster.
 const REPORT_AFTER_MS: u64 = 5_000;
 
-/// What a probe tries, with the ports that the specification names.
+/// The test that a probe runs, with the ports as the specification names them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Test {
     /// A connection to this port; to the first one when absent.
     Tcp(Option<u16>),
     /// A connection to any of these ports, which the specification does not name.
     Open(Vec<u16>),
-    /// A connection to one of its TCP ports: the next one with the next number.
+    /// A connection to one of the replica's TCP ports, chosen round-robin by this number.
     InTurn(u32),
     Http(HttpTest),
     Exec(Vec<String>),
@@ -87,13 +86,13 @@ pub(crate) enum Verdict {
 pub(crate) struct Monitor {
     since: u64,
     checks: Vec<Check>,
-    /// Whether this attempt is known to have been well, although no check has passed yet.
+    /// Whether this attempt is known to have been healthy, although no check has passed yet.
     was_well: bool,
     /// Whether the previous specification was healthy on this node.
     follows_well: bool,
-    /// Whether the replica has data that no other has.
+    /// Whether the replica has data that no other replica has.
     holds_data: bool,
-    /// Whether its port is tried for ever, since its end would not be reported.
+    /// Whether its port is probed indefinitely, because its exit would not be reported.
     unwatched: bool,
 }
 
@@ -120,9 +119,9 @@ struct Check {
 enum Next {
     /// When to send the next probe.
     Due(u64),
-    /// When the probe was sent that is still unanswered.
+    /// When the outstanding probe was sent.
     Asked(u64),
-    /// For nothing: it was asked whether the start is over, and it is.
+    /// No further probe: the check only detects the end of startup, which is over.
     Done,
 }
 
@@ -141,7 +140,7 @@ impl Monitor {
         }
     }
 
-    /// The replica should open one of these ports before it gets traffic, or be given the time for it.
+    /// Holds traffic back until the replica opens one of these ports or the time for that runs out.
     pub(crate) fn await_port(&mut self, ports: Vec<u16>) {
         let check = Check::new(Role::Traffic, Pace::awaits(ports), self.since);
         self.checks.push(check);
@@ -156,28 +155,28 @@ impl Monitor {
         self.checks.iter().all(|check| check.seq == 0)
     }
 
-    /// The attempt was well before this monitor began: it may be restarted without having passed
+    /// Records that the attempt was healthy before this monitor began, so it may be restarted without having passed
     /// again.
     pub(crate) fn set_was_well(&mut self) {
         self.was_well = true;
     }
 
-    /// The attempt began long before this monitor: any of its ports shows that it listens.
+    /// Records that the attempt began long before this monitor, so any of its ports shows that it listens.
     pub(crate) fn set_taken_over(&mut self) {
         for check in &mut self.checks {
             check.pace.try_any_port();
         }
     }
 
-    /// The attempt was unwell before this monitor began: a check that was passed over is so at once, or its
-    /// callers would lose it with each restart of the daemon.
+    /// Records that the attempt was unhealthy before this monitor began. An image check that was being ignored is
+    /// ignored again at once; otherwise each restart of the daemon would take the replica out of the routes.
     pub(crate) fn set_was_unwell(&mut self) {
         for check in &mut self.checks {
             check.failing = check.pace.origin == Origin::Image;
         }
     }
 
-    /// The replica takes the place of one with another specification that was well.
+    /// Records that the replica replaces a healthy one with another specification.
     pub(crate) fn set_follows_well(&mut self) {
         self.follows_well = true;
     }
@@ -186,8 +185,8 @@ impl Monitor {
         self.holds_data = true;
     }
 
-    /// Sets whether the attempt's end would go unreported. While it would, its port is tried again
-    /// and again: that it was open once says nothing any more.
+    /// Sets whether the attempt's exit would go unreported. While it would, its port is probed repeatedly, since having
+    /// been open once proves nothing.
     pub(crate) fn set_unwatched(&mut self, unwatched: bool, now: u64) {
         self.unwatched = unwatched;
         for check in self.checks.iter_mut().filter(|_| unwatched) {
@@ -204,8 +203,8 @@ impl Monitor {
         checks.any(|check| lost(check) && check.pace.tries_the_port())
     }
 
-    /// Whether being ready says that the specification is good. It does not when a check is only
-    /// passed over which the specification before has passed.
+    /// Whether being ready proves the specification. It does not if a check that the previous specification passed is
+    /// now failing and being ignored.
     pub(crate) fn proves(&self) -> bool {
         let passed_over = |check: &Check| check.is_passed_over() && !check.pace.is_guess();
         !(self.follows_well && self.checks.iter().any(passed_over))
@@ -216,7 +215,7 @@ impl Monitor {
         !self.checks.iter().any(Check::keeps_traffic_away)
     }
 
-    /// What the checks say that somebody has defined; `None` when there are none.
+    /// The combined result of the explicitly defined checks; `None` if there are none.
     pub(crate) fn health(&self) -> Option<Health> {
         let defined = || self.checks.iter().filter(|check| !check.pace.once);
         defined().next()?;
@@ -251,7 +250,7 @@ impl Monitor {
         asks
     }
 
-    /// Nobody listened for a while: what was asked meanwhile is asked again.
+    /// Resends outstanding probes after a period in which their answers were ignored.
     pub(crate) fn listen_again(&mut self, now: u64) {
         for check in &mut self.checks {
             if let Next::Asked(_) = check.next {
@@ -260,7 +259,7 @@ impl Monitor {
         }
     }
 
-    /// Handles a probe's answer; `random` spreads the next probe.
+    /// Handles a probe's answer; `random` jitters the next probe.
     pub(crate) fn handle_probed(
         &mut self,
         check: u8,
@@ -276,7 +275,7 @@ impl Monitor {
         let Some(check) = self.checks.get_mut(index) else {
             return Verdict::Same;
         };
-        // An answer to an earlier question says nothing about now.
+        // Ignore the answer to an earlier probe.
         if check.seq != seq || !matches!(check.next, Next::Asked(_)) {
             return Verdict::Same;
         }
@@ -289,7 +288,7 @@ impl Monitor {
             Err(reason) => {
                 let age = now.saturating_sub(since);
                 let is_unwell = check.fail(age, only_reports);
-                // Nobody has said that it would open a port.
+                // A guessed port that never opens is not a failure.
                 let is_missed = !(check.starting && check.pace.is_guess());
                 let unwell = (is_unwell && is_missed).then_some(reason);
                 (unwell, unwell.or(check.reports(age).then_some(reason)))
@@ -307,8 +306,8 @@ impl Monitor {
         }
         check.complains = reported.is_some();
         let complaint = reported.map(|reason| check.pace.complain(reason));
-        // What keeps the traffic away is reported before what does not, and of two that complain in turn only
-        // one, or the news would go round the cluster every second.
+        // Prefer the reason that blocks traffic. Of two checks that fail alternately report only one, or a new message
+        // would be gossiped every second.
         let passed_over = check.is_passed_over();
         let complains = |check: &Check| check.complains && !check.is_passed_over();
         let earlier = self.checks.iter().take(index).any(complains);
@@ -319,7 +318,7 @@ impl Monitor {
             (false, true, None) => Verdict::Ready,
             (true, false, complaint) => Verdict::NotReady(complaint.unwrap_or_default()),
             (true, true, None) | (false, false, None) => Verdict::Same,
-            // Said again and again while it lasts, so that the newest reason is shown.
+            // Repeated while the failure lasts, so that the newest reason is shown.
             (false, false, Some(complaint)) => Verdict::NotReady(complaint),
         }
     }
@@ -354,7 +353,7 @@ impl Check {
         }
     }
 
-    /// Whether traffic does not wait for it any longer although it has never passed.
+    /// Whether the check no longer blocks traffic although it has never passed.
     fn is_passed_over(&self) -> bool {
         self.pace.origin == Origin::Image && self.starting && self.failing
     }
@@ -376,8 +375,8 @@ impl Check {
         self.failing &= !self.passing;
     }
 
-    /// Takes note of a failure `age` milliseconds after the start, which may take the traffic away unless
-    /// the check `only_reports`. Returns whether the replica is unwell.
+    /// Records a failure `age` milliseconds after the start, which may block traffic unless the check `only_reports`.
+    /// Returns whether the replica is unhealthy.
     fn fail(&mut self, age: u64, only_reports: bool) -> bool {
         self.successes = 0;
         if self.starting {
@@ -400,7 +399,7 @@ impl Check {
             self.next = Next::Done;
             return;
         }
-        // While somebody waits for it, and until it should have passed, it is asked quickly.
+        // Probe frequently while traffic waits for the check, and until it should have passed.
         let wait = if self.keeps_traffic_away() || (self.starting && !self.failing) {
             let wait = self.delay.min(self.pace.start_interval_ms);
             self.delay = wait.saturating_add(wait / 2).max(1);

@@ -1,8 +1,8 @@
-//! A replica that is moved to even out nodes: the new one either comes up, or gives up.
+//! The target side of a rebalancing move: the new replica either comes up or gives up.
 //!
-//! The new holder has the higher epoch from the start, so the old one goes as soon as the new one is
-//! ready, like any replica that is beaten. Until then the old one serves, and nothing is lost if the
-//! new one gives up: it must not take a slot that is served well to run badly.
+//! The new holder has the higher epoch from the start, so the old replica stops as soon as the new one is ready, like
+//! any replica with a losing claim. Until then the old one serves, and nothing is lost if the new one gives up. A
+//! failing replica must not take over a slot that is served well.
 
 use dunlin_state::model::{NodeId, Phase};
 
@@ -10,8 +10,8 @@ use super::{LocalReplica, Stage, Surroundings, Then};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 
-/// Milliseconds that a replica has to become ready in the place of another one: images are fetched
-/// in that time, and what takes longer is served well where it is.
+/// Milliseconds that a moving replica has to become ready, including fetching its image. A replica that takes longer is
+/// better left where it is.
 const PATIENCE_MS: u64 = 120_000;
 
 impl LocalReplica {
@@ -23,7 +23,7 @@ impl LocalReplica {
         self.say("takes the place of a replica that serves until this one is ready");
     }
 
-    /// Its data goes to another node, and it will be started there.
+    /// Stops the replica because its data is moving to another node, where it will be started.
     pub(crate) fn follow_data(&mut self, to: NodeId, around: &mut Surroundings<'_>) {
         if let Stage::Starting { .. } | Stage::Running { .. } | Stage::Draining { .. } = self.stage
         {
@@ -54,7 +54,7 @@ impl LocalReplica {
         })
     }
 
-    /// Why it should leave the slot to the replica that it was to replace.
+    /// Why the replica should abandon its move and leave the slot to the old replica.
     pub(super) fn gives_up_move(&self, view: &ClusterView) -> Option<String> {
         let slot = &self.claim.slot;
         let service = view.desired.services.get(&slot.service)?;
@@ -82,12 +82,12 @@ impl LocalReplica {
         ended || self.move_until.is_none()
     }
 
-    /// Whether it was given to this node to take another one's place, and is not ready yet.
+    /// Whether it is moving to this node and is not ready yet.
     pub(crate) fn is_to_move(&self) -> bool {
         self.moving && !self.serves()
     }
 
-    /// Ends a move whose replica serves, or has run out of time.
+    /// Ends a move when its replica serves or has timed out.
     pub(super) fn look_at_move(&mut self, around: &mut Surroundings<'_>) {
         let now = around.now.mono;
         if self.serves() {
@@ -99,7 +99,7 @@ impl LocalReplica {
         }
     }
 
-    /// What did not come up in another one's place is not tried again here at once.
+    /// Backs off from the revision on this node after a failed move.
     pub(super) fn note_given_up(&self, why: &str, around: &mut Surroundings<'_>) {
         if self.is_moving(around.view) && self.has_failed_to_move() {
             self.refuse(why, around);

@@ -6,8 +6,8 @@ use super::{LocalReplica, Stage, Surroundings};
 use crate::cluster::ClusterView;
 
 impl LocalReplica {
-    /// It has opened or closed ports. Those of its specification are always reported, the others as far as there is
-    /// `room` for endpoints.
+    /// Updates the endpoints after ports were opened or closed. Declared ports are always reported, and others as long
+    /// as the total is within `room`.
     pub(crate) fn on_listening(
         &mut self,
         declared: Vec<Endpoint>,
@@ -32,8 +32,8 @@ impl LocalReplica {
         }
     }
 
-    /// Has it wait, as it was just started, for a port that it will probably open, so that nobody is sent to it, or
-    /// stopped for it, before it listens.
+    /// Makes a newly started replica wait for a port that it will probably open, so that it gets no traffic and
+    /// replaces no other replica before it listens.
     pub(super) fn await_port(&mut self, exposes: Vec<Endpoint>, view: &ClusterView) {
         let (ports, exposes) = self.likely_ports(exposes, view);
         if let Stage::Running { health, .. } = &mut self.stage
@@ -42,15 +42,15 @@ impl LocalReplica {
             health.await_port(ports);
             self.claim.ready = health.is_ready();
             self.ready_since = None;
-            // Callers wait there meanwhile.
+            // Clients wait at these endpoints meanwhile.
             self.guesses_ports = !exposes.is_empty();
             self.claim.endpoints.extend(exposes);
         }
     }
 
-    /// The ports of which it will probably open one, where its specification says nothing of that: those
-    /// of its predecessor, of other replicas, or of the image that runs its own program. Comes with where
-    /// the latter would answer.
+    /// Guesses the ports that the replica may open if its specification declares none: those of its predecessor, of
+    /// other replicas, or of the image if it runs the image's own program. Also returns the endpoints of the image's
+    /// ports.
     fn likely_ports(
         &self,
         mut exposes: Vec<Endpoint>,
@@ -66,7 +66,7 @@ impl LocalReplica {
             return Default::default();
         };
         if !spec.command.is_empty() || !spec.entrypoint.is_empty() {
-            // A worker of the same image serves nobody.
+            // A worker that uses the same image has no clients.
             exposes.clear();
         }
         let claims = view.cluster.all_claims(service);
@@ -78,7 +78,7 @@ impl LocalReplica {
         (ports.unwrap_or_default(), exposes)
     }
 
-    /// What its image says of its ports counts no more once it is ready without having opened any.
+    /// Drops the image's exposed ports once the replica is ready without having opened any.
     pub(super) fn settle_ports(&mut self) {
         if let Stage::Running { health, .. } = &self.stage
             && self.guesses_ports

@@ -1,16 +1,16 @@
-//! What happens after a replica ended: the restart policy.
+//! Applies the restart policy after a replica has ended.
 
 use dunlin_state::model::{Phase, RestartCondition, RestartPolicy, SlotId};
 
 use crate::cluster::ClusterView;
 
-/// Milliseconds between restarts at most: a person who fixes the cause should not wait longer.
+/// Maximum milliseconds between restarts: a user who fixes the cause should not have to wait longer.
 const MAX_DELAY_MS: u64 = 300_000;
 
 /// Failures in a row from which a replica counts as crash-looping.
 pub(super) const CRASH_LOOP_FAILURES: u32 = 5;
 
-/// What to do after a replica ended.
+/// The action after a replica has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sequel {
     Restart { delay_ms: u64 },
@@ -18,8 +18,8 @@ pub(super) enum Sequel {
     Fail,
 }
 
-/// Decides by the policy; `failures` counts ends in a row including this one, and `random` spreads
-/// the delay by a tenth, so that replicas which died together do not start together.
+/// Applies the policy. `failures` counts consecutive exits including this one. `random` jitters the delay by a tenth,
+/// so that replicas that died together do not restart together.
 pub(super) fn sequel(policy: &RestartPolicy, clean: bool, failures: u32, random: u64) -> Sequel {
     let again = match policy.condition {
         RestartCondition::Never => false,
@@ -51,8 +51,8 @@ pub(super) fn delay(first_ms: u64, failures: u32, random: u64) -> u64 {
     base - base / 20 + random % (base / 10).max(1)
 }
 
-/// How often a part of a run has failed on other nodes, gone ones too, as their claims say: its
-/// retries are those of all of them together.
+/// How often a part of a run has failed on other nodes, including gone ones, according to their claims. Its retry limit
+/// applies to all nodes together.
 pub(super) fn failures_elsewhere(slot: &SlotId, view: &ClusterView) -> u32 {
     let claims = view.cluster.all_claims(&slot.service).into_iter();
     let others = claims.filter(|(node, c)| *node != view.me() && c.slot == *slot);

@@ -1,4 +1,4 @@
-//! Settings that change without a new revision, such as the restart policy: replicas take them up as they are.
+//! Settings that change without a new revision, such as the restart policy. Replicas apply them without restarting.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use super::restart::{Sequel, sequel};
 use super::{LocalReplica, Next, Stage, Surroundings};
 
 impl LocalReplica {
-    /// Takes up the present settings of its revision. One that has ended for good is given up if it would have been
-    /// started again by them.
+    /// Applies the current settings of its revision. A replica that has ended for good releases its slot if the new
+    /// settings would have restarted it.
     pub(super) fn follow_settings(&mut self, around: &mut Surroundings<'_>) -> Next {
         let slot = &self.claim.slot;
         let service = around.view.desired.services.get(&slot.service);
@@ -17,7 +17,7 @@ impl LocalReplica {
             return Next::Nothing;
         };
         let (revision, spec) = service.target(slot.slot);
-        // A start that is under way is asked for again as it was.
+        // A start in progress is retried with its original settings.
         let is_starting = matches!(self.stage, Stage::Starting { .. });
         if Arc::ptr_eq(known, spec) || is_starting || self.claim.revision != revision {
             return Next::Nothing;

@@ -1,4 +1,4 @@
-//! From a claim to a running replica, and whatever else is due at an instant.
+//! Starts a claim's replica, and handles its other deadlines.
 
 use std::sync::Arc;
 
@@ -10,16 +10,15 @@ use crate::io::{Running, RuntimeCommand, Workload, WorkloadId};
 use crate::replicas::{outputs, volumes};
 use crate::services::rollout::Rollout;
 
-/// Milliseconds after which a start that was not answered is asked for again: the answer may have
-/// been lost with a runtime that was restarted. A slow fetch is asked too, which changes nothing.
+/// Milliseconds after which an unanswered start is repeated, since a restarted runtime may have lost it. It is also
+/// repeated during a slow fetch, which is harmless.
 const START_PATIENCE_MS: u64 = 30_000;
 
-/// Milliseconds beyond the grace after which a stop is asked for again.
+/// Milliseconds beyond the grace period after which a stop is repeated.
 const STOP_PATIENCE_MS: u64 = 15_000;
 
 impl LocalReplica {
-    /// The slot was won just now: starts the replica as soon as that may be. `kept` is what an earlier attempt
-    /// has left.
+    /// Starts the replica of a newly won slot as soon as possible. `kept` is the leftovers of an earlier attempt.
     pub(crate) fn begin(
         &mut self,
         moved_from: Option<NodeId>,
@@ -39,13 +38,13 @@ impl LocalReplica {
         if let Some(from) = moved_from {
             self.set_moving(from, around.now.mono);
         }
-        // Epochs may begin again after a restart of the daemon: then this very attempt goes on with it.
+        // Epochs may repeat after a restart of the daemon. The leftovers then already belong to this attempt.
         self.residue = kept.filter(|id| *id != self.id());
         self.reserve_volumes(around);
         self.run_due(around);
     }
 
-    /// Does what is due and sets the next deadline.
+    /// Runs the due actions and sets the next deadline.
     pub(crate) fn run_due(&mut self, around: &mut Surroundings<'_>) {
         let now = around.now.mono;
         match self.stage {
@@ -79,7 +78,7 @@ impl LocalReplica {
         self.set_timer(around);
     }
 
-    /// What it waits for may have come. Returns whether it waits at all.
+    /// Rechecks a waiting replica's prerequisites. Returns whether it was waiting.
     pub(crate) fn wake(&mut self, around: &mut Surroundings<'_>) -> bool {
         let waits = matches!(self.stage, Stage::Waiting { .. });
         if waits {
@@ -117,7 +116,7 @@ impl LocalReplica {
         self.order_start(around);
     }
 
-    /// Asks for the start of the present attempt, if its specification is known.
+    /// Requests the start of the current attempt, if its specification is known.
     fn order_start(&self, around: &mut Surroundings<'_>) {
         let Some(spec) = &self.spec else {
             return;
@@ -132,7 +131,7 @@ impl LocalReplica {
         around.order(RuntimeCommand::Start(Box::new(workload)));
     }
 
-    /// An attempt at this slot by this specification.
+    /// Builds the workload for an attempt of this slot with this specification.
     pub(super) fn workload(
         &self,
         id: WorkloadId,
@@ -172,7 +171,7 @@ impl LocalReplica {
                 self.use_volumes(around);
                 self.run_due(around);
             }
-            // The order to stop may have come before there was anything to stop.
+            // The stop command may have arrived before there was anything to stop.
             Stage::Stopping { .. } => around.order(self.stop_command()),
             Stage::Running { .. } | Stage::Draining { .. } => {}
             Stage::Recovering | Stage::Parked | Stage::Waiting { .. } | Stage::Ended => {
@@ -188,9 +187,9 @@ impl LocalReplica {
         }
     }
 
-    /// It runs, or may have run: from now on its volumes hold data.
+    /// Marks its volumes as holding data, because it runs or may have run.
     pub(super) fn use_volumes(&self, around: &mut Surroundings<'_>) {
-        // One that was adopted may have lost its record with the disk's last writes.
+        // An adopted replica may have lost its volume record with the last disk writes.
         self.reserve_volumes(around);
         let volumes = &mut around.shared.volumes;
         volumes.fill(self, around.view, around.now);
@@ -205,7 +204,7 @@ impl LocalReplica {
         }
     }
 
-    /// Sends the runtime the time for which it may run.
+    /// Sends the runtime the replica's remaining lease time.
     pub(crate) fn extend(&self, around: &mut Surroundings<'_>) {
         if self.may_run() {
             let until = around.shared.votes.until(&self.claim.slot);

@@ -1,4 +1,4 @@
-//! Carrying out what should become of a replica: it stays, leaves, waits, changes, or ends.
+//! Carries out the decision for a replica: keep, hand over, halt, replace or stop it.
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{Phase, ServiceKey, ServiceSpec};
@@ -10,22 +10,22 @@ use crate::cluster::liveness::NodeHealth;
 use crate::commitments::lease::FENCE_GRACE_MS;
 use crate::io::RuntimeCommand;
 
-/// Milliseconds before looking again at an update that waits for offers to lapse.
+/// Milliseconds before rechecking an update that waits for offers to expire.
 pub(crate) const REPLACE_SOON_MS: u64 = 200;
 
-/// Milliseconds between two looks at the connections of a replica that is to stop.
+/// Milliseconds between two checks of a draining replica's connections.
 const LOOK_MS: u64 = 250;
 
-/// Milliseconds after which the proxies of this node surely send nobody to a replica that has left the
+/// Milliseconds after which this node's proxies certainly send no new connections to a replica that has left the
 /// routes.
 const HEARD_MS: u64 = 50;
 
-/// Milliseconds after which the proxies of other nodes have heard it too. It is the least for ports that no
-/// specification names, since most of them lead to databases: callers wait until the next one has started.
+/// Like `HEARD_MS`, for the proxies of other nodes. Undeclared ports get only this minimum, since most of them belong
+/// to databases, and clients wait until the next replica has started.
 const ROUTES_SPREAD_MS: u64 = 500;
 
-/// Milliseconds between the signal and the moment in which the proxies reset what is still open: the
-/// program may end it in them, so that callers see an end and not a reset.
+/// Milliseconds from the stop signal until the proxies reset the remaining connections. The program can close them in
+/// that time, so that clients see a clean close and not a reset.
 const CLOSING_MS: u64 = 2_000;
 
 impl LocalReplica {
@@ -41,7 +41,8 @@ impl LocalReplica {
             (Decision::Halt(why, urgent), _) => self.halt(&why, urgent, around),
             (Decision::Stop(why), service) => {
                 self.note_given_up(&why, around);
-                // What nobody wants at all has nobody to hand its connections to.
+                // Do not drain if the service is stopped or the node is leaving: no successor takes over the
+                // connections.
                 let drain = service.is_some_and(|s| s.running) && !view.leaving;
                 return self.end(&why, drain, around);
             }
@@ -55,7 +56,7 @@ impl LocalReplica {
         Next::Nothing
     }
 
-    /// Takes up what has changed around it, before it is decided what should become of it.
+    /// Applies changes in its surroundings before the next decision.
     pub(crate) fn follow(&mut self, around: &mut Surroundings<'_>) -> Next {
         if self.follow_settings(around) == Next::Release {
             return Next::Release;
@@ -76,7 +77,7 @@ impl LocalReplica {
 
     fn keep(&mut self, around: &mut Surroundings<'_>) {
         self.undrain(around);
-        // One that is unwell is left to the restart policy.
+        // An unhealthy replica is left to the restart policy.
         if let Stage::Stopping { then, .. } = &mut self.stage
             && *then == Then::Release
         {
@@ -84,7 +85,7 @@ impl LocalReplica {
         }
         if self.claim.leaving {
             self.claim.leaving = false;
-            // It said why the replica was to go.
+            // The message explained why the replica was leaving.
             self.claim.message = None;
             around.save();
         }
@@ -101,7 +102,7 @@ impl LocalReplica {
         around.event(slot, false, format!("{slot} looks for another node: {why}"));
     }
 
-    /// It may not run any more ([`Self::bar`]): it is stopped, and its claim waits until it may.
+    /// Stops a replica that may no longer run ([`Self::bar`]). Its claim waits until it may run again.
     fn halt(&mut self, why: &str, urgent: bool, around: &mut Surroundings<'_>) {
         match &mut self.stage {
             Stage::Starting { .. } | Stage::Running { .. } => {
@@ -115,7 +116,7 @@ impl LocalReplica {
                 }
             }
             Stage::Draining { then, .. } if urgent => {
-                // What was to be given up anyway is not started again.
+                // A replica that was being released anyway is not restarted.
                 let then = match then {
                     Then::Release => Then::Release,
                     Then::Restart | Then::Recover => Then::Restart,
@@ -134,7 +135,7 @@ impl LocalReplica {
     /// Ends the claim: at once when nothing runs, else after its replica has stopped.
     fn end(&mut self, why: &str, drain: bool, around: &mut Surroundings<'_>) -> Next {
         match &mut self.stage {
-            // What runs has to be known before it can be stopped.
+            // A replica cannot be stopped until the runtime has reported whether it runs.
             Stage::Recovering => {}
             Stage::Parked | Stage::Waiting { .. } | Stage::Ended => return Next::Release,
             Stage::Draining { .. } if !drain => self.stop(Then::Release, around),
@@ -163,7 +164,7 @@ impl LocalReplica {
     fn replace(&mut self, service: &Service, around: &mut Surroundings<'_>) {
         let is_early = self.is_too_early(service, around);
         if !self.is_prepared(service, around) {
-            // It goes on until then.
+            // The replica keeps running until the update is prepared.
             return self.keep(around);
         }
         if is_early {
@@ -177,7 +178,7 @@ impl LocalReplica {
             Stage::Recovering => {}
             Stage::Parked if !around.shared.gate_open => self.adopt_spec(service),
             Stage::Parked | Stage::Waiting { .. } | Stage::Ended => {
-                // The runtime knows how the one before has ended.
+                // Use a new attempt number: the runtime remembers how the previous attempt ended.
                 self.attempt += u32::from(self.stage == Stage::Ended);
                 self.adopt_spec(service);
                 self.stage = Stage::Waiting {
@@ -201,7 +202,7 @@ impl LocalReplica {
 
     /// Whether the rollout's delay before this update has not passed yet.
     fn is_too_early(&mut self, service: &Service, around: &mut Surroundings<'_>) -> bool {
-        // Nobody would miss one that serves nobody, and it may be the update that cures it.
+        // A replica that does not serve need not wait, and the update may be what fixes it.
         if !self.serves() {
             return false;
         }
@@ -238,7 +239,7 @@ impl LocalReplica {
         self.set_timer(around);
     }
 
-    /// It is wanted after all, and has not been asked to stop.
+    /// Cancels draining: the replica is wanted after all, and has not been asked to stop yet.
     fn undrain(&mut self, around: &mut Surroundings<'_>) {
         if let Stage::Draining { since, health, .. } = &mut self.stage {
             health.listen_again(around.now.mono);
@@ -258,7 +259,7 @@ impl LocalReplica {
         self.stop_within(u64::MAX, then, around);
     }
 
-    /// Asks it to stop, and leaves it no more than so many milliseconds for that.
+    /// Asks the replica to stop, with a grace period of at most `most_ms`.
     fn stop_within(&mut self, most_ms: u64, then: Then, around: &mut Surroundings<'_>) {
         self.stage = Stage::Stopping {
             then,
@@ -302,8 +303,8 @@ impl LocalReplica {
         }
     }
 
-    /// Where no other node has to hear that it has left the routes, it is asked to stop as soon as its connections
-    /// have ended, unless the specification names a time.
+    /// On a lone node no other proxy needs the route change, so the replica is stopped as soon as its connections have
+    /// ended, unless the specification sets a drain time.
     fn hurry(&mut self, around: &mut Surroundings<'_>) {
         let alone = around.view.cluster.nodes().count() <= 1;
         if alone
@@ -315,8 +316,8 @@ impl LocalReplica {
         }
     }
 
-    /// Whether it could be asked to stop and runs on for its connections; then it is looked at again soon. The
-    /// shell reports them ([`crate::io::Input::InUse`]); without news there are none.
+    /// Whether a replica that is due to stop keeps running for its connections; it is then rechecked soon. The shell
+    /// reports connections ([`crate::io::Input::InUse`]); without a report there are none.
     pub(super) fn lingers(&mut self, around: &Surroundings<'_>) -> bool {
         let look_at = self.next_look(around);
         if let Some(at) = look_at
@@ -347,7 +348,7 @@ impl LocalReplica {
         if !is_in_use || latest <= now {
             return None;
         }
-        // Somebody waits for its end more urgently than its callers do for theirs.
+        // In these cases stopping the replica is more urgent than letting its connections finish.
         let urgent = service.is_single()
             || around.evictions.of_victim(slot, now).is_some()
             || self.bar(&around.shared.votes, view, around.now).is_some();
@@ -356,8 +357,8 @@ impl LocalReplica {
     }
 }
 
-/// Whether any replica takes new connections. Otherwise callers wait for the successor of the one that
-/// leaves, and they are more than those that it still has.
+/// Whether any replica accepts new connections. If none does, new clients wait for the draining replica's successor,
+/// and they outnumber its remaining clients.
 fn is_served(service: &ServiceKey, view: &ClusterView) -> bool {
     let cluster = &view.cluster;
     let mut slots = cluster.watch(service).into_iter().flat_map(|w| w.slots());

@@ -1,13 +1,13 @@
-//! Updates that start first where no other node can take the new replica: on a node that is alone, or
-//! the only one that matches.
+//! Start-first updates when no other node can take the new replica: this node is alone, or is the only one that
+//! matches.
 //!
-//! A node holds a slot only once, so the new specification gets a slot of its own for that time, one
-//! beyond those that are wanted: the surge. When that replica has proven itself, the others change in
-//! place one after the other, and it serves in their stead. When all have changed it goes. What
-//! crashes is seen in it, while all that served go on.
+//! A node holds a slot only once, so the new specification temporarily gets its own slot beyond the wanted ones: the
+//! surge. Once the surge replica has proven itself, the others are updated in place one after the other while it serves
+//! for them. It is removed when all are updated. If the new specification crashes, only the surge is affected and the
+//! serving replicas keep running.
 //!
-//! Where there is no room for one more, or where two replicas cannot be beside each other (data, also in
-//! directories of the host, and ports of the host), the update stops first.
+//! The update stops first instead if another replica does not fit, or if two replicas cannot coexist because of data,
+//! host directories or host ports.
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{Claim, ServiceKey, Slot, SlotId, Trial};
@@ -21,7 +21,7 @@ use crate::placement::{NodeView, Reason, Verdict, judge};
 use crate::services::depend::Gate;
 use crate::services::rollout::Rollout;
 
-/// The surge that this node should take since an update here waits for it. `mine` are its replicas.
+/// The surge slot that this node should claim for a local update. `mine` are its replicas.
 pub(crate) fn awaited<'r>(
     key: &ServiceKey,
     service: &Service,
@@ -62,7 +62,7 @@ pub(super) fn is_needed(held: &LocalReplica, service: &Service, view: &ClusterVi
     if surge(key, service, view) != Some(*slot) || (service.rollout.paused && !held.claim.ready) {
         return false;
     }
-    // It serves in the stead of those that are behind.
+    // The surge serves for the slots that are not updated yet.
     let has_changed = |claim: &Claim| {
         claim.ready
             && claim.trial == Trial::Proven
@@ -77,8 +77,8 @@ pub(super) fn is_needed(held: &LocalReplica, service: &Service, view: &ClusterVi
     })
 }
 
-/// What becomes of a replica whose turn to change has come, if it has to do with the surge: it waits
-/// until that has proven itself, and then changes in place.
+/// The decision for a replica that is due for its update, if a surge is involved: it waits until the surge has proven
+/// itself, and is then updated in place.
 pub(super) fn step(
     held: &LocalReplica,
     service: &Service,
@@ -114,8 +114,7 @@ fn is_outdated(held: &LocalReplica, service: &Service) -> bool {
     held.serves() && !service.allows(held.claim.slot.slot, &held.claim.revision)
 }
 
-/// Whether every other node refuses the service for good, as far as this node knows. A node that is
-/// silent may be back soon.
+/// Whether every other node permanently refuses the service, as far as this node knows. A silent node may be back soon.
 fn no_other_replica(key: &ServiceKey, service: &Service, view: &ClusterView) -> bool {
     let others = view.cluster.nodes().filter(|(node, _)| *node != view.me());
     let mut others = others.filter(|(_, known)| known.health != NodeHealth::Left);

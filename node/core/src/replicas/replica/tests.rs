@@ -67,7 +67,7 @@ fn last_words_are_the_newest_that_fit() {
     let kept = cut_words(lines);
     assert_eq!(kept.len(), MAX_LAST_WORDS);
     assert_eq!(kept.last().unwrap(), "line 99");
-    // Three bytes each, which do not fill the room exactly; nothing is left for the one before.
+    // Three bytes each, which do not fill the limit exactly. No space is left for the previous line.
     let long = "\u{20ac}".repeat(MAX_LAST_WORDS_BYTES);
     let kept = cut_words(vec!["before".to_owned(), long]);
     let bytes: usize = kept.iter().map(String::len).sum();
@@ -75,7 +75,7 @@ fn last_words_are_the_newest_that_fit() {
 }
 
 proptest! {
-    /// Delays double up to five minutes, a twentieth more or less, and never overflow.
+    /// Delays double up to five minutes, with 5% jitter either way, and never overflow.
     #[test]
     fn delays_double_and_are_bounded(
         first in 1..10_000u64,

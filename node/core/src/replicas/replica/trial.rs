@@ -1,4 +1,4 @@
-//! Whether a replica proves its revision.
+//! Decides whether a replica has proven its revision.
 
 use dunlin_state::model::{Phase, Trial};
 
@@ -11,8 +11,7 @@ use crate::services::rollout::Rollout;
 /// follows a deploy.
 const DEADLINE_MS: u64 = 120_000;
 
-/// Failed starts in a row, each of which may be a hiccup of a registry or an engine, that are a
-/// failure of the revision.
+/// Consecutive failed starts that fail the revision. Fewer may be a hiccup of a registry or an engine.
 const START_TRIES: u32 = 3;
 
 impl LocalReplica {
@@ -47,7 +46,7 @@ impl LocalReplica {
         }
     }
 
-    /// A start has failed: after a few that is a failure of the revision.
+    /// Counts a failed start, and fails the revision after a few.
     pub(super) fn note_failed_start(&mut self, permanent: bool, around: &mut Surroundings<'_>) {
         if permanent || self.failures >= START_TRIES {
             self.fail_trial("cannot be started", around);
@@ -70,8 +69,8 @@ impl LocalReplica {
         }
     }
 
-    /// Whether a slot that cannot be started here stays all the same: while there is something to go back
-    /// to, its failure has to be seen, and another node would fail alike.
+    /// Whether a slot that cannot be started here stays anyway. While a rollback is possible the failure must stay
+    /// visible, and another node would fail the same way.
     pub(super) fn stays_for_rollout(&self, view: &ClusterView) -> bool {
         let slot = &self.claim.slot;
         let Some(service) = view.desired.services.get(&slot.service) else {

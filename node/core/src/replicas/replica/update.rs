@@ -1,11 +1,11 @@
-//! What an update needs is there before it stops anything.
+//! Prepares an update before it stops anything.
 //!
-//! When the turn of a replica has come, the runtime first makes ready what the next specification needs: its
-//! image, and its container. Until then the replica goes on, and if it ends it is started again as it was. Only
-//! then is it drained and stopped.
+//! When a replica's turn comes, the runtime first prepares the image and the container of the next specification.
+//! Meanwhile the replica keeps running, and if it exits it is restarted with its old specification. Only after the
+//! preparation is it drained and stopped.
 //!
-//! A fault that lasts, such as a tag that the registry lacks, is a failure of the rollout like a program that
-//! crashes. The claim reports it, and nothing was stopped. What passes is tried again, with growing pauses.
+//! A permanent fault, such as a tag that the registry lacks, fails the rollout just as a crashing program does. The
+//! claim reports it, and nothing has been stopped. Transient faults are retried with backoff.
 
 use std::sync::Arc;
 
@@ -19,45 +19,45 @@ use super::{LocalReplica, Next, Stage, Surroundings};
 use crate::io::{Obstacle, Outbox, RuntimeCommand, WorkloadId};
 use crate::replicas::surroundings::Shared;
 
-/// Milliseconds after which an order that was not answered is given again: the answer may have been lost. An
-/// image that is on its way is not fetched a second time for that.
+/// Milliseconds after which an unanswered command is repeated, since the answer may have been lost. That does not fetch
+/// an image a second time.
 const PATIENCE_MS: u64 = 30_000;
 
-/// Milliseconds until missing secrets and configs are looked for again; usually their arrival is reported.
+/// Milliseconds until missing secrets and configs are checked again. Usually an event reports their arrival.
 const FILES_MS: u64 = 2_000;
 
-/// Milliseconds for which the start of a replica that does not run waits for its next specification: where all
-/// is there, that takes less, and the replica need not start twice.
+/// Milliseconds for which a replica that is not running delays its start for the next specification. Preparing takes
+/// less if everything is available, and the replica then need not start twice.
 const HEAD_START_MS: u64 = 1_000;
 
-/// The next specification of a replica, as long as that runs by the one before.
+/// The next specification of a replica that still runs the previous one.
 #[derive(Debug)]
 pub(super) struct Successor {
     revision: String,
     pub(super) spec: Arc<ServiceSpec>,
     /// The round of the rollout that it is part of.
     round: u32,
-    /// The attempt for which it was made ready last.
+    /// The attempt for which it was last prepared.
     attempt: Option<u32>,
     step: Step,
     failures: u32,
     /// Failures in a row that the runtime calls permanent.
     permanent_failures: u32,
-    /// Until when a replica that does not run is not started as it was.
+    /// Until when a replica that is not running is not started with its old specification.
     head_start: Option<u64>,
-    /// What the claim says about it.
+    /// The claim's message about this update.
     said: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// To be ordered when the update may go on.
+    /// To be requested when the update may proceed.
     Due,
-    /// The runtime is at work.
+    /// The runtime is preparing it.
     Ordered {
         at: u64,
     },
-    /// Something is missing; to be tried again at this instant.
+    /// A prerequisite is missing; retry at this instant.
     Lacking {
         until: u64,
     },
@@ -79,7 +79,7 @@ impl Successor {
         }
     }
 
-    /// When it has to be looked at again.
+    /// Its next deadline.
     pub(super) fn due(&self) -> Option<u64> {
         match self.step {
             Step::Ordered { at } => Some(at.saturating_add(PATIENCE_MS)),
@@ -90,13 +90,13 @@ impl Successor {
 }
 
 impl LocalReplica {
-    /// Whether it can change to its next specification now. If not, what that needs is being made ready.
+    /// Whether the replica can switch to its next specification now. If not, starts or continues preparing it.
     pub(super) fn is_prepared(&mut self, service: &Service, around: &mut Surroundings<'_>) -> bool {
         if self.stage == Stage::Recovering {
             return false;
         }
         if self.spec.is_none() && !self.is_up() {
-            // There is nothing that could go on.
+            // There is no old replica to keep running.
             return true;
         }
         let (revision, spec) = service.target(self.claim.slot.slot);
@@ -104,12 +104,12 @@ impl LocalReplica {
         match &mut self.successor {
             Some(next) if next.revision == revision => {
                 if next.round != round && next.step != Step::Ready {
-                    // Its failures are forgiven.
+                    // A new round resets its failures.
                     *next = Successor::new(revision, spec, round);
                 }
             }
             Some(_) | None => {
-                // The runtime replaces what it has made ready for another one.
+                // The runtime replaces anything that it has prepared for another revision.
                 self.forget_successor();
                 self.successor = Some(Successor::new(revision, spec, round));
                 // It may need secrets of its own.
@@ -147,13 +147,13 @@ impl LocalReplica {
         }
     }
 
-    /// Gives an order again that was not answered, or that has failed, if the update may still go on.
+    /// Retries an unanswered or failed preparation, if the update may still proceed.
     pub(super) fn mind_successor(&mut self, around: &mut Surroundings<'_>) {
         let now = around.now.mono;
         self.retry_successor_if(|next| next.due().is_some_and(|at| at <= now), around);
     }
 
-    /// What it has lacked may have come.
+    /// Retries a preparation for which the missing prerequisite may have arrived.
     pub(super) fn retry_successor(&mut self, around: &mut Surroundings<'_>) {
         self.retry_successor_if(|next| matches!(next.step, Step::Lacking { .. }), around);
     }
@@ -169,7 +169,7 @@ impl LocalReplica {
         }
     }
 
-    /// Takes note of what has become of an order. If all is there, it can change now.
+    /// Handles the result of a preparation. On success the replica can switch now.
     pub(crate) fn on_prepared(
         &mut self,
         id: &WorkloadId,
@@ -179,7 +179,8 @@ impl LocalReplica {
         around: &mut Surroundings<'_>,
     ) -> Next {
         if self.id_of_next().as_ref() != Some(id) {
-            // Not wanted any more, unless it has used that attempt for the specification that it has.
+            // The preparation is obsolete. Remove it, unless the replica has used that attempt for its current
+            // specification.
             if self.id() < *id {
                 around.order(remove(id.clone()));
             }
@@ -235,7 +236,7 @@ impl LocalReplica {
         Next::Nothing
     }
 
-    /// The image of the next specification is on its way, if this is the attempt for it.
+    /// Reports that the next specification's image is being fetched, if `id` is the attempt for it.
     pub(super) fn on_fetching(&mut self, id: &WorkloadId, around: &mut Surroundings<'_>) {
         if self.id_of_next().as_ref() != Some(id) {
             return;
@@ -256,7 +257,7 @@ impl LocalReplica {
         let Some(service) = around.view.desired.services.get(&slot.service) else {
             return;
         };
-        // While a rollout is paused, a slot's target is what it has; the update may go on later.
+        // While a rollout is paused, a slot's target is its current revision, but the update may resume later.
         let target = service.target(slot.slot).0;
         let current = &self.claim.revision;
         let may_come = |revision: &String| {
@@ -279,14 +280,14 @@ impl LocalReplica {
         }
     }
 
-    /// Forgets what was made ready, and lets the runtime remove it unless it has been started.
+    /// Drops the prepared successor, and has the runtime remove it unless it has been started.
     pub(crate) fn drop_successor(&mut self, shared: &mut Shared, out: &mut Outbox) {
         let unused = self.unused_successor();
         shared.changes.report |= self.forget_successor();
         unused.into_iter().for_each(|id| out.runtime(remove(id)));
     }
 
-    /// Whether what this revision needs has been made ready.
+    /// Whether this revision has been prepared.
     pub(super) fn is_ready_for(&self, revision: &str) -> bool {
         let next = self.successor.as_ref();
         next.is_some_and(|next| next.revision == revision && next.step == Step::Ready)
@@ -300,18 +301,18 @@ impl LocalReplica {
         })
     }
 
-    /// What was made ready for an attempt that has not been made.
+    /// The prepared attempt, if it has not been started.
     fn unused_successor(&self) -> Option<WorkloadId> {
         self.id_of_next().filter(|id| id.attempt > self.attempt)
     }
 
-    /// Until when a start by the present specification waits for the next one.
+    /// Until when a start with the current specification waits for the next one.
     pub(super) fn head_start(&self, now: Now) -> Option<u64> {
         let until = self.successor.as_ref()?.head_start?;
         (until > now.mono).then_some(until)
     }
 
-    /// The next specification takes longer, so what waits for it is started as it was.
+    /// The next specification is taking longer, so a waiting replica starts with its old one.
     fn end_head_start(&mut self, now: Now) {
         let next = self.successor.as_mut();
         let until = next.and_then(|next| next.head_start.take());
@@ -322,7 +323,7 @@ impl LocalReplica {
         }
     }
 
-    /// Returns whether there was one.
+    /// Forgets the successor. Returns whether there was one.
     pub(super) fn forget_successor(&mut self) -> bool {
         self.forget_said();
         self.successor.take().is_some()

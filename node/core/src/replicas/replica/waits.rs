@@ -1,8 +1,8 @@
-//! What keeps a slot that this node holds from being started: votes, files, outputs of jobs, volumes, or a
-//! container engine that does not answer.
+//! The prerequisites that can delay the start of a held slot: votes, files, job outputs, volumes and a responsive
+//! container engine.
 //!
-//! The claim stays, says what it waits for, and is looked at again; changes are reported at once. Should
-//! somebody else have taken the slot meanwhile, the order of claims decides as always.
+//! The claim stays, reports what it waits for, and is rechecked periodically and whenever an event reports a change. If
+//! another node has taken the slot meanwhile, the order of claims decides as usual.
 
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
@@ -19,38 +19,38 @@ use crate::replicas::volumes::Lack;
 use crate::replicas::votes::Votes;
 use crate::services::depend::{Gate, State};
 
-/// Milliseconds until a slot is looked at again that may not run.
+/// Milliseconds until a slot that may not run is rechecked.
 const VOTES_MS: u64 = 500;
 
-/// Milliseconds that a slot waits for its voters to note which data counts.
+/// Milliseconds that a slot waits for its voters to record which data is authoritative.
 const CONFIRMATION_PATIENCE_MS: u64 = 10_000;
 
-/// Milliseconds until the words about missing files are looked at again.
+/// Milliseconds until the message about missing files is refreshed.
 const FILES_MS: u64 = 2_000;
 
-/// Milliseconds until a replica looks again whether the record has come that others have acted on;
-/// usually it takes less.
+/// Milliseconds until a replica rechecks for a job record that other nodes have already acted on. It usually arrives
+/// sooner.
 const OUTPUTS_MS: u64 = 200;
 
-/// Milliseconds that a replica waits for such a record when it may start without: what its job said
-/// earlier is known, or that it has failed. Desired state is compared several times in this time.
+/// Milliseconds that a replica waits for such a record if it can start without it, because the job's earlier outputs or
+/// its failure are known. Desired state is synchronised several times in this period.
 const OUTPUTS_PATIENCE_MS: u64 = 5_000;
 
-/// Milliseconds until what waits for a volume is looked at again.
+/// Milliseconds until a replica that waits for a volume is rechecked.
 const VOLUMES_MS: u64 = 2_000;
 
-/// Milliseconds until what waits for an engine is looked at again.
+/// Milliseconds until a replica that waits for an engine is rechecked.
 const ENGINE_MS: u64 = 5_000;
 
-/// Milliseconds for which another attempt is known to have a part, and its node to know nothing of it,
-/// after which that is believed: attempts that came to nothing are taken back in less.
+/// Milliseconds after which another attempt counts as over if it has a part's grant and its node reports no claim to
+/// the part. Abandoned attempts are withdrawn sooner than that.
 const SILENT_MS: u64 = 15_000;
 
 const NO_ENGINE: &str =
     "waits for the container engine: neither Docker nor Podman answers on this node";
 
 impl LocalReplica {
-    /// Whether it cannot be started yet; then it waits and says why.
+    /// Whether the replica cannot start yet. If so, makes it wait and reports why.
     pub(super) fn has_to_wait(&mut self, around: &mut Surroundings<'_>) -> bool {
         self.review_succession(around);
         self.is_barred(around)
@@ -80,7 +80,7 @@ impl LocalReplica {
         true
     }
 
-    /// Why voters do not vote for the data here, if another node was about to go on with a copy of it.
+    /// Why voters refuse the local data, if another node was about to take over with a copy of it.
     fn succeeded(&self, view: &ClusterView) -> Option<String> {
         let (volume, node) =
             volumes::successor(&view.cluster, self.spec.as_deref()?, &self.claim.slot)?;
@@ -103,8 +103,8 @@ impl LocalReplica {
         self.waits_for_files
     }
 
-    /// Whether its first start with this revision waits for the end of a job that others know to be
-    /// recorded: who gave the slot away did. Later starts never wait.
+    /// Whether the first start with this revision must wait for the record of a job's end to arrive. The auctioneer had
+    /// that record when it awarded the slot. Later starts never wait.
     fn lacks_outputs(&mut self, view: &ClusterView, now: Now) -> bool {
         if self.given_to.as_ref() == Some(&self.claim.revision) {
             return false;
@@ -136,7 +136,7 @@ impl LocalReplica {
         true
     }
 
-    /// Whether it lacks a volume. It is looked at again at once if it has to go for that.
+    /// Whether the replica lacks a volume. If it has to leave this node for that, it is re-evaluated at once.
     fn lacks_volumes(&mut self, around: &mut Surroundings<'_>) -> bool {
         let Some(spec) = self.spec.clone() else {
             return false;
@@ -157,7 +157,7 @@ impl LocalReplica {
                 (why, again)
             }
             Some(Lack::Lost(volume, from)) => {
-                // Each vote says what its voter has noted.
+                // Each vote carries the stamp that its voter has recorded.
                 self.waits_for_votes = true;
                 (around.take_over(slot, &spec, (&volume, from)), again)
             }
@@ -166,7 +166,7 @@ impl LocalReplica {
         true
     }
 
-    /// Gives up to go on with copies here as soon as that is not its part any more.
+    /// Withdraws a takeover with local copies as soon as this node is no longer the one chosen for it.
     fn review_succession(&self, around: &mut Surroundings<'_>) {
         let Some(spec) = self.spec.as_deref().filter(|_| self.waits_for_volume) else {
             return;
@@ -178,8 +178,8 @@ impl LocalReplica {
         }
     }
 
-    /// Whether voters have yet to note which data of the slot counts, of which there is more than one. Those of earlier
-    /// releases do not say so.
+    /// Whether the slot has several versions of its data and the voters have yet to record which is authoritative.
+    /// Voters of earlier releases never confirm that, so the wait has a timeout.
     fn lacks_confirmation(&mut self, around: &mut Surroundings<'_>) -> bool {
         let (slot, view, now) = (&self.claim.slot, around.view, around.now);
         let service = view.desired.services.get(&slot.service);
@@ -202,7 +202,8 @@ impl LocalReplica {
         true
     }
 
-    /// Whether a copy of the volume may take the place of lost data for it: nobody else has the votes to write to that.
+    /// Whether a local copy of the volume may replace the lost data for this replica: no other node has the votes to
+    /// write to that data.
     pub(crate) fn may_inherit(
         &self,
         volume: &VolumeId,
@@ -231,7 +232,7 @@ impl LocalReplica {
         true
     }
 
-    /// Votes that it waits for may have come.
+    /// Wakes a replica that waits for votes.
     pub(crate) fn on_votes(&mut self, around: &mut Surroundings<'_>) {
         if self.waits_for_votes && matches!(self.stage, Stage::Waiting { .. }) {
             self.waits_for_votes = false;
@@ -239,10 +240,10 @@ impl LocalReplica {
         }
     }
 
-    /// A secret or config that it names can be had since now, or has changed.
+    /// A secret or config that it names has just become available or has changed.
     pub(crate) fn on_files(&mut self, around: &mut Surroundings<'_>) {
         self.retry_successor(around);
-        // What could not be started may have lacked the login for its image.
+        // A failed start may have lacked the registry login for its image.
         let lacked = self.waits_for_files || self.permanent_failures > 0;
         if !lacked || !self.wake(around) {
             self.refresh(around.out);
@@ -270,8 +271,8 @@ impl LocalReplica {
         self.say(NO_ENGINE);
     }
 
-    /// Why it may not run now, if anything forbids it: its node is cut off, or it lacks the votes that what
-    /// must never run twice needs, or that a part of a job needs which must never be begun twice.
+    /// The reason why it may not run now, if any: its node is cut off, it is a strict singleton without enough votes,
+    /// or it is an at-most-once part of a job without a grant.
     pub(super) fn bar(&self, votes: &Votes, view: &ClusterView, now: Now) -> Option<Bar> {
         let slot = &self.claim.slot;
         let service = view.desired.services.get(&slot.service)?;
@@ -290,9 +291,8 @@ impl LocalReplica {
         Some(Bar { why, urgent: false })
     }
 
-    /// Why a part of a job that must never be begun twice cannot be begun any more: it was, and the node that
-    /// did it will not report how it ended; or voters have given it to several who have died before they
-    /// could begin it.
+    /// Why a part of a job that must never start twice can no longer start. Either it has started and its node will not
+    /// report the result, or voters have granted it to several nodes that died before starting it.
     pub(super) fn spent(&self, around: &Surroundings<'_>) -> Option<String> {
         let (view, parts) = (around.view, &around.shared.votes.parts);
         let slot = &self.claim.slot;
@@ -317,13 +317,13 @@ impl LocalReplica {
     }
 }
 
-/// Why a replica may not run, and whether it has to end quickly.
+/// Why a replica may not run, and whether it has to stop urgently.
 pub(crate) struct Bar {
     pub(super) why: String,
     pub(super) urgent: bool,
 }
 
-/// Why a part of a job that must never be begun twice may not be begun yet.
+/// Why a part of a job that must never start twice may not start yet.
 fn waits_for_confirmation(
     slot: &SlotId,
     voters: usize,
@@ -346,7 +346,7 @@ fn waits_for_confirmation(
     ))
 }
 
-/// Whether another node holds the slot, or may come back and say how its replica ended.
+/// Whether another node holds the slot, or may come back and report how its replica ended.
 fn may_report(node: NodeId, slot: &SlotId, view: &ClusterView) -> bool {
     if node == view.me() {
         return false;

@@ -1,5 +1,5 @@
-//! Copies that take the place of data on lost nodes: announced first, so that voters know of it before anything is
-//! written; and data that others have gone on without.
+//! Replaces data on lost nodes with local copies. A takeover is announced first, so that voters know of it before
+//! anything is written. Also reports local data that another node's takeover has superseded.
 
 use dunlin_state::Now;
 use dunlin_state::model::{HeldVolume, NodeId, ServiceSpec, SlotId, Succession, VolumeId};
@@ -9,7 +9,7 @@ use crate::cluster::{ClusterView, volumes};
 use crate::io::{Effect, Event, Outbox};
 
 impl Volumes {
-    /// Announces that copies here are to take the place of the slot's lost data. Returns whether that was done before.
+    /// Announces that local copies will replace the slot's lost data. Returns whether that was already announced.
     pub(in crate::replicas) fn announce(
         &mut self,
         slot: &SlotId,
@@ -48,7 +48,7 @@ impl Volumes {
         is_known
     }
 
-    /// What was announced of these volumes is not going to happen.
+    /// Withdraws the announced takeover of these volumes.
     pub(in crate::replicas) fn withdraw(&mut self, volumes: impl Iterator<Item = VolumeId>) {
         for volume in volumes {
             let Some(own) = self.own.get_mut(&volume) else {
@@ -63,7 +63,7 @@ impl Volumes {
         }
     }
 
-    /// A copy is in the place of lost data of this generation, and counts from now on if that was announced.
+    /// A copy has replaced lost data of this generation. Makes it authoritative if the takeover was announced.
     pub(in crate::replicas) fn inherit(
         &mut self,
         slot: &SlotId,
@@ -89,7 +89,7 @@ impl Volumes {
         true
     }
 
-    /// Says which data of this node does not count any more, since others have gone on with other data.
+    /// Reports local data that is no longer authoritative because another node has taken over.
     pub(crate) fn report_outdated(&mut self, view: &ClusterView, out: &mut Outbox) {
         let held = self.own.values().map(|own| &own.held);
         for held in held.filter(|held| held.used) {
@@ -122,7 +122,7 @@ fn left_behind(volume: &VolumeId, view: &ClusterView) -> Option<String> {
 }
 
 fn outdated(volume: &VolumeId, home: NodeId, view: &ClusterView) -> Event {
-    // Its register may not be here yet.
+    // That node's register may not have arrived yet.
     let name = view.cluster.atlas().name(home).unwrap_or_default();
     let text = format!(
         "the data of volume {volume} on {name} counts now. What was written here since it was copied is kept: save what \

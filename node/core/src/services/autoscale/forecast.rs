@@ -1,36 +1,34 @@
-//! What a load that repeats itself will be soon: additive Holt-Winters smoothing (Winters:
-//! "Forecasting Sales by Exponentially Weighted Moving Averages", 1960, in the form of Hyndman and
-//! Athanasopoulos: "Forecasting: Principles and Practice", 3rd edition, section 8.3).
+//! Predicts a periodic load with additive Holt-Winters smoothing (Winters: "Forecasting Sales by Exponentially Weighted
+//! Moving Averages", 1960, in the form of Hyndman and Athanasopoulos: "Forecasting: Principles and Practice", 3rd
+//! edition, section 8.3).
 //!
-//! The state is a level, a trend and one number for each step of the season, so it fits into a
-//! register and any node can go on with it. All of it is whole numbers, thousandths of replicas:
-//! every node computes the same. The libraries that do this (`augurs`, `anofox-forecast`) fit their
-//! parameters to the whole history in floating point, which would have to be kept and sent.
+//! The state is a level, a trend and one number for each step of the season, so it fits into a register and any node
+//! can continue with it. All values are integers, in thousandths of replicas, so every node computes the same result.
+//! The libraries for this (`augurs`, `anofox-forecast`) fit their parameters in floating point to the whole history,
+//! which would have to be stored and sent.
 
 use dunlin_state::model::{Autoscale, Season};
 
-/// Milliseconds of a step at most: load that changes within a quarter of an hour is for what is
-/// measured to answer.
+/// Maximum step length in milliseconds. Changes within a quarter of an hour are left to reactive scaling.
 const LONGEST_STEP_MS: u64 = 900_000;
 
-/// Milliseconds of a step at least: nodes look every five seconds.
+/// Minimum step length in milliseconds: nodes evaluate the load every five seconds.
 const SHORTEST_STEP_MS: u64 = 10_000;
 
-/// Steps that a season is cut into where the two bounds allow it: a quarter of an hour of a day.
+/// Steps per season, if the two limits allow it: a quarter of an hour for a daily season.
 const USUAL_STEPS: u64 = 96;
 
-/// Thousandths by which the level follows what was seen: a day that is busier than others is
-/// noticed within an hour.
+/// Smoothing factor of the level, in thousandths: an unusually busy day is noticed within an hour.
 const ALPHA: i64 = 200;
 
-/// Thousandths by which the trend follows the level: growth over weeks, not the morning's.
+/// Smoothing factor of the trend, in thousandths: it tracks growth over weeks, not the morning ramp.
 const BETA: i64 = 5;
 
-/// Thousandths by which the season follows what was seen: three days make a habit.
+/// Smoothing factor of the season, in thousandths: a pattern is learned in three days.
 const GAMMA: i64 = 400;
 
-/// Thousandths of replicas at most: ten times as many replicas as a service may have. Keeps sums of
-/// made-up numbers within bounds.
+/// The maximum value in thousandths of replicas: ten times the replica limit of a service. Keeps sums of forged numbers
+/// from overflowing.
 const MOST: i64 = 100_000_000;
 
 /// A season cut into steps.
@@ -43,8 +41,8 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Those of a policy; `None` when it asks for no forecast. `basis` identifies what need is
-    /// counted in: what was learned under another one does not count.
+    /// The steps of a policy; `None` if it wants no forecast. `basis` identifies the unit of need: a season learned
+    /// under another basis is discarded.
     pub fn of(policy: &Autoscale, basis: u64) -> Option<Self> {
         let season = policy.season_ms?;
         let ms = (season / USUAL_STEPS).clamp(SHORTEST_STEP_MS, LONGEST_STEP_MS);
@@ -85,7 +83,7 @@ impl Steps {
         }
     }
 
-    /// Learns what was needed in a step. Steps that nobody saw are left as they were.
+    /// Learns the need observed in a step. Unobserved steps keep their values.
     pub fn learn(self, season: &mut Season, step: u64, need: u64) {
         if step <= season.step && season.learned > 0 {
             return;
@@ -99,7 +97,7 @@ impl Steps {
         let Some(habit) = season.cycle.get_mut(place) else {
             return;
         };
-        // A register may say anything.
+        // Values from a register are untrusted.
         let (before, trend) = (bound(season.level), bound(season.trend));
         let (usual, expected) = (bound(i64::from(*habit)), bound(before + trend));
         season.level = bound(mix(expected, bound(need - usual), ALPHA));
@@ -109,12 +107,12 @@ impl Steps {
         season.learned = season.learned.saturating_add(1);
     }
 
-    /// The first season is only written down; at its end the average becomes the level.
+    /// The first season is only recorded; at its end the average becomes the level.
     fn learn_first(self, season: &mut Season, step: u64, need: i64, gap: u64) {
         if season.learned > 0 && gap >= self.count {
             *season = self.new_season();
         }
-        // Those that nobody saw were probably like this one.
+        // Assume that the unobserved steps were like this one.
         let missed = match season.learned {
             0 => 0,
             _ => gap - 1,
@@ -135,11 +133,11 @@ impl Steps {
         }
     }
 
-    /// What will be needed at a time, in thousandths of replicas; `None` before a whole season was
-    /// seen, and when the last that was seen is longer ago than a season.
+    /// The predicted need at a time, in thousandths of replicas. `None` before a whole season was observed, or if the
+    /// last observation is more than a season old.
     pub fn forecast(self, season: &Season, wall: u64) -> Option<u64> {
         let known = u64::from(season.learned) >= self.count && self.fits(season);
-        // What was learned of a step is about its middle.
+        // A step's learned value applies to its midpoint.
         let since_middle = wall.saturating_sub(self.ms / 2);
         let step = self.step(since_middle);
         let ahead = step.saturating_sub(season.step);
@@ -159,7 +157,7 @@ impl Steps {
         Some(u64::try_from(need).unwrap_or(0))
     }
 
-    /// Milliseconds for which it looks ahead: a third of a step, some minutes of a day, in which
+    /// The forecast's lead time in milliseconds: a third of a step. For a daily season that is a few minutes, in which
     /// replicas are placed and become ready.
     pub fn lead_ms(self) -> u64 {
         self.ms / 3

@@ -1,17 +1,17 @@
-//! What one node measures of a service, smoothed, and whether others have to hear of it.
+//! Smooths one node's measurements of a service, and decides when to report them.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use dunlin_state::model::{Autoscale, Load, Metric, Resources};
 
-/// Samples whose average is reported: at three seconds each, as slow as Kubernetes' metrics (15 s),
-/// so that one busy moment adds no replica.
+/// Number of samples averaged. At three seconds each that is as slow as Kubernetes' metrics (15 s), so one busy moment
+/// adds no replica.
 const SAMPLES: usize = 4;
 
-/// A change by less than this part of the last report is not reported.
+/// A change of less than 1/`STEP` of the last report is not reported.
 const STEP: u64 = 10;
 
-/// Nor is one by less than this part of what one replica shall have to do.
+/// A change of less than 1/`STEP_OF_TARGET` of the target per replica is not reported either.
 const STEP_OF_TARGET: u64 = 20;
 
 /// The last samples of one service on this node.
@@ -46,7 +46,7 @@ impl Meter {
         let average = |metric: Metric| {
             let amounts = self.samples.iter().map(|s| s.amounts.get(&metric).copied());
             let sum = amounts.flatten().fold(0, u64::saturating_add);
-            // Rounded up: what is there is never nothing.
+            // Round up, so that a nonzero load never averages to zero.
             (metric, sum.div_ceil(count))
         };
         let amounts = policy.measured().map(average);

@@ -1,10 +1,9 @@
-//! The reports of all nodes, turned into a number of replicas.
+//! Turns the reports of all nodes into a replica count.
 //!
-//! The rules are those of Kubernetes' HorizontalPodAutoscaler ("Horizontal Pod Autoscaling",
-//! algorithm details and stabilization window): what is measured is divided by the target of one
-//! replica and rounded up; within a tenth nothing changes; of all that was recommended within the
-//! window for going down, the highest counts, and within that for going up, the lowest. Where
-//! something could not be measured, fewer are never recommended.
+//! The rules are those of Kubernetes' HorizontalPodAutoscaler ("Horizontal Pod Autoscaling", algorithm details and
+//! stabilization window). The measured load is divided by the target per replica and rounded up. Within a tolerance of
+//! 10% nothing changes. Scaling down uses the highest recommendation within its window, and scaling up uses the lowest
+//! within its window. If a measurement is missing, the scaler never recommends fewer replicas.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,14 +12,14 @@ use dunlin_state::model::{Autoscale, Metric, Resources, ScaleDecision, Season};
 
 use super::forecast::Steps;
 
-/// Thousandths by which load and target may differ without a change, as Kubernetes has it.
+/// Thousandths by which load and target may differ without a change, as in Kubernetes.
 const TOLERANCE_PERMILLE: u64 = 100;
 
-/// The highest load that counts, in thousandths of a replica.
+/// The cap on the load, in thousandths of a replica.
 const MOST_NEED: u64 = 100_000_000;
 
-/// Thousandths of a replica that a forecast has to ask for before it keeps or wakes a service that
-/// nobody connects to: less is the echo of other hours.
+/// The minimum forecast, in thousandths of a replica, that keeps or wakes a service without connections. Less than that
+/// is residue from other hours.
 const WAKE_NEED: u64 = 500;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -32,7 +31,7 @@ pub struct Seen {
     pub missing: bool,
     /// Whether connections wait for a replica.
     pub waits: bool,
-    /// Whether replicas may be taken away: not while a new specification is being rolled out.
+    /// Whether the service may scale down: not during a rollout.
     pub may_shrink: bool,
 }
 
@@ -49,14 +48,14 @@ struct Need {
 
 #[derive(Debug, Default)]
 pub struct Scaler {
-    /// What was recommended, as far as nothing higher came after it.
+    /// Past recommendations that no higher one has followed (a sliding-window maximum).
     peaks: VecDeque<(u64, u32)>,
-    /// What was recommended, as far as nothing lower came after it.
+    /// Past recommendations that no lower one has followed (a sliding-window minimum).
     dips: VecDeque<(u64, u32)>,
     /// Since when there are no connections, in milliseconds of the monotonic clock.
     idle_since: Option<u64>,
     season: Option<Season>,
-    /// The step that is being seen, the sum of what it needed, and how often that was looked at.
+    /// The step being observed, the sum of its needs, and the number of observations.
     step: Option<(u64, u64, u64)>,
 }
 
@@ -78,7 +77,7 @@ impl Scaler {
         self.peaks.is_empty()
     }
 
-    /// Looks at the load. `current` is how many replicas there should be now.
+    /// Evaluates the load. `current` is the replica count that is wanted now.
     pub fn step(
         &mut self,
         policy: &Autoscale,
@@ -97,7 +96,7 @@ impl Scaler {
         if seen.missing {
             recommended = recommended.max(current);
         }
-        // Nothing below one: whether there is any at all is decided by connections.
+        // Never below one here: connections decide whether to scale to zero.
         let recommended = recommended.clamp(policy.min.max(1), policy.max.max(1));
         self.remember(policy, recommended, current, now.mono);
         let ahead = expected.as_ref().is_some_and(|e| e.permille >= WAKE_NEED);
@@ -116,7 +115,7 @@ impl Scaler {
         Decision { replicas, reason }
     }
 
-    /// Whether there should be none, or the first again; `None` when the load decides.
+    /// Decides to scale to zero or to wake from zero; `None` if the load decides.
     fn zero(
         &mut self,
         policy: &Autoscale,
@@ -160,7 +159,7 @@ impl Scaler {
 
     fn remember(&mut self, policy: &Autoscale, recommended: u32, current: u32, now: u64) {
         if self.is_new() {
-            // What was there is taken to have been right: nobody knows what others saw before.
+            // Assume that the current count was right, since other nodes' earlier observations are unknown.
             self.peaks.push_back((now, current));
             self.dips.push_back((now, current));
         }
@@ -178,7 +177,7 @@ impl Scaler {
         }
         self.dips.push_back((now, recommended));
         let up = policy.up_window_ms;
-        // A window of none looks at this moment only.
+        // A window of zero covers only this moment.
         let gone = |at: u64| old(at, up) || up == 0;
         while self.dips.len() > 1 && self.dips.front().is_some_and(|(at, _)| gone(*at)) {
             self.dips.pop_front();
@@ -197,7 +196,7 @@ impl Scaler {
         }
     }
 
-    /// Learns from the measured need and forecasts the need soon.
+    /// Learns from the measured need and forecasts the upcoming need.
     fn season_needs(
         &mut self,
         policy: &Autoscale,
@@ -211,7 +210,7 @@ impl Scaler {
             return None;
         };
         let step = steps.step(wall);
-        // One of the future is of a clock that was wrong, or made up.
+        // A season dated in the future comes from a wrong clock or is forged.
         let usable = |season: &Season| steps.fits(season) && season.step <= step.saturating_add(1);
         if !self.season.as_ref().is_some_and(usable) {
             self.season = Some(steps.new_season());
@@ -255,7 +254,7 @@ fn basis(policy: &Autoscale, reservation: Resources) -> u64 {
     })
 }
 
-/// How many replicas what was measured needs: the measure that asks for most decides.
+/// The replicas that the measured load needs. The metric that needs the most decides.
 fn need(policy: &Autoscale, reservation: Resources, seen: &Seen) -> Need {
     let mut most = Need {
         permille: 0,

@@ -1,12 +1,10 @@
-//! Services that follow their load: what this node reports of it, what it decides, and what all
-//! nodes act on.
+//! Coordinates autoscaling: this node's load reports, its decisions, and the decision that all nodes follow.
 //!
-//! Nobody owns a decision. It stands in the register of whoever made it, with its place in a total
-//! order, and every node acts on the greatest that it has heard of: the number of replicas in what
-//! people want is replaced by it before anything else looks. The node that ranks first for the
-//! service decides; the next ones look at the same load all the time, so that they go on where it
-//! has ended. A decision whose carriers are gone is carried on, word for word, by those who rank
-//! first among the living.
+//! No node owns a decision. It is published in the register of the node that made it, with a stamp in a total order,
+//! and every node follows the greatest decision that it has seen. That decision replaces the replica count in desired
+//! state before any other component reads it. The node that ranks first for the service decides. The next ones track
+//! the same load continuously, so that they can take over. If all nodes that carry a decision are gone, the
+//! highest-ranked live nodes republish it unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,24 +23,23 @@ use crate::io::{Effect, Event, Outbox};
 use crate::services::rollout::Rollout;
 use crate::services::turns::turn;
 
-/// Milliseconds between two looks at the load.
+/// Milliseconds between two evaluations of the load.
 const LOOK_MS: u64 = 5_000;
 
-/// Milliseconds from news of the load to a look at it: other nodes' come in the same moment.
+/// Milliseconds from a load report to the next evaluation, so that other nodes' reports are included.
 const SOON_MS: u64 = 200;
 
-/// Milliseconds between two reports of load by one node, so that no load whatever makes more than
-/// so many messages.
+/// Minimum milliseconds between two load reports of one node, which limits the messages for any load.
 const REPORT_MS: u64 = 3_000;
 
-/// The same where connections wait for a service that has no replicas.
+/// Like `REPORT_MS`, when connections wait for a service that has no replicas.
 const REPORT_WAITING_MS: u64 = 250;
 
-/// What one node knows of the services that follow their load.
+/// One node's state for the autoscaled services.
 #[derive(Debug, Default)]
 pub(crate) struct Scaling {
     followed: BTreeSet<ServiceKey>,
-    /// The greatest decision heard of; remembered also when nobody carries it any more.
+    /// The greatest decision seen. It is kept even when no node carries it any more.
     chosen: BTreeMap<ServiceKey, ScaleDecision>,
     /// Decisions in this node's register.
     own: BTreeMap<ServiceKey, ScaleDecision>,
@@ -50,20 +47,20 @@ pub(crate) struct Scaling {
     loads: BTreeMap<ServiceKey, Load>,
     meters: BTreeMap<ServiceKey, Meter>,
     scalers: BTreeMap<ServiceKey, Scaler>,
-    /// One more than the highest slot that was held here in an earlier life.
+    /// One more than the highest slot that this node held before its restart.
     recovered: BTreeMap<ServiceKey, u32>,
-    /// Since when no living node carries the decision.
+    /// Since when no live node carries the decision.
     orphaned: BTreeMap<ServiceKey, u64>,
     /// Whether decisions in this node's register differ from those that it has published.
     unpublished: bool,
-    /// Whether something in it is of a service that is followed no more.
+    /// Whether the register still has entries for a service that is no longer autoscaled.
     forgotten: bool,
     due: Option<u64>,
     reported_at: Option<u64>,
 }
 
 impl Scaling {
-    /// `claims` are those of an earlier life.
+    /// `claims` are from before the restart.
     pub(crate) fn new(claims: &[Claim]) -> Self {
         let mut recovered = BTreeMap::new();
         for claim in claims {
@@ -78,12 +75,12 @@ impl Scaling {
         }
     }
 
-    /// Services whose load has to be measured here.
+    /// The autoscaled services, for which this node has to measure load.
     pub(crate) fn followed(&self) -> &BTreeSet<ServiceKey> {
         &self.followed
     }
 
-    /// The decision that this node acts on, of a service that follows its load.
+    /// The scaling decision that this node follows for an autoscaled service.
     pub(crate) fn decision(&self, key: &ServiceKey) -> Option<&ScaleDecision> {
         self.chosen.get(key)
     }
@@ -94,12 +91,12 @@ impl Scaling {
         report.scales = self.own.clone();
     }
 
-    /// Whether this node's register has to be published for its decisions; says so once.
+    /// Whether this node's register has to be published for its decisions. Resets the flag.
     pub(crate) fn take_unpublished(&mut self) -> bool {
         std::mem::take(&mut self.unpublished)
     }
 
-    /// Whether a load that is not reported any more has to be published; true once.
+    /// Whether the register has to be published because a load was dropped from it. Resets the flag.
     pub(crate) fn take_forgotten(&mut self) -> bool {
         std::mem::take(&mut self.forgotten)
     }
@@ -111,7 +108,7 @@ impl Scaling {
     /// How many replicas there should be, as far as is known here.
     fn replicas(&self, key: &ServiceKey, service: &Service, policy: &Autoscale) -> u32 {
         let chosen = self.chosen.get(key).map(|decision| decision.replicas);
-        // Before anything was heard, nothing that runs here is taken for too much.
+        // Until a decision has arrived, do not treat any local replica as surplus.
         let start = || {
             let held = self.recovered.get(key).copied().unwrap_or(0);
             service.replicas.max(held)
@@ -132,7 +129,7 @@ impl Scaling {
         changes
     }
 
-    /// Puts the numbers of replicas that follow load into desired state.
+    /// Puts the autoscaled replica counts into desired state.
     pub(crate) fn apply(
         &mut self,
         mut desired: Arc<Desired>,
@@ -185,11 +182,11 @@ impl Scaling {
             false => Some(self.due.unwrap_or(now.mono + SOON_MS)),
         };
         self.followed = followed;
-        // Should a service of that name come again, nothing of this one may count.
+        // If a service of that name is created again, it must not inherit any of this state.
         self.forgotten = self.own.len() + self.loads.len() < before;
     }
 
-    /// Another node's register has changed. Returns whether a number of replicas has.
+    /// Handles another node's changed register. Returns whether a replica count has changed.
     pub(crate) fn note_register(
         &mut self,
         new: &NodeRegister,
@@ -220,9 +217,8 @@ impl Scaling {
         }
     }
 
-    /// What this node has measured of the services that follow their load, every three seconds or
-    /// so, and when connections begin to wait for one that has no replicas. Returns whether there is
-    /// something to report.
+    /// Takes this node's load measurements of the autoscaled services. Called about every three seconds, and when
+    /// connections begin to wait for a service without replicas. Returns whether there is something to report.
     pub(crate) fn measured(
         &mut self,
         samples: BTreeMap<ServiceKey, Load>,
@@ -258,7 +254,7 @@ impl Scaling {
         is_new
     }
 
-    /// Looks at the load when it is time. Returns whether a number of replicas has changed.
+    /// Evaluates the load when that is due. Returns whether a replica count has changed.
     pub(crate) fn handle_timeout(
         &mut self,
         view: &ClusterView,
@@ -332,7 +328,7 @@ impl Scaling {
     ) {
         let chosen = self.chosen.get(key);
         let counter = chosen.map_or(0, |chosen| chosen.stamp.counter);
-        // Beyond it nobody would take this node's register.
+        // Other nodes would reject a register with a higher counter.
         let counter = counter.saturating_add(1).min(ScaleStamp::MAX_COUNTER);
         let Decision { replicas, reason } = target;
         if replicas != current {
@@ -365,7 +361,7 @@ impl Scaling {
         self.own.contains_key(key) || self.own.len() < MAX_SCALED
     }
 
-    /// Takes over a decision that nobody who lives carries, when it is this node's turn.
+    /// Republishes a decision that no live node carries, when it is this node's turn.
     fn carry_on(&mut self, key: &ServiceKey, view: &ClusterView, now: Now) {
         let Some(chosen) = self.chosen.get(key) else {
             return;
@@ -385,7 +381,7 @@ impl Scaling {
         }
     }
 
-    /// Forgets an own decision that a later one has overtaken, once that is carried by others.
+    /// Drops this node's decision once other nodes carry a later one.
     fn drop_superseded(&mut self, key: &ServiceKey, view: &ClusterView) {
         let Some(own) = self.own.get(key) else {
             return;
@@ -404,7 +400,7 @@ fn policy_of(service: &Service) -> Option<&Autoscale> {
     policy.filter(|_| service.jobs.run.is_none())
 }
 
-/// Whether somebody else who lives carries this decision or a later one.
+/// Whether another live node carries this decision or a later one.
 fn is_carried_by_others(key: &ServiceKey, stamp: ScaleStamp, view: &ClusterView) -> bool {
     let mut nodes = view.cluster.nodes();
     nodes.any(|(node, known)| {

@@ -1,4 +1,4 @@
-//! The machines alone: rules of the scaler, of the meter, and what a forecast knows.
+//! Unit tests of the scaler, the meter and the forecast.
 
 mod forecasts;
 mod meters;

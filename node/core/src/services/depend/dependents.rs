@@ -1,4 +1,4 @@
-//! Services that wait for others are looked at again when these have changed.
+//! Re-evaluates waiting services when their dependencies change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,14 +7,13 @@ use dunlin_state::model::ServiceKey;
 use super::{Conditions, Gate};
 use crate::cluster::ClusterView;
 
-/// How the dependencies of services stand that this node acts for.
+/// The last known conditions of the dependencies of the services that this node acts for.
 #[derive(Debug, Default)]
 pub(crate) struct Dependents(BTreeMap<ServiceKey, Conditions>);
 
 impl Dependents {
-    /// The conditions of a service may have changed: returns who waits for one. Only a real change
-    /// counts, so services that wait for each other, as two sides of a partition may have made them, do
-    /// not keep this node busy.
+    /// Returns the services that depend on this one, if its conditions have changed. Only a real change counts, so
+    /// services that depend on each other, as can happen after a partition, do not cause a busy loop.
     pub(crate) fn review(
         &mut self,
         service: &ServiceKey,

@@ -1,7 +1,7 @@
-//! Runs by schedule that wait for each other.
+//! Dependencies between scheduled runs.
 //!
-//! A nightly load after a nightly export wants the data of this night. So where the time of a run is one of its
-//! dependency's too, the run of that time counts, and no earlier one.
+//! A nightly load that follows a nightly export needs the same night's data. So if the dependency is also scheduled at
+//! a run's time, only the dependency's run for that time counts.
 
 use dunlin_state::desired::{Desired, Outcome, Service};
 use dunlin_state::model::{Condition, Dependency, RunId};
@@ -9,7 +9,7 @@ use dunlin_state::timetable::Timetable;
 
 use super::State;
 
-/// How the dependency's run of the same time stands; `None` where there is none, and any run counts.
+/// The state of the dependency's run for the same time. `None` if there is no such run, in which case any run counts.
 pub(super) fn state(
     desired: &Desired,
     waiting: &Service,
@@ -29,7 +29,7 @@ pub(super) fn state(
             .keys()
             .any(|known| matches!(known, RunId::Instant(t) if t < seconds));
         return match () {
-            // What was deployed later has no run of that time.
+            // A job that was deployed later has no run for that time.
             () if table.last_until(at) != Some(at) || job.jobs.since >= at => None,
             () if !job.running => Some(State::Waiting("it is stopped".to_owned())),
             () if job.jobs.until < at => {
@@ -40,7 +40,7 @@ pub(super) fn state(
                 let text = "its run of the same time was skipped";
                 Some(State::Failed(text.to_owned()))
             }
-            // It may have been long ago.
+            // That run may be too old to be remembered.
             () => None,
         };
     };

@@ -54,7 +54,7 @@ fn a_service_starts_when_what_it_waits_for_is_there_and_outlives_it() {
     cluster.deploy("db", bad, 1);
     cluster.run(10_000);
     assert!(cluster.is_exact("web"), "{:?}", cluster.served());
-    // Nor is a replica held back that has to move.
+    // A replica that has to move is not held back either.
     cluster.kill(node_id(2));
     assert!(cluster.run_until(60_000, |f| f.is_exact("web")).is_some());
 }
@@ -83,7 +83,7 @@ fn an_update_waits_with_all_its_old_replicas() {
     assert!(controller.waits_for(&key("web")).unwrap().in_vain);
     cluster.deploy("cache", process_spec(), 1);
     assert!(cluster.run_until(60_000, |f| f.is_exact("web")).is_some());
-    // With the one of what it waited for.
+    // The count includes the dependency's replica.
     assert_eq!(cluster.lowest, 3);
 }
 

@@ -1,10 +1,9 @@
-//! Schedules whose record was written by a clock that was ahead.
+//! Handles schedules with a record written by a clock that was ahead.
 //!
-//! A run is recorded with its instant, and no instant before it is due any more. So one clock that
-//! is wrong for a moment could silence a schedule for as long as it was ahead. Whoever sees a record
-//! of the future cannot know whether that clock was wrong or its own is, as after a start without a
-//! battery. But where the schedule is followed the record moves on, and clocks are set soon after a
-//! start: one that stands still is taken for wrong after a while.
+//! A run is recorded with its instant, and no earlier instant is due after that. So a clock that is briefly wrong could
+//! silence a schedule for as long as it was ahead. A node that sees a record from the future cannot know whether that
+//! clock was wrong or its own is, as after a boot without a battery. But a correct record advances as the schedule
+//! runs, and clocks are set soon after a boot. So a future record that does not change for a while is treated as wrong.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,21 +14,19 @@ use dunlin_state::model::{RunId, ServiceKey};
 
 use super::BEGIN_WITHIN_MS;
 
-/// Milliseconds by which a record may be in a node's future: what certificates allow clocks of one
-/// cluster to differ.
+/// Milliseconds by which a record may be in a node's future: the clock skew that certificates tolerate within a
+/// cluster.
 const MAX_AHEAD_MS: u64 = 300_000;
 
-/// Milliseconds for which such a record must stand still: by then a host that has just started has
-/// set its clock.
+/// Milliseconds for which such a record must stay unchanged. By then a host that has just booted has set its clock.
 const STANDS_MS: u64 = 600_000;
 
-/// The records that lie in this node's future, and since when, by the monotonic clock, they say what
-/// they say.
+/// The records that lie in this node's future, each with the monotonic time since which it is unchanged.
 #[derive(Debug, Default)]
 pub(crate) struct Ahead(BTreeMap<ServiceKey, (u64, u64)>);
 
 impl Ahead {
-    /// Desired state without what clocks that were ahead have recorded of schedules.
+    /// Desired state without the schedule records written by clocks that were ahead.
     pub(crate) fn without(&mut self, desired: &Arc<Desired>, now: Now) -> Arc<Desired> {
         let scheduled = desired.services.iter().filter(|(_, s)| is_scheduled(s));
         let ahead = scheduled.filter_map(|(key, service)| {
@@ -63,8 +60,8 @@ fn is_ahead(at: u64, wall: u64) -> bool {
     at > wall.saturating_add(MAX_AHEAD_MS)
 }
 
-/// The runs that are remembered show what has passed. As that may not be all, nothing is made
-/// up for that should have begun long ago.
+/// Resets the record from the remembered runs. These may be incomplete, so runs that were due long ago are not caught
+/// up.
 fn forgive(jobs: &mut Jobs, wall: u64) {
     let instants = jobs.runs.keys().filter_map(|id| match id {
         RunId::Instant(seconds) => Some(seconds.saturating_mul(1_000)),

@@ -1,4 +1,4 @@
-//! From a job to the services that stand for its runs.
+//! Derives the services that represent a job's runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::{BEGIN_WITHIN_MS, LOOK_AGAIN_MS, MAX_ACTIVE};
 pub(crate) struct Expanded {
     pub(crate) desired: Arc<Desired>,
     pub(crate) jobs: BTreeSet<ServiceKey>,
-    /// When to look again, in milliseconds since the Unix epoch; never when there are no jobs.
+    /// When to derive again, in milliseconds since the Unix epoch; `None` if there are no jobs.
     pub(crate) again: Option<u64>,
 }
 
@@ -24,12 +24,12 @@ pub(crate) struct Expanded {
 pub(crate) struct Runs {
     pub(crate) active: BTreeSet<RunId>,
     pub(crate) replaced: BTreeSet<RunId>,
-    /// When something may be different, in milliseconds since the Unix epoch.
+    /// When the runs may next change, in milliseconds since the Unix epoch.
     pub(crate) again: Option<u64>,
 }
 
-/// Adds the runs of all jobs. `held` says whether this node holds a slot of a run: what has begun
-/// here goes on, whether or not it could be recorded.
+/// Adds the runs of all jobs. `held` says whether this node holds a slot of a run: a run that has started here
+/// continues, whether or not it could be recorded.
 pub(crate) fn expand(
     desired: &Arc<Desired>,
     wall: u64,
@@ -68,7 +68,7 @@ pub(crate) fn expand(
     expanded
 }
 
-/// Runs that have ended and whose replicas are kept, with the time until when.
+/// Ended runs that still keep their replicas, each with its expiry time.
 fn kept(service: &Service, wall: u64) -> BTreeMap<&RunId, u64> {
     let runs = service.jobs.runs.iter();
     let ended = runs.filter_map(|(id, run)| {
@@ -91,13 +91,13 @@ pub(crate) fn runs(service: &Service, wall: u64, held: impl Fn(&RunId) -> bool) 
         .iter()
         .filter(|(id, _)| matches!(id, RunId::Asked(_)));
     found.active.extend(asked.map(|(id, _)| id.clone()));
-    // What has begun goes on, also when its schedule or its revision is another one now.
+    // A started run continues even if the schedule or the revision has changed.
     found.active.extend(jobs.runs.keys().cloned());
     let own = RunId::Revision(service.revision.clone());
     let (pre, post) = (service.pre_hook(), service.post_hook());
     found.active.retain(|id| match id {
         _ if !open(id) => false,
-        // A run of a specification that is wanted no more.
+        // Drop runs of a specification that is no longer wanted.
         RunId::Revision(_) => *id == own,
         RunId::Pre(..) => Some(id) == pre.as_ref(),
         RunId::Post(..) => Some(id) == post.as_ref(),
@@ -122,13 +122,13 @@ pub(crate) fn runs(service: &Service, wall: u64, held: impl Fn(&RunId) -> bool) 
     found
 }
 
-/// Whether a person wants it to end, or not to begin.
+/// Whether a user has cancelled the run.
 fn is_cancelled(jobs: &Jobs, id: &RunId) -> bool {
     jobs.asks.get(id).is_some_and(|ask| ask.cancelled)
 }
 
-/// Of runs that have not begun, no more begin than there is room for beside those that have: the earliest,
-/// whether its time has come or a person asked for it.
+/// Limits the active runs to `most`. Started runs stay, and the remaining places go to the earliest waiting runs,
+/// scheduled or requested.
 fn hold_back(jobs: &Jobs, most: usize, held: impl Fn(&RunId) -> bool, found: &mut Runs) {
     let (begun, others): (BTreeSet<RunId>, BTreeSet<RunId>) = std::mem::take(&mut found.active)
         .into_iter()
@@ -140,7 +140,7 @@ fn hold_back(jobs: &Jobs, most: usize, held: impl Fn(&RunId) -> bool, found: &mu
     found.active.extend(others.into_iter().take(room));
 }
 
-/// Adds the runs whose scheduled time has come.
+/// Adds the runs that the schedule makes due.
 fn follow(
     schedule: &Schedule,
     jobs: &Jobs,
@@ -148,7 +148,7 @@ fn follow(
     held: impl Fn(&RunId) -> bool,
     found: &mut Runs,
 ) {
-    // A specification in desired state has been checked; nothing runs by one that cannot be read.
+    // Specifications in desired state have been validated. An unreadable schedule starts nothing.
     let Ok(table) = Timetable::of(schedule) else {
         return;
     };
@@ -175,7 +175,7 @@ fn follow(
     thin_out(schedule.overlap, found);
 }
 
-/// Of runs that replace each other only the newest goes on.
+/// With the `Replace` overlap policy, keeps only the newest run.
 fn thin_out(overlap: Overlap, found: &mut Runs) {
     if overlap != Overlap::Replace {
         return;
@@ -187,7 +187,7 @@ fn thin_out(overlap: Overlap, found: &mut Runs) {
     (found.replaced, found.active) = (replaced, active);
 }
 
-/// Notes when the first of the runs has taken too long.
+/// Schedules a recheck for the earliest deadline of the runs.
 fn deadlines(service: &Service, wall: u64, found: &mut Runs) {
     let ends = found.active.iter().filter_map(|id| {
         let begun = service.jobs.runs.get(id)?.since;
@@ -201,7 +201,7 @@ fn instant(at: u64) -> RunId {
     RunId::Instant(at / 1_000)
 }
 
-/// When the time of a run came or a person asked for it, in milliseconds since the Unix epoch.
+/// When a run was scheduled or requested, in milliseconds since the Unix epoch.
 fn time_of(id: &RunId) -> Option<u64> {
     match id {
         RunId::Instant(seconds) => Some(seconds.saturating_mul(1_000)),
@@ -213,10 +213,10 @@ fn time_of(id: &RunId) -> Option<u64> {
 /// Derives the service that represents a run.
 pub(crate) fn stand_in(key: &ServiceKey, service: &Service, id: &RunId) -> Service {
     let spec = &service.spec;
-    // A run whose job or hook is gone is not derived.
+    // Runs are not derived for a job or hook that is gone.
     let job = service.job_of(id).unwrap_or_default();
     let state = service.jobs.runs.get(id).cloned().unwrap_or_default();
-    // That it was cancelled may not be recorded yet, and it must not begin in the meantime.
+    // The cancellation may not be recorded yet, and the run must not start in the meantime.
     let cancelled = is_cancelled(&service.jobs, id).then_some(RunResult {
         outcome: Outcome::Cancelled,
         at: 0,
@@ -283,7 +283,8 @@ fn spec_of_run(spec: &ServiceSpec, job: &Job, key: &ServiceKey, id: &RunId) -> S
     spec
 }
 
-/// The same container or process with the command of the hook, and nobody connects to it.
+/// Turns the specification into its hook: the same container or process with the hook's command, and without ports or
+/// health checks.
 fn turn_into_hook(spec: &mut ServiceSpec, which: impl FnOnce(Hooks) -> Option<Hook>) {
     let hook = spec.hooks.take().and_then(|hooks| which(*hooks));
     spec.mode = Mode::Replicated;

@@ -1,4 +1,4 @@
-//! Having recorded which programs that run once have done their work.
+//! Records the completion of programs that run once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,17 @@ use crate::cluster::{Cluster, ClusterView};
 use crate::io::{Outbox, Request};
 use crate::services::turns::Turns;
 
-/// Milliseconds for which an end is seen before it is recorded: ten times what a register takes to every node
-/// of a small cluster. A service may just have been started again, and an old register still show its end.
+/// Milliseconds for which a completion must be visible before it is recorded: ten times the time for a register to
+/// reach every node of a small cluster. A service may just have been started again while an old register still shows
+/// its completion.
 const SEEN_FOR_MS: u64 = 500;
 
-/// Milliseconds until it is proposed again: this node may have no right to write it, and nothing waits for it.
+/// Milliseconds until the record is proposed again. This node may lack the right to write it, and nothing waits for it.
 const AGAIN_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ends {
-    /// What is not recorded yet.
+    /// Completed slots that are not recorded yet.
     missing: BTreeMap<ServiceKey, BTreeSet<u32>>,
     turns: Turns,
 }
@@ -33,7 +34,7 @@ impl Ends {
         self.turns.take_due(now)
     }
 
-    /// Has recorded which replicas of a service have done their work.
+    /// Proposes recording the completed replicas of a service.
     pub(crate) fn review(
         &mut self,
         key: &ServiceKey,
@@ -64,8 +65,7 @@ impl Ends {
     }
 }
 
-/// Whether its replicas may end and be left so. Of jobs, and of what runs on every node, nothing is recorded
-/// here.
+/// Whether the service's replicas may exit without being restarted. Jobs and global services are not recorded here.
 fn may_end(service: &Service) -> bool {
     let restart = &service.spec.restart;
     let ends = restart.condition != RestartCondition::Any || restart.max_attempts.is_some();
@@ -73,7 +73,7 @@ fn may_end(service: &Service) -> bool {
     ends && is_plain && service.spec.mode == Mode::Replicated && service.running
 }
 
-/// Slots that have done their work by all claims to them that count now.
+/// Slots that have completed according to all their valid claims.
 fn unrecorded(key: &ServiceKey, service: &Service, cluster: &Cluster) -> BTreeSet<u32> {
     let watch = cluster.watch(key);
     if watch.is_some_and(|watch| !watch.has_completed()) {

@@ -1,4 +1,4 @@
-//! What has to be recorded of runs.
+//! Computes the updates to the record of a job's runs.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,7 @@ use super::MAX_ENDED;
 use super::derive::{Runs, runs};
 use crate::cluster::Cluster;
 
-/// What should be recorded of the runs of a job and is not; `None` when nothing is missing. `lost` says why a run
-/// will never begin.
+/// The missing updates to the record of a job's runs; `None` if there are none. `lost` says why a run will never start.
 pub(crate) fn due(
     key: &ServiceKey,
     service: &Service,
@@ -87,14 +86,14 @@ fn state_of(id: &RunId, job: &Job, service: &Service, claims: &[&Claim], wall: u
         return state;
     }
     if service.spec.mode == Mode::Global && service.is_job() {
-        // Each node remembers for itself, and there may always be another one.
+        // A global job never completes: each node tracks its own slot, and another node may always join.
         return state;
     }
-    // That it ended well is a fact, also when its node is gone by now.
+    // A successful end counts even if its node is gone by now.
     let mut excess = None;
     for claim in claims.iter().filter(|c| c.phase == Phase::Completed) {
         match claim.slot.slot {
-            // Of a slot that was run twice, the word that was recorded counts.
+            // If a slot ran twice, the outputs that were recorded first count.
             Slot::Replica(slot) if slot < job.completions && state.done.insert(slot) => {
                 let added = state.outputs.add(slot, &claim.outputs);
                 excess = excess.or(added.err());
@@ -126,13 +125,12 @@ fn state_of(id: &RunId, job: &Job, service: &Service, claims: &[&Claim], wall: u
     state
 }
 
-/// Runs of an earlier revision, or of a job that is stopped, that will not end by themselves, or
-/// not begin.
+/// Ends the runs of an earlier revision or a stopped job, which would otherwise never finish or never start.
 fn stale(service: &Service, active: &BTreeSet<RunId>, wall: u64, record: &mut RunRecord) {
     let Jobs { runs, asks, .. } = &*service.jobs;
     let open = runs.iter().filter(|(_, run)| run.result.is_none());
     let open = open.map(|(id, run)| (id, run.clone()));
-    // Whoever has asked for a run may wait for its end.
+    // The user who requested a run may be waiting for its result.
     let asked = asks
         .keys()
         .filter(|id| !service.running && !runs.contains_key(id));
@@ -169,9 +167,9 @@ fn revision_of(id: &RunId) -> Option<&str> {
     }
 }
 
-/// Ended runs that nobody needs to remember. Those of the present revision stay, or they would run
-/// again; those of others go, so that they do when that revision is deployed again. What was tried
-/// before the hooks of today goes as all others do, but for the time that these are kept.
+/// Ended runs that can be forgotten. Runs of the current revision stay, or they would run again. Runs of other
+/// revisions are dropped, so that they do run again if that revision is redeployed. Earlier attempts of the current
+/// hooks are dropped like all other runs, but without waiting for their TTL.
 fn forgotten(service: &Service, wall: u64) -> BTreeSet<RunId> {
     let ended = service.jobs.runs.iter();
     let ended = ended.filter_map(|(id, run)| Some((run.result.as_ref()?.at, id)));

@@ -1,4 +1,4 @@
-//! Having recorded what has become of the runs of jobs.
+//! Records the progress and results of job runs.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::services::turns::{PROPOSE_AGAIN_MS, Turns};
 
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
-    /// What this node has proposed for jobs, and is not recorded yet.
+    /// The records that this node has proposed and that have not been written yet.
     proposed: BTreeMap<ServiceKey, RunRecord>,
     turns: Turns,
 }
@@ -28,7 +28,7 @@ impl Recorder {
         self.turns.take_due(now)
     }
 
-    /// Has recorded what has become of the runs of a job.
+    /// Proposes recording the progress and results of a job's runs.
     pub(crate) fn review(
         &mut self,
         service: &ServiceKey,

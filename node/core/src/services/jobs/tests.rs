@@ -1,4 +1,4 @@
-//! Runs of jobs: which there are, and what becomes of them in a cluster of nodes.
+//! Tests of which runs a job has, and of how they run in a cluster.
 
 mod bounds;
 mod chained;
@@ -185,7 +185,7 @@ fn a_recorded_run_goes_on_past_its_time_and_an_ended_one_never_comes_back() {
     assert_eq!(active(&service, FIRST + 59_000), [RunId::Asked(5)]);
 }
 
-/// The service that stands for the run which comes with the revision.
+/// The service that represents the run started by the revision.
 fn own_run(cluster: &TestCluster, name: &str) -> String {
     let revision = cluster.desired.services[&key(name)].revision.clone();
     RunId::Revision(revision)
@@ -253,7 +253,7 @@ fn a_job_runs_each_of_its_parts_once_and_remembers_it_without_the_nodes() {
     let result = result_of(&cluster, "batch").unwrap();
     assert_eq!((result.outcome, result.reason), (Outcome::Succeeded, None));
     assert_eq!(cluster.started.len(), 5);
-    // All that ran it go, one after the other.
+    // All nodes that ran it die, one after the other.
     for index in 0..3 {
         cluster.kill(node_id(index));
         cluster.run(20_000);
@@ -349,7 +349,7 @@ fn a_run_whose_node_dies_runs_elsewhere_and_takes_no_longer_than_it_may() {
 #[test]
 fn a_node_that_may_write_records_the_end_sooner_or_later() {
     let mut cluster = TestCluster::new(4);
-    // All but one, whichever ranks first.
+    // Lose the proposals of all nodes but one, whichever ranks first.
     cluster.unheard = (0..3).map(node_id).collect();
     deploy(&mut cluster, "batch", job(|_| {}));
     let run = own_run(&cluster, "batch");
@@ -420,7 +420,7 @@ fn a_job_that_is_done_lets_others_start_and_a_failed_one_blocks_them() {
         wait.text
     );
     assert_eq!(running_of(&cluster, "web"), 0);
-    // Asked for again, it ends well.
+    // When it is requested again, it succeeds.
     cluster.edit(|d| {
         let job = d.services.get_mut(&key("migrate")).unwrap();
         let asks = &mut Arc::make_mut(&mut job.jobs).asks;
@@ -487,7 +487,7 @@ fn each_node_follows_a_schedule_by_its_own_clock() {
     }
     cluster.run(1_000);
     assert_eq!(cluster.started.len(), 3);
-    // What has ended is kept for a while, and not longer.
+    // An ended run's claim is kept only for a while.
     assert_eq!(cluster.claims().count(), 1);
     cluster.run(35_000);
     assert_eq!(cluster.claims().count(), 0);

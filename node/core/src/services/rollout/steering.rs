@@ -1,4 +1,4 @@
-//! Writing what a rollout has come to.
+//! Writes the outcome of a rollout to desired state.
 
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, RolloutChange};
@@ -9,11 +9,11 @@ use crate::cluster::ClusterView;
 use crate::io::{Outbox, Request};
 use crate::services::turns::{PROPOSE_AGAIN_MS, Turns};
 
-/// Milliseconds from the moment in which a rollout is complete until that is written. Whoever deploys
-/// one specification after the other does so within them, and two writes at a time are one too many.
+/// Milliseconds from the completion of a rollout until that is written. A user who deploys specifications back to back
+/// does so within this time, which avoids two concurrent writes.
 const FINISH_AFTER_MS: u64 = 5_000;
 
-/// Milliseconds until that is proposed again: nothing that runs waits for it.
+/// Milliseconds until the completion is proposed again. No running replica waits for it.
 const FINISH_AGAIN_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]

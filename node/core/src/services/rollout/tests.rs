@@ -15,7 +15,7 @@ fn version(number: u32) -> ServiceSpec {
     spec
 }
 
-/// A cluster with a service whose first specification is proven.
+/// A cluster with a service that has proven its first specification.
 fn proven(nodes: usize, replicas: u32) -> TestCluster {
     let mut cluster = TestCluster::new(nodes);
     cluster.deploy("web", version(1), replicas);
@@ -137,7 +137,7 @@ fn a_failed_update_asks_for_the_specification_before() {
     assert!(
         matches!(change, RolloutChange::Rollback { reason: Some(r) } if r.starts_with("1 of 6 slots failed; slot "))
     );
-    // The one before fails too: there is nowhere to go back to.
+    // The previous specification fails too, so a rollback is impossible.
     cluster.proposed.clear();
     steer(&mut cluster, |r| r.is_rollback = true);
     assert!(cluster.run_until(20_000, asked).is_some());
@@ -165,7 +165,7 @@ fn a_node_without_the_right_to_undo_an_update_is_no_obstacle() {
             .is_some()
     );
     assert_eq!(cluster.proposers.len(), 1, "others give it time");
-    // Nothing comes of it. Most of the others neither hold the service nor auction it.
+    // The proposals have no effect. Most of the other nodes neither hold the service nor auction it.
     let all = cluster.run_until(20_000, |f| f.proposers.len() == 8);
     assert!(all.is_some(), "{:?}", cluster.proposers);
 }
@@ -208,7 +208,7 @@ fn a_canary_keeps_the_others_as_they_are_also_when_they_move() {
     assert!(cluster.run_until(60_000, |f| f.is_exact("web")).is_some());
 }
 
-/// The simulator found it: slots that were empty before went from node to node, and the failure with them.
+/// Regression found by the simulator: previously empty slots moved from node to node, and took the failure with them.
 #[test]
 fn a_canary_that_fails_in_slots_that_were_empty_is_seen() {
     let mut cluster = proven(3, 3);
@@ -368,7 +368,7 @@ fn a_rollout_that_is_over_is_not_undone_by_what_fails_later() {
         cluster.run(30_000);
     };
     run(&mut cluster, false);
-    // What it needs is not there yet when it is started again.
+    // Its prerequisites are not available yet when it is started again.
     cluster.broken.insert(spec.image);
     run(&mut cluster, true);
     assert!(cluster.proposed.is_empty(), "{:?}", cluster.proposed);

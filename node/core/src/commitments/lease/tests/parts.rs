@@ -1,4 +1,4 @@
-//! Grants of jobs that are begun once at most.
+//! Tests of grants for jobs that start at most once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ fn slot_at(seconds: u64) -> SlotId {
     }
 }
 
-/// Five nodes, of which the first three vote. Whoever may begin the part begins it; a node that starts
-/// anew has forgotten all but what is on its disk.
+/// Five nodes, of which the first three vote. A node starts the part as soon as it may. A restarted node keeps only the
+/// state on its disk.
 struct Town {
     nodes: Vec<Grants>,
-    /// What is on each disk, and what is on its way there.
+    /// The state on each disk, and the writes in progress.
     disks: Vec<Memory>,
     queue: BTreeMap<(u64, u64), (u8, u8, Message)>,
     syncs: BTreeMap<(u64, u64), (u8, Memory, u64)>,
@@ -67,7 +67,7 @@ impl Town {
             let to = to.as_bytes()[0];
             if !self.cut.contains(&(node, to)) {
                 self.seq += 1;
-                // Later ones may overtake.
+                // Messages may be reordered.
                 let delay = 5 + self.seq * 7 % 30;
                 let key = (self.now + delay, self.seq);
                 self.queue.insert(key, (node, to, message));
@@ -87,7 +87,7 @@ impl Town {
             while let Some(entry) = self.syncs.first_entry().filter(|e| e.key().0 <= self.now) {
                 let (node, memory, epoch) = entry.remove();
                 let at = usize::from(node);
-                // A write that was under way when the power went is as if it had never been.
+                // A write that was in progress during a power loss is lost.
                 if self.lives[at] == epoch {
                     self.disks[at] = memory;
                     let effects = self.nodes[at].written(true, self.now);
@@ -159,21 +159,21 @@ fn one_of_two_begins_it_and_none_after_that() {
 #[test]
 fn what_was_not_begun_is_taken_back_and_another_begins_it() {
     let mut town = Town::new();
-    // Two voters cannot be reached: it never has a majority.
+    // Two voters are unreachable, so node 3 never has a majority.
     town.cut = vec![(3, 1), (3, 2)];
     town.holds = [3].into();
     town.run(3_000);
     assert!(town.begun.is_empty());
     town.holds.clear();
     town.run(1_000);
-    // The voter that had given it has to have it back: another one is down now.
+    // The first voter must have released its grant, because another voter is unreachable now.
     town.cut = vec![(4, 2)];
     town.holds = [4].into();
     town.run(10_000);
     assert_eq!(town.begun, [4]);
 }
 
-/// Neither of two has begun it, and nobody ever will: whoever holds it then has to know that.
+/// Neither node has started the part, and no node ever will. The next holder must detect that.
 #[test]
 fn votes_of_two_that_have_died_leave_no_majority() {
     let mut town = Town::new();
@@ -225,7 +225,7 @@ fn a_voter_gives_nothing_that_it_does_not_know_to_be_open() {
     assert_eq!(parts.written(true, 20).len(), 1);
 }
 
-/// Of a job that runs every minute for a day, the first runs are forgotten, and never given again.
+/// For a job that runs every minute for a day, the first runs are forgotten and never granted again.
 #[test]
 fn forgotten_instants_are_not_given_anew() {
     let mut ledger = Ledger::new(Memory::default());
@@ -249,7 +249,7 @@ fn forgotten_instants_are_not_given_anew() {
 
 proptest! {
     #![proptest_config(fewer_cases())]
-    /// Whoever holds the slot, whatever is cut, and whoever starts anew: it is begun once at most.
+    /// A part starts at most once, with any holders, partitions and restarts.
     #[test]
     fn never_begun_twice(
         steps in proptest::collection::vec((0..5_u8, any::<bool>(), 0..30_u32, 100..6_000_u64), 1..16),

@@ -1,4 +1,4 @@
-//! People hear once of what is wrong, and that it is solved.
+//! Each alert and its resolution are sent once.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ fn cluster(nodes: usize) -> TestCluster {
     cluster
 }
 
-/// What was sent, with whether it was solved.
+/// The alerts sent, each with whether it was resolved.
 fn sent(cluster: &TestCluster) -> Vec<(String, bool)> {
     let alerts = cluster
         .notified

@@ -1,5 +1,4 @@
-//! Random faults and edits on a cluster; when they end, everything must come to exactly what is
-//! wanted.
+//! Applies random faults and edits to a cluster. When they end, the cluster must converge to exactly the desired state.
 
 use dunlin_state::model::{Availability, Mode, NodeId, Resources};
 use rand::{Rng, SeedableRng};
@@ -9,8 +8,8 @@ use super::test_cluster::{TestCluster, key, node_id, process_spec};
 
 const NODES: usize = 6;
 
-/// Seeds that found faults: claims of a node's earlier life were believed (13); a slot was left by
-/// a replica of the new revision for one of the old that was just being updated (244).
+/// Seeds that found bugs: claims from before a node's restart were trusted (13); a replica of the new revision yielded
+/// its slot to one of the old revision that was just being updated (244).
 const FAILED_ONCE: [u64; 2] = [13, 244];
 
 struct Chaos {

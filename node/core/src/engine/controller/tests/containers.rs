@@ -1,5 +1,4 @@
-//! What containers have written stays with their slots, and nothing runs in their place while their engine
-//! is away.
+//! Data that containers have written stays with their slots, and they are not replaced while their engine is down.
 
 use dunlin_state::desired::NodeIntent;
 use dunlin_state::model::{Availability, NodeId, ServiceSpec};
@@ -14,7 +13,7 @@ fn database() -> ServiceSpec {
     }
 }
 
-/// A database whose image has a volume, and where it runs.
+/// A running database with a volume declared by its image, and its node.
 fn running(nodes: usize) -> (TestCluster, NodeId) {
     let mut cluster = TestCluster::new(nodes);
     let place = ("database".to_owned(), "/var/data".to_owned());
@@ -84,7 +83,7 @@ fn a_slot_whose_node_is_gone_begins_anew_and_says_so() {
     assert!(message.contains(&left), "{message}");
     let events = cluster.reported.iter().filter(|text| text.contains(&left));
     assert_eq!(events.count(), 1);
-    // What comes back is kept, and not used.
+    // The data on the returning node is kept but not used.
     let now = holder(&cluster);
     cluster.boot(home);
     cluster.run(20_000);
@@ -100,7 +99,7 @@ fn a_stopped_service_keeps_its_container_until_it_is_removed() {
     let (mut cluster, home) = running(1);
     set_running(&mut cluster, false);
     assert_eq!(cluster.removed, []);
-    // Its daemon forgets nothing of it either.
+    // A restart of the daemon does not lose the container either.
     cluster.kill_daemon(home);
     cluster.boot(home);
     cluster.run(5_000);
@@ -243,7 +242,7 @@ fn another_node_takes_over_from_an_engine_that_does_not_come_back() {
     assert!(cluster.run_until(6_000, moved).is_some());
 }
 
-/// Its runtime knows the attempt that has ended, and would say so again.
+/// The runtime remembers the ended attempt, and would report its end again.
 #[test]
 fn what_is_done_is_done_again_by_another_specification() {
     let mut cluster = TestCluster::new(1);
@@ -261,7 +260,7 @@ fn what_is_done_is_done_again_by_another_specification() {
     let (_, claim) = cluster.claims().next().unwrap();
     assert_eq!(claim.phase, dunlin_state::model::Phase::Completed);
     assert_eq!(cluster.started.len(), 1);
-    // Its container is known after a restart of the daemon too, and goes when its successor has ended.
+    // The container is still known after a restart of the daemon, and is removed when its successor has ended.
     cluster.leave_dead(node, &first, 0);
     cluster.kill_daemon(node);
     cluster.boot(node);
@@ -297,7 +296,7 @@ fn a_replica_is_ready_once_it_has_opened_an_undeclared_port() {
     cluster.run(2_500);
     assert_eq!(ready(&cluster), 1);
 
-    // Whoever writes a command may run something else of the image; but its predecessor is known.
+    // A custom command may run a different program from the image, but the predecessor's ports are known.
     let worker = |version| ServiceSpec {
         command: vec!["work".to_owned()],
         ..web(version)

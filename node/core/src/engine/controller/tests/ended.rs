@@ -1,4 +1,4 @@
-//! Programs that run once, whose hosts go away after they have done their work.
+//! Programs that run once, on hosts that disappear after the program has completed.
 
 use dunlin_state::desired::Command;
 use dunlin_state::model::{NodeId, RestartCondition, RestartPolicy, ServiceSpec};
@@ -43,7 +43,7 @@ fn it_is_not_done_again_when_its_host_goes() {
     assert_eq!((cluster.started.len(), records(&cluster)), (1, 1));
 }
 
-/// After a power cut its host is back later than the others, which know nothing of its register.
+/// After a power cut its host comes back later than the others, which no longer have its register.
 #[test]
 fn it_is_not_done_again_by_nodes_that_are_back_first() {
     let (mut cluster, node, _) = run_once(0);

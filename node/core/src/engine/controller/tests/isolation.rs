@@ -22,8 +22,8 @@ fn running_on(cluster: &TestCluster, node: usize, name: &str) -> usize {
     here.count()
 }
 
-/// One node of three is cut off: it keeps what should be kept and stops the rest after its time, takes
-/// over nothing, and is back at work when it sees the others.
+/// One node of three is cut off. It keeps the replicas that are configured to stay, stops the rest after their timeout,
+/// takes over nothing, and resumes when it sees the others.
 #[test]
 fn a_node_that_is_cut_off_stops_what_should_not_run_there() {
     let mut cluster = TestCluster::new(3);
@@ -50,7 +50,7 @@ fn a_node_that_comes_back_to_a_vacant_slot_starts_again() {
     let mut cluster = TestCluster::new(5);
     cluster.deploy("ended", stopping(Some(2_000)), 1);
     assert!(cluster.run_until(5_000, |f| f.is_exact("ended")).is_some());
-    // Nobody sees anybody.
+    // Every node is isolated.
     for side in 1..5 {
         cluster.split_off(&[node_id(side)], side as u32);
     }
@@ -60,7 +60,7 @@ fn a_node_that_comes_back_to_a_vacant_slot_starts_again() {
     assert!(cluster.run_until(30_000, |f| f.is_exact("ended")).is_some());
 }
 
-/// A daemon that starts anew while it is cut off starts nothing of what others may have taken over.
+/// A daemon that restarts while it is cut off starts no replica that other nodes may have taken over.
 #[test]
 fn a_node_that_starts_alone_does_not_start_what_may_run_elsewhere() {
     let mut cluster = TestCluster::new(3);

@@ -1,4 +1,4 @@
-//! Replicas that run are moved so that nodes are evenly used, slowly, and without a gap.
+//! Rebalancing moves running replicas to even out the nodes, slowly and without a gap.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ fn spec(cpu_millis: u64) -> ServiceSpec {
     }
 }
 
-/// Some nodes of which the last joins when everything else runs.
+/// A cluster in which the last node joins after all services are running.
 fn joined_late(nodes: usize, services: &[(&str, ServiceSpec, u32)]) -> TestCluster {
     let mut cluster = TestCluster::new(nodes);
     let late = node_id(nodes - 1);
@@ -58,7 +58,7 @@ fn ask(cluster: &mut TestCluster) {
     });
 }
 
-/// Nothing happens for a while; then replicas come over one by one, nobody misses them, and it ends.
+/// Nothing moves for a while. Then replicas move one by one without a gap, and rebalancing ends.
 #[test]
 fn a_node_that_joins_gets_its_share_slowly() {
     let services = [("web", spec(500), 4), ("api", spec(1_000), 4)];
@@ -93,7 +93,7 @@ fn a_requested_rebalance_moves_each_replica_once_without_waiting() {
     ask(&mut cluster);
     cluster.run(2 * MINUTE);
     let moved = cluster.started.len() - started;
-    // Which of several equal moves goes first makes a difference of one.
+    // The order of equally good moves can change the count by one.
     let planned = forecast.moves.len();
     assert!(
         moved.abs_diff(planned) <= 1,
@@ -163,7 +163,7 @@ fn what_must_stay_stays_and_says_why() {
             (key("volumes"), Stays::Volumes),
         ]
     );
-    // Who says that its volumes may be left is moved.
+    // A service that allows leaving its volumes behind is moved.
     cluster.edit(|d| {
         let service = d.services.get_mut(&key("volumes")).unwrap();
         let mut spec = ServiceSpec::clone(&service.spec);
@@ -176,7 +176,7 @@ fn what_must_stay_stays_and_says_why() {
     assert!(moved.iter().all(|w| w.slot.service == key("volumes")));
 }
 
-/// What does not come up on the new node goes on where it was.
+/// A replica that fails to start on the new node keeps running on the old one.
 #[test]
 fn a_move_that_fails_costs_nothing() {
     let mut cluster = joined_late(3, &[("web", spec(500), 4)]);
@@ -196,7 +196,7 @@ fn a_move_that_fails_costs_nothing() {
     );
 }
 
-/// The node goes away while a replica comes over, and comes back: nothing is lost or doubled.
+/// The node dies while a replica is moving to it, and comes back: nothing is lost or duplicated.
 #[test]
 fn the_death_of_the_new_node_is_survived() {
     let mut cluster = joined_late(3, &[("web", spec(500), 4)]);
@@ -214,7 +214,7 @@ fn the_death_of_the_new_node_is_survived() {
     assert_eq!(cluster.lowest, 4);
 }
 
-/// What has moved is a replica like any other: its node can be drained and take work again.
+/// A moved replica is like any other: its node can be drained and can take work again.
 #[test]
 fn a_replica_that_has_moved_may_go_and_come_again() {
     let mut cluster = joined_late(3, &[("web", spec(500), 4)]);
@@ -266,8 +266,8 @@ fn labels_are_evened_out_first_and_drained_nodes_get_nothing() {
     assert!(cluster.is_exact("web"));
 }
 
-/// What moves lower, in this order: the pairs of replicas of one service that share a node, and how full
-/// the fullest node is.
+/// The quantities that moves reduce, in this order: the pairs of replicas of one service that share a node, and the
+/// fullness of the fullest node.
 fn strain(cluster: &TestCluster) -> (usize, Option<u64>) {
     let mut shared: BTreeMap<_, usize> = BTreeMap::new();
     for (node, claim) in cluster.claims() {
@@ -281,8 +281,8 @@ fn strain(cluster: &TestCluster) -> (usize, Option<u64>) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
 
-    /// Whatever runs where, carrying out the planned moves leaves nothing to do. No replica comes back to
-    /// where it was and nodes are under no more strain, unless one had waited for the room that moves make.
+    /// From any placement, carrying out the planned moves leaves nothing to do. No replica returns to its previous
+    /// node, and the strain does not rise unless a replica was waiting for the capacity that the moves free.
     #[test]
     fn moves_end(sizes in prop::collection::vec((50_u64..1_200, 1_u32..6), 1..5)) {
         let mut cluster = TestCluster::new(4);

@@ -1,4 +1,4 @@
-//! Jobs whose parts must never be begun twice.
+//! Jobs with parts that must never start twice.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use dunlin_state::model::{Availability, Job, NodeId, Policy, RunId, ServiceSpec}
 use super::test_cluster::{TestCluster, key, node_id, process_spec, service};
 use crate::io::WorkloadId;
 
-/// Five nodes, the first three of which vote about a job of one part that has begun.
+/// Five nodes, of which the first three vote, with a running job of one part.
 fn begun() -> (TestCluster, NodeId, WorkloadId) {
     let mut cluster = TestCluster::new(5);
     let spec = ServiceSpec {
@@ -50,7 +50,7 @@ fn it_runs_to_its_end_and_is_done() {
     assert_eq!(cluster.started.len(), 1);
 }
 
-/// Nobody begins it a second time while its node may come back, and what that node then says counts.
+/// No node restarts the part while its node may come back, and that node's later report is accepted.
 #[test]
 fn a_node_that_is_cut_off_goes_on_and_reports_later() {
     let (mut cluster, node, workload) = begun();
@@ -65,7 +65,7 @@ fn a_node_that_is_cut_off_goes_on_and_reports_later() {
     assert_eq!(cluster.started.len(), 1);
 }
 
-/// The host lost its power with the part: nobody knows how far that had come.
+/// The host lost power while running the part, so its progress is unknown.
 #[test]
 fn a_part_that_was_lost_with_its_host_has_failed() {
     let (mut cluster, node, _) = begun();

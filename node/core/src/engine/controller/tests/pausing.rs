@@ -1,4 +1,4 @@
-//! A daemon that is stopped for a while hands over first.
+//! A daemon that is stopped temporarily hands over its replicas first.
 
 use super::test_cluster::{TestCluster, node_id, process_spec};
 

@@ -213,7 +213,7 @@ fn an_image_that_no_node_can_start_is_explained() {
                 .unwrap()
         })
         .collect();
-    // Whoever auctions the service knows what all the others answered.
+    // The service's auctioneer knows the answers of all other nodes.
     let complete = asked.iter().any(|explanation| {
         explanation.nodes.iter().all(|n| match &n.verdict {
             Verdict::Refused(reasons) => reasons
@@ -246,7 +246,7 @@ fn scaling_down_stops_the_highest_slots_and_removing_stops_all() {
     assert!(cluster.running().is_empty() && cluster.claims().next().is_none());
 }
 
-/// Where not all nodes are asked, the few that can take a replica are among those that are.
+/// When only a sample of nodes is asked, it includes the few that can take a replica.
 #[test]
 fn in_a_large_cluster_the_right_ones_are_asked() {
     const NODES: usize = 90;

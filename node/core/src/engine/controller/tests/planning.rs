@@ -1,4 +1,4 @@
-//! What a plan says is what then happens.
+//! A plan predicts what a deploy then does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +57,7 @@ fn a_plan_names_the_nodes_that_an_auction_then_takes() {
         );
         cluster.deploy(name, spec, replicas);
         assert!(cluster.run_until(5_000, |f| f.is_exact(name)).is_some());
-        // Which slot goes to which of them is decided by who is asked for several at once.
+        // Compare counts: which slot goes to which node depends on how slots are batched in the auction.
         let count = |nodes: &mut dyn Iterator<Item = NodeId>| {
             let mut counts = BTreeMap::new();
             nodes.for_each(|node| *counts.entry(node).or_insert(0) += 1);
@@ -77,7 +77,7 @@ fn a_plan_lists_each_slot_that_stays_or_changes() {
     let mut cluster = TestCluster::new(3);
     cluster.deploy("web", process_spec(), 4);
     assert!(cluster.run_until(5_000, |f| f.is_exact("web")).is_some());
-    // The others' last reports are on their way.
+    // Let the other nodes' last reports arrive.
     cluster.run(100);
     let same = plan(&cluster, &[deploy("web", &process_spec(), 4)]).remove(0);
     assert!(
@@ -103,7 +103,7 @@ fn a_plan_lists_each_slot_that_stays_or_changes() {
             .iter()
             .all(|s| s.from.is_some() && s.from != s.node)
     );
-    // Where it may not be any more, it moves.
+    // A replica moves off a node that the constraints no longer allow.
     changed.update.order = UpdateOrder::StopFirst;
     changed.placement.constraints = vec!["node.hostname != n1".parse().unwrap()];
     let driven = plan(&cluster, &[deploy("web", &changed, 4)]).remove(0);
@@ -148,7 +148,7 @@ fn a_plan_gives_every_nodes_reason_against_a_slot() {
         .collect();
     let full = "needs 3.0 CPUs, 1.0 of 4.0 free";
     assert_eq!(reasons, [full, full, "is cordoned"]);
-    // Services of one plan take from each other.
+    // Services in one plan compete for capacity.
     let two = plan(&cluster, &[deploy("a", &spec, 2), deploy("b", &spec, 1)]);
     assert_eq!(steps(&two[1]), [Step::Nowhere]);
 }
@@ -215,7 +215,7 @@ fn with_volume(scope: VolumeScope) -> ServiceSpec {
     }
 }
 
-/// Data decides, also where a node would take the replica that does not have it.
+/// Data decides the node, even if a node without the data would take the replica.
 #[test]
 fn a_plan_names_no_node_without_the_data() {
     let mut cluster = TestCluster::new(3);
@@ -266,7 +266,7 @@ fn a_plan_names_no_node_without_the_data() {
     assert!(gone.values().any(silent), "{gone:?}");
 }
 
-/// What nobody has yet is begun once, and the others follow; what each has for itself binds nobody.
+/// A new shared volume is created once and the other replicas follow it. Per-replica volumes bind no other replica.
 #[test]
 fn a_plan_begins_a_shared_volume_once() {
     let cluster = TestCluster::new(4);
@@ -287,8 +287,8 @@ fn a_plan_begins_a_shared_volume_once() {
     assert_eq!(nodes.len(), 3);
 }
 
-/// An update that names a volume whose data is elsewhere moves the replica there, and one of what
-/// has a volume stays in place although it would start first.
+/// An update that names a volume with data on another node moves the replica there. A replica that has a volume is
+/// updated in place, even with start-first order.
 #[test]
 fn a_plan_of_an_update_follows_the_data() {
     let mut cluster = TestCluster::new(3);
@@ -315,8 +315,7 @@ fn a_plan_of_an_update_follows_the_data() {
     assert_eq!(driven.slots[0].node, Some(home));
 }
 
-/// The parts of a job that the deploy begins get nodes as replicas do; nobody knows yet where those of
-/// later runs will go.
+/// The parts of a job that the deploy starts are placed like replicas. The nodes of later runs are not known yet.
 #[test]
 fn a_plan_names_the_nodes_of_the_parts_that_begin() {
     let job = |change: &dyn Fn(&mut Job)| {

@@ -1,4 +1,4 @@
-//! Services of a higher priority find room where those of a lower one have to go.
+//! Services of a higher priority preempt those of a lower one.
 
 use dunlin_state::model::{Policy, Resources, ServiceSpec};
 
@@ -26,8 +26,8 @@ fn served(cluster: &TestCluster, name: &str) -> usize {
         .count()
 }
 
-/// The cluster is full, then something more important comes: it runs soon, no more goes than has to,
-/// and what had to go waits, says why, and comes back when there is room.
+/// A more important service is deployed to a full cluster. It runs soon and evicts no more than necessary. The evicted
+/// replicas wait, report why, and come back when there is capacity.
 #[test]
 fn a_higher_priority_takes_the_place_of_a_lower_one() {
     let mut cluster = TestCluster::new(3);
@@ -59,7 +59,7 @@ fn a_higher_priority_takes_the_place_of_a_lower_one() {
     }
 }
 
-/// Who has to go looks for another node first, and loses nothing where there is one.
+/// An evicted replica first looks for another node, and has no gap if it finds one.
 #[test]
 fn preempted_replicas_move_start_first_where_there_is_room() {
     let mut cluster = TestCluster::with(2, |config| {
@@ -69,7 +69,7 @@ fn preempted_replicas_move_start_first_where_there_is_room() {
     });
     cluster.deploy("small", spec(1_000, 0), 1);
     assert!(cluster.run_until(5_000, |f| f.is_exact("small")).is_some());
-    // It may sit on either; only the larger node can take what comes, and needs all of it.
+    // `small` may be on either node. Only the larger node can take `large`, which needs all of it.
     cluster.lowest = usize::MAX;
     cluster.deploy("large", spec(4_000, 1), 1);
     assert!(cluster.run_until(20_000, |f| f.is_exact("large")).is_some());
@@ -90,7 +90,7 @@ fn equal_priorities_wait_for_each_other() {
     assert_eq!(served(&cluster, "second"), 0);
 }
 
-/// A replica that cannot run drives nobody out again and again.
+/// A replica that cannot run does not evict others repeatedly.
 #[test]
 fn what_does_not_last_does_not_drive_out_one_after_the_other() {
     let mut cluster = TestCluster::new(3);
@@ -105,7 +105,7 @@ fn what_does_not_last_does_not_drive_out_one_after_the_other() {
     cluster.deploy("shop", broken, 1);
     cluster.run(50_000);
     assert!(served(&cluster, "batch") >= 2);
-    // One replica made way once, and came back once when the newcomer was given up.
+    // One replica was evicted once, and came back once when the new replica was given up.
     assert!(
         cluster.started.len() <= started + 2,
         "{:?}",

@@ -36,7 +36,7 @@ fn replicas_are_dealt_out_over_the_values_of_a_label() {
         per_zone(&cluster),
         BTreeMap::from([("a", 2), ("b", 2), ("c", 2)])
     );
-    // What is there counts when more come.
+    // Existing replicas count when the service is scaled up.
     cluster.edit(|d| d.services.get_mut(&key("web")).unwrap().replicas = 9);
     assert!(cluster.run_until(5_000, |f| f.is_exact("web")).is_some());
     assert_eq!(

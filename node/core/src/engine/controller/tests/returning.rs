@@ -1,11 +1,11 @@
-//! A daemon that starts again finds what it has left, or something else.
+//! A restarted daemon finds its replicas as it left them, or in another state.
 
 use dunlin_state::model::{Phase, RestartCondition, RestartPolicy};
 
 use super::test_cluster::{TestCluster, key, node_id, process_spec};
 use crate::io::WorkloadId;
 
-/// One node that runs one replica, whose daemon has just died.
+/// One node with one replica, just after its daemon has died.
 fn left(condition: RestartCondition) -> (TestCluster, WorkloadId) {
     let mut cluster = TestCluster::new(1);
     let mut spec = process_spec();

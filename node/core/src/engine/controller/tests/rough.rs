@@ -1,4 +1,4 @@
-//! Hosts as they are: power that goes, disks that are full, daemons that are restarted.
+//! Real-world host faults: power loss, full disks and daemon restarts.
 
 use dunlin_state::model::{Policy, ServiceSpec};
 

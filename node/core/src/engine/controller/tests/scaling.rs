@@ -1,4 +1,4 @@
-//! Services that follow their load, on several nodes.
+//! Autoscaling on several nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ fn under_load(cluster: &mut TestCluster, seconds: u64, each: &dyn Fn(usize) -> L
     }
 }
 
-/// The distinct replica counts that living nodes want.
+/// The distinct replica counts that live nodes want.
 fn wanted(cluster: &TestCluster) -> BTreeSet<u32> {
     let controllers = cluster
         .nodes

@@ -1,4 +1,4 @@
-//! Secrets among several nodes: who gets which key, and what waits for it.
+//! Secrets on several nodes: which node gets which key, and which replicas wait for it.
 
 use dunlin_state::model::{
     Constraint, ConstraintOp, FileMount, HttpRoute, NodeId, Phase, RegistryLogin, ServiceSpec,
@@ -22,7 +22,7 @@ fn spec() -> ServiceSpec {
 
 fn with_holder(nodes: usize, replicas: u32) -> TestCluster {
     let mut cluster = TestCluster::new(nodes);
-    // Node 0 has written it, and keeps its key without any other reason only as long as it needs it.
+    // Node 0 wrote the secret. It has no other entitlement, so it keeps the key only as long as it needs it.
     cluster.secret("pw", "one", &[node_id(0)]);
     cluster.deploy("web", spec(), replicas);
     cluster
@@ -62,7 +62,7 @@ fn a_replica_waits_for_its_secret_and_says_so() {
 #[test]
 fn only_nodes_with_a_slot_get_the_key_and_lose_it_with_the_slot() {
     let mut cluster = with_holder(9, 3);
-    // Its key is beside it for node 0 alone, which has to have a slot to open it.
+    // The key is stored sealed for node 0 only, which needs a slot to open it.
     cluster.edit(|d| {
         let service = d.services.get_mut(&key("web")).unwrap();
         let mut spec = ServiceSpec::clone(&service.spec);
@@ -105,7 +105,7 @@ fn a_holder_seals_for_who_takes_over_after_the_writer_has_gone() {
     cluster.edit(|d| d.services.get_mut(&key("web")).unwrap().replicas = 2);
     assert!(cluster.run_until(20_000, |f| f.is_exact("web")).is_some());
     cluster.given.clear();
-    // Whoever is left passes it on to those that have forgotten it.
+    // The remaining node passes the key on to the nodes that have forgotten it.
     cluster.edit(|d| d.services.get_mut(&key("web")).unwrap().replicas = 3);
     assert!(cluster.run_until(20_000, |f| f.is_exact("web")).is_some());
     assert_eq!(cluster.given.len(), 1, "{:?}", cluster.given);
@@ -179,7 +179,7 @@ fn a_node_without_a_slot_is_not_given_the_key() {
             .secret_message(node_id(1), want(), now)
             .is_empty()
     );
-    // It lies: it claims the slot with a greater epoch, which the constraint does not let it have.
+    // The node lies: it claims the slot with a greater epoch, although the constraint excludes it.
     let mut register = controller
         .registers()
         .find(|r| r.node == node_id(1))
@@ -199,7 +199,7 @@ fn a_node_without_a_slot_is_not_given_the_key() {
             .secret_message(node_id(1), want(), now)
             .is_empty()
     );
-    // A certificate that is none, of whatever length, proves nothing.
+    // An invalid certificate of any length proves nothing.
     for length in [0, 1, 40, 4_096] {
         let message = Message::Want {
             secret: "default/pw".parse().unwrap(),
@@ -217,8 +217,8 @@ fn a_node_without_a_slot_is_not_given_the_key() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// Whatever dies, comes back and is rotated: nothing starts without its secret, and once all
-    /// nodes are there everything runs.
+    /// With any crashes, restarts and rotations, no replica starts without its secret, and all replicas run once all
+    /// nodes are up.
     #[test]
     fn secrets_follow_their_slots(
         steps in proptest::collection::vec((0..4_u8, 0..4_usize, 50..4_000_u64), 1..12),
@@ -246,7 +246,7 @@ proptest! {
                 cluster.boot(*id);
             }
         }
-        // Whoever wrote the last version may not run the service: written anew to all.
+        // The writer of the last version may not run the service, so write the secret again for all nodes.
         cluster.secret("pw", "last", &all);
         prop_assert!(cluster.run_until(60_000, |f| f.is_exact("web")).is_some());
         prop_assert!(cluster.blind_starts.is_empty(), "{:?}", cluster.blind_starts);

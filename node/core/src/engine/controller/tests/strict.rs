@@ -1,4 +1,4 @@
-//! Services of which there must never be two.
+//! Strict singletons: services that must never run twice at once.
 
 use dunlin_state::model::{Policy, ServiceSpec};
 
@@ -55,7 +55,7 @@ fn a_holder_that_is_cut_off_stops_before_another_starts() {
     assert!(cluster.is_exact("db"));
 }
 
-/// The daemon dies and its replica lives on, until the supervisor's time is up.
+/// The daemon dies, and its replica keeps running until the supervisor's deadline.
 #[test]
 fn without_a_daemon_the_runtime_keeps_the_lease() {
     let mut cluster = cluster();
@@ -71,7 +71,7 @@ fn without_a_majority_of_voters_nothing_runs() {
     let mut cluster = cluster();
     cluster.split(&[node_id(0), node_id(1)]);
     run_single(&mut cluster, 40_000);
-    // Those two voters are a majority: it runs with them, if anywhere.
+    // Those two voters are a majority, so the replica can run only on their side.
     assert!(
         cluster
             .running()

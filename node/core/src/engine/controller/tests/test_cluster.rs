@@ -1,5 +1,5 @@
-//! Several controllers on a bus that loses nothing: registers and desired state reach everyone after a
-//! fixed time, replicas start and stop at once, and membership says what the test wants.
+//! Several controllers on a lossless bus. Registers and desired state reach every node after a fixed time, replicas
+//! start and stop at once, and the test controls membership.
 
 mod bus;
 mod faults;
@@ -27,7 +27,7 @@ pub(crate) use host::Absence;
 
 /// Milliseconds that a message takes between two nodes.
 pub(crate) const LATENCY: u64 = 2;
-/// Milliseconds from the order to start until it runs, and from the order to stop until it ended.
+/// Milliseconds that a replica takes to start or to stop.
 pub(crate) const RUNTIME: u64 = 5;
 
 #[derive(Debug)]
@@ -56,7 +56,7 @@ pub(crate) struct Node {
     saved_parts: lease::Memory,
     saved_notices: Vec<Notice>,
     pub(crate) running: BTreeSet<WorkloadId>,
-    /// What has ended while no daemon lived, and with which code.
+    /// Attempts that ended while the daemon was down, with their exit codes.
     ended: BTreeMap<WorkloadId, i32>,
     revisions: BTreeMap<WorkloadId, String>,
     side: u32,
@@ -73,21 +73,21 @@ pub(crate) struct TestCluster {
     /// Images that no node has.
     pub(crate) absent: BTreeMap<String, Absence>,
     pub(crate) broken_nodes: BTreeSet<NodeId>,
-    /// Nodes whose disks are full, so that nothing can be started there just now.
+    /// Nodes with a full disk, on which starts currently fail.
     pub(crate) full_nodes: BTreeSet<NodeId>,
-    /// Milliseconds by which busy nodes see everything later.
+    /// The delay in milliseconds with which each busy node gets its inputs.
     pub(crate) busy: BTreeMap<NodeId, u64>,
-    /// Attempts whose health checks fail.
+    /// Attempts that fail their health checks.
     pub(crate) unwell: BTreeSet<WorkloadId>,
-    /// Whether replicas answer on the ports of their specifications, so that these are tried.
+    /// Whether replicas listen on the ports of their specifications, so that those ports are probed.
     pub(crate) listening: bool,
     pub(crate) calls: usize,
     pub(crate) proposed: Vec<Command>,
     pub(crate) proposers: BTreeSet<NodeId>,
-    /// Nodes whose proposals are lost.
+    /// Nodes that lose their proposals.
     pub(crate) unheard: BTreeSet<NodeId>,
     pub(crate) started: Vec<WorkloadId>,
-    /// What each was given of the jobs that it waited for.
+    /// The job outputs that each attempt got in its environment.
     pub(crate) environments: BTreeMap<WorkloadId, BTreeMap<String, String>>,
     /// The secrets that each node can open, kept across restarts.
     pub(crate) vaults: BTreeMap<NodeId, BTreeMap<ItemKey, ContentId>>,
@@ -95,7 +95,7 @@ pub(crate) struct TestCluster {
     pub(crate) given: BTreeSet<NodeId>,
     /// Until when the runtime lets each leased attempt run.
     pub(crate) leased: BTreeMap<(NodeId, WorkloadId), u64>,
-    /// Attempts whose files were to be brought up to date.
+    /// Attempts that were asked to refresh their files.
     pub(crate) refreshed: Vec<(NodeId, WorkloadId)>,
     /// Starts without the secrets that the specification names.
     pub(crate) blind_starts: Vec<String>,
@@ -106,7 +106,7 @@ pub(crate) struct TestCluster {
     pub(crate) exposes: BTreeMap<String, (u16, u64)>,
     /// When each attempt opens its exposed port.
     opens: BTreeMap<WorkloadId, u64>,
-    /// Messages that receivers of alerts have got: when, from whom, and what.
+    /// Alert messages that receivers got: the time, the sender and the message.
     pub(crate) notified: Vec<(u64, NodeId, alerts::Message)>,
     /// Nodes that reach no receiver.
     pub(crate) offline: BTreeSet<NodeId>,
@@ -212,7 +212,7 @@ impl TestCluster {
         cluster
     }
 
-    /// Starts a node and introduces it to those on its side.
+    /// Starts a node and introduces it to the nodes on its side of any partition.
     pub(crate) fn boot(&mut self, id: NodeId) {
         let now = self.now();
         let desired = Arc::clone(&self.desired);
@@ -313,7 +313,7 @@ impl TestCluster {
         self.now = end;
     }
 
-    /// Runs until `done` or for so many milliseconds. Returns how long it took, if it was done.
+    /// Runs until `done`, for at most `limit` milliseconds. Returns the elapsed time, or `None` on timeout.
     pub(crate) fn run_until(&mut self, limit: u64, done: impl Fn(&Self) -> bool) -> Option<u64> {
         let start = self.now;
         while !done(self) {

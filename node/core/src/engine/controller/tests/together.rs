@@ -1,4 +1,4 @@
-//! Where the data of one project goes.
+//! Co-location of a project's data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +67,7 @@ fn databases_that_are_deployed_at_once_go_to_one_node_and_projects_to_several() 
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let all = |c: &TestCluster| names.iter().all(|name| c.is_exact(name));
         let took = cluster.run_until(2_000, all).unwrap();
-        // A new volume takes half a second, in which others may say that they have it.
+        // A new volume takes half a second, in which other nodes may report that they have it.
         assert!(took < 600, "{project} took {took} ms");
         let nodes = nodes(&cluster, &names);
         assert_eq!(nodes.len(), 1, "{project}");
@@ -143,7 +143,7 @@ fn what_is_added_later_goes_where_the_data_is() {
     assert!(cluster.run_until(2_000, |c| c.is_exact("db")).is_some());
     cluster.run(1_000);
     let home = nodes(&cluster, &["db"]);
-    // Emptier nodes do not matter.
+    // Emptier nodes do not attract the project's data.
     let node = *home.first().unwrap();
     let mut busy = process_spec();
     busy.placement.constraints = vec![format!("node.id == {node}").parse().unwrap()];
@@ -190,7 +190,7 @@ fn a_file_can_say_otherwise() {
     assert_ne!(home(&cluster, "averse"), first);
 }
 
-/// The first one does not take a node on which there is no room for the others.
+/// The first service does not take a node that lacks capacity for the others.
 #[test]
 fn there_is_room_for_all_of_it() {
     let mut cluster = TestCluster::new(4);
@@ -226,7 +226,7 @@ fn there_is_room_for_all_of_it() {
     let all = |c: &TestCluster| names.iter().all(|name| c.is_exact(name));
     assert!(cluster.run_until(3_000, all).is_some());
     assert_eq!(nodes(&cluster, &names), BTreeSet::from([node_id(2)]));
-    // What finds no room there starts all the same.
+    // A service that does not fit there starts elsewhere.
     deploy(
         &mut cluster,
         [(key("d"), reserving(database("shop", "d"), 1_000))],

@@ -1,4 +1,4 @@
-//! What follows from health checks.
+//! The effects of health checks.
 
 use dunlin_state::model::{Health, HealthCheck, HealthTest, PortSpec, ServiceSpec, VolumeMount};
 

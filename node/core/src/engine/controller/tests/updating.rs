@@ -79,7 +79,7 @@ fn draining_the_last_node_stops_nothing() {
     assert_eq!(cluster.lowest, 3);
 }
 
-/// Two replicas whose connections may go on for 5 s, and the node of the second.
+/// Two replicas with a drain timeout of 5 s, and the node of the second.
 fn with_callers() -> (TestCluster, NodeId) {
     let mut cluster = TestCluster::new(2);
     let mut spec = process_spec();
@@ -116,7 +116,7 @@ fn connections_without_an_end_hold_a_replica_up_no_longer_than_proxies_let_them(
     scale(&mut cluster, 1);
     cluster.run(2_900);
     assert_eq!(cluster.running().len(), 2);
-    // It has 2 s to end them itself before the proxies do.
+    // The replica has 2 s to close its connections before the proxies reset them.
     cluster.run(200);
     assert_eq!(cluster.running().len(), 1);
 }
@@ -174,7 +174,7 @@ fn a_bigger_reservation_that_fits_nowhere_keeps_the_old_replicas() {
     assert!(explained, "{explanation:#?}");
 }
 
-/// What would start first elsewhere has no other node, and what it writes to is for one.
+/// A start-first update has no other node to use, and the service's data allows only one writer.
 #[test]
 fn an_update_never_runs_two_on_one_directory() {
     let directory = VolumeMount {

@@ -43,7 +43,7 @@ fn replicas_that_share_a_volume_share_a_node() {
     assert!(cluster.run_until(20_000, |f| f.is_exact("db")).is_some());
     let nodes: BTreeSet<NodeId> = homes(&cluster, "db").into_values().collect();
     assert_eq!(nodes.len(), 1);
-    // Another service that names it follows.
+    // Another service that names the volume follows it.
     cluster.deploy("backup", spec(VolumeScope::Node, false), 1);
     assert!(
         cluster
@@ -98,7 +98,7 @@ fn no_replica_starts_empty_away_from_its_data() {
         cause.contains("the data of volume default/data is on"),
         "{cause}"
     );
-    // It comes back, and goes on with what it has.
+    // The node comes back, and the replica continues with its data.
     cluster.boot(home);
     assert!(cluster.run_until(30_000, |f| f.is_exact("db")).is_some());
     assert_eq!(homes(&cluster, "db")[&Slot::Replica(0)], home);
@@ -116,7 +116,7 @@ fn an_empty_volume_is_made_where_it_is_allowed() {
     assert_ne!(other, home);
     cluster.boot(home);
     cluster.run(10_000);
-    // Both are shown, and the later one counts.
+    // Both copies are shown, and the later one is authoritative.
     let copies = cluster.controller(index(other)).volumes();
     let counts: Vec<(NodeId, bool)> = copies.iter().map(|c| (c.node, c.counts)).collect();
     assert_eq!(counts.len(), 2);
@@ -163,7 +163,7 @@ fn a_drain_says_why_data_keeps_a_replica() {
     assert!(claim.ready && claim.leaving, "it goes on meanwhile");
     let message = claim.message.unwrap();
     assert!(message.contains("data of volume default/data"), "{message}");
-    // Somebody brings the data to another node: now it can go.
+    // A user moves the data to another node, so now the replica can move.
     let other = node_id((index(home) + 1) % 3);
     let volume: VolumeId = "data".parse().unwrap();
     cluster.put_volume(other, volume);
@@ -171,7 +171,7 @@ fn a_drain_says_why_data_keeps_a_replica() {
     assert!(cluster.run_until(30_000, moved).is_some());
 }
 
-/// An update happens where the data is, although it would start first elsewhere.
+/// A replica is updated on the node with its data, even with start-first order.
 #[test]
 fn an_update_stays_with_the_data() {
     let mut cluster = TestCluster::new(3);

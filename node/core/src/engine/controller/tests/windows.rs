@@ -1,4 +1,4 @@
-//! Nodes that are worked on at a time: drained by the clock, and back by the clock.
+//! Maintenance windows: nodes are drained and return on schedule.
 
 use dunlin_state::model::{Availability, Opens, Window};
 
@@ -31,8 +31,8 @@ fn available(cluster: &TestCluster, asked: usize, about: usize) -> Availability 
         .unwrap_or_default()
 }
 
-/// Work goes elsewhere without a gap when the window opens, and may come back when it closes. Nobody
-/// has to do anything, and a node that restarts in between is in it too.
+/// Replicas move away without a gap when the window opens, and may come back when it closes. No user action is needed,
+/// and the window still applies after the node restarts.
 #[test]
 fn a_node_is_drained_in_its_window_and_comes_back() {
     let mut cluster = TestCluster::new(3);
@@ -76,8 +76,8 @@ fn a_node_is_drained_in_its_window_and_comes_back() {
     assert!(on(&cluster, 0) > 0);
 }
 
-/// A node that is worked on every night is not filled again by day, so that nothing moves to and fro;
-/// one that is done for good is.
+/// A node with nightly maintenance is not refilled by day, so that replicas do not move back and forth. A node with no
+/// further window is refilled.
 #[test]
 fn nothing_moves_back_to_where_it_has_to_go_again() {
     for again in [true, false] {

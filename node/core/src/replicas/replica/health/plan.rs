@@ -1,11 +1,11 @@
-//! What a specification and an image say about health, made into at most two checks.
+//! Builds at most two health checks from a specification and an image.
 
 use dunlin_state::model::{HealthCheck, HealthTest, ServiceSpec};
 
 use super::Test;
 
-/// Milliseconds between probes until the first success, at most, where the specification does not
-/// say. A connection or a request costs next to nothing.
+/// The default maximum milliseconds between probes until the first success. A connection or a request costs next to
+/// nothing.
 const START_INTERVAL_MS: u64 = 1_000;
 
 /// The default for command probes, each of which starts a process.
@@ -14,26 +14,25 @@ const START_INTERVAL_EXEC_MS: u64 = 2_000;
 /// Milliseconds that the first connect to a replica's port may take.
 const CONNECT_TIMEOUT_MS: u64 = 500;
 
-/// Milliseconds after the start from which a port that accepts no connection is reported. Nothing
-/// else follows from it: some programs load for minutes before they listen.
+/// Milliseconds after the start from which a closed port is reported. No action is taken: some programs load for
+/// minutes before they listen.
 const LISTEN_PATIENCE_MS: u64 = 8_000;
 
-/// Milliseconds after the start from which another port than the first one shows that a replica listens. Soon
-/// after the start it would not: the port for metrics is often open long before the one for callers.
+/// Milliseconds after the start from which any port, not only the first, shows that a replica listens. Earlier that
+/// would mislead: a metrics port is often open long before the client port.
 const FIRST_PORT_PATIENCE_MS: u64 = 30_000;
 
-/// Milliseconds for which a replica may take to open a port that nobody has declared. Then it counts as one
-/// that serves nobody, and is ready.
+/// Milliseconds that a replica gets to open an undeclared port. After that it is treated as having no clients, and is
+/// ready.
 const OPENING_PATIENCE_MS: u64 = 5_000;
 
 /// Connects in a row that have to fail before a port that was open counts as closed.
 const CONNECT_RETRIES: u32 = 3;
 
-/// Shortest time in milliseconds that is given between two probes: a slip of the pen must not load
-/// a host.
+/// Minimum milliseconds between two probes, so that a typo cannot overload a host.
 const MIN_INTERVAL_MS: u64 = 100;
 
-/// Characters of a complaint: it stands in a claim's message together with other words.
+/// Maximum characters of a failure reason, which shares a claim's message with other text.
 const MAX_COMPLAINT: usize = 200;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +60,7 @@ impl Role {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// Whoever has written `readiness` or `liveness`, and means what these words say.
+    /// An explicit `readiness` or `liveness`, which is enforced as written.
     Named,
     /// The service's `healthcheck`.
     Common,
@@ -115,8 +114,7 @@ impl Pace {
         })
     }
 
-    /// Whether the replica's port accepts connections: what a proxy needs from it, whatever else
-    /// is checked.
+    /// A check that the replica's port accepts connections. A proxy needs that regardless of other checks.
     fn connect_once() -> Self {
         Self {
             test: Test::Tcp(None),
@@ -131,14 +129,14 @@ impl Pace {
         }
     }
 
-    /// Milliseconds after the start from which a replica that has never been well is unwell.
+    /// Milliseconds after the start from which a replica that has never been healthy counts as unhealthy.
     pub(super) fn start_patience(&self) -> u64 {
         let retries = u64::from(self.retries);
         self.start_period_ms
             .saturating_add(self.interval_ms.saturating_mul(retries))
     }
 
-    /// Whether any of these ports accepts connections, of which no specification says that it has to.
+    /// A check that any of these undeclared ports accepts connections.
     pub(super) fn awaits(ports: Vec<u16>) -> Self {
         Self {
             test: Test::Open(ports),
@@ -148,7 +146,7 @@ impl Pace {
         }
     }
 
-    /// Has another port tried after one that accepted no connection `age` milliseconds after the start.
+    /// Moves on to another port after a failed connect `age` milliseconds after the start.
     pub(super) fn try_next_port(&mut self, age: u64) {
         if age >= FIRST_PORT_PATIENCE_MS {
             self.try_any_port();
@@ -172,7 +170,7 @@ impl Pace {
         }
     }
 
-    /// Whether a success says that the port which gets the traffic accepts connections.
+    /// Whether a success shows that the traffic port accepts connections.
     pub(super) fn tries_the_port(&self) -> bool {
         match &self.test {
             Test::Tcp(port) => port.is_none(),
@@ -182,7 +180,7 @@ impl Pace {
         }
     }
 
-    /// Whether its failures say more than that nothing listens, of a check that a person has defined.
+    /// Whether this is a user-defined check with failure reasons more informative than a closed port.
     pub(super) fn speaks(&self) -> bool {
         match &self.test {
             Test::Http(_) | Test::Exec(_) => self.origin != Origin::Image,
@@ -203,16 +201,15 @@ impl Pace {
     }
 }
 
-/// The checks of one attempt: one or two by their definition, and a connect where none of them
-/// shows that the replica listens.
+/// The checks of one attempt: one or two defined checks, plus a connect if none of them shows that the replica listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(super) checks: Vec<(Role, Pace)>,
 }
 
 impl Plan {
-    /// Chooses the checks. What the specification says goes before what the image says, what it
-    /// says about traffic or restarts alone before what it says about both.
+    /// Chooses the checks. The specification overrides the image, and a check for only traffic or only restarts
+    /// overrides one for both.
     pub(crate) fn of(
         spec: Option<&ServiceSpec>,
         image: Option<&HealthCheck>,
@@ -237,9 +234,8 @@ impl Plan {
             checks.extend(pace(traffic).map(|pace| (Role::Traffic, pace)));
             checks.extend(pace(restart).map(|pace| (Role::Restart, pace)));
         }
-        // A command can pass, or a port of its own answer, while nobody listens where the proxies
-        // connect. Only a readiness that is defined by name is taken at its word, which is the way
-        // out for a port that is declared and not always open.
+        // A command can pass, or another port can answer, while the port that the proxies use is closed. Only an
+        // explicit `readiness` skips the connect, which is the workaround for a declared port that is not always open.
         let mut deciding = checks.iter().filter(|(role, _)| role.decides_traffic());
         let tried = deciding.any(|(_, pace)| pace.tries_the_port());
         if has_tcp && traffic.is_none() && !tried {

@@ -23,7 +23,7 @@ fn monitor(adjust: impl FnOnce(&mut ServiceSpec)) -> Monitor {
     Monitor::new(Plan::of(Some(&spec), None, true), 0)
 }
 
-/// Asks at the due time and answers at once; returns the time and what followed.
+/// Runs the next due probes and answers them at once; returns the time and the verdicts.
 fn turn(monitor: &mut Monitor, result: &Result<(), String>) -> (u64, Vec<Verdict>) {
     let at = monitor.poll_timeout().unwrap();
     let asks = monitor.handle_timeout(at);
@@ -75,7 +75,7 @@ fn a_port_that_never_opens_keeps_no_traffic_from_the_others_for_long() {
     }
     assert_eq!(asked, [1, 2, 3]);
     assert_eq!(turn(&mut monitor, &Ok(())).1, [Verdict::Ready]);
-    // The port that has opened is the one whose end counts.
+    // The port that opened is the one that is probed to detect the exit.
     monitor.set_unwatched(true, 60_000);
     let asks = monitor.handle_timeout(60_000);
     assert!(matches!(
@@ -110,7 +110,7 @@ fn an_undeclared_port_is_awaited_for_a_moment() {
     assert_eq!(turn(&mut slow, &Ok(())).1, [Verdict::Ready]);
     assert_eq!((slow.poll_timeout(), slow.health()), (None, None));
 
-    // A replica that works without callers is not reported as unhealthy for it.
+    // A replica that has no clients is not reported as unhealthy for that.
     let mut worker = monitor();
     let mut ready_at = None;
     while let Some(at) = worker.poll_timeout() {
@@ -286,7 +286,7 @@ fn a_replica_with_data_is_neither_restarted_nor_cut_off_by_its_healthcheck() {
     assert!(verdicts.iter().any(|v| matches!(v, Verdict::Dead(_))));
 }
 
-/// Asks both checks, lets the port answer and the command fail, until `end`.
+/// Runs both checks until `end`, with the port answering and the command failing.
 fn broken_command(monitor: &mut Monitor, end: u64) -> Vec<(u64, Verdict)> {
     let mut event = Vec::new();
     while let Some(at) = monitor.poll_timeout().filter(|at| *at < end) {
@@ -317,7 +317,7 @@ fn a_broken_check_of_an_image_keeps_no_traffic_away_for_long() {
     assert_eq!(monitor.health(), Some(Health::Unhealthy));
     assert!(event.len() < 10, "it is asked at its own pace: {event:?}");
 
-    // After a restart of the daemon nobody waits for it once more.
+    // After a restart of the daemon, traffic does not wait for the check again.
     let mut monitor = Monitor::new(plan(&ServiceSpec::default()), 200_000);
     monitor.set_was_unwell();
     broken_command(&mut monitor, 200_001);
@@ -336,7 +336,7 @@ fn a_broken_check_of_an_image_keeps_no_traffic_away_for_long() {
     }
     assert!(reason.contains("accepts no connection"), "{reason}");
 
-    // A person who defines the same check means it.
+    // The same check is enforced if a user defines it.
     let meant = ServiceSpec {
         health: Some(broken.clone()),
         ..ServiceSpec::default()
@@ -473,8 +473,8 @@ fn what_the_image_says_is_taken_when_the_specification_says_nothing() {
 }
 
 proptest! {
-    /// Whatever is answered: probes never come faster than the bound, a spurious timeout asks
-    /// nothing, and it is ready exactly as the verdicts say.
+    /// For any answers: probes respect the minimum interval, a spurious timeout sends no probe, and readiness matches
+    /// the verdicts.
     #[test]
     fn verdicts_report_every_change(
         answers in proptest::collection::vec(any::<bool>(), 1..200),

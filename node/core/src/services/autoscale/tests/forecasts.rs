@@ -1,4 +1,4 @@
-//! What is learned of a load that repeats itself.
+//! Tests of learning a periodic load.
 
 use dunlin_state::model::{Autoscale, Season};
 use proptest::prelude::*;
@@ -88,7 +88,7 @@ fn another_season_or_target_begins_anew() {
 }
 
 proptest! {
-    /// Whatever a register says, nothing overflows, and what comes out can be sent.
+    /// For any register content, nothing overflows and the result can be sent.
     #[test]
     fn made_up_seasons_do_no_harm(
         season_ms in Autoscale::MIN_SEASON_MS..=Autoscale::MAX_SEASON_MS,

@@ -248,7 +248,7 @@ proptest! {
         }
     }
 
-    /// No flapping: a load that does not change changes the number once.
+    /// No flapping: a constant load changes the replica count at most once.
     #[test]
     fn a_steady_load_changes_it_once(
         mut policy in any_policy(),
@@ -264,7 +264,7 @@ proptest! {
         prop_assert_eq!(web.look_for(3_600, &seen(connections)), settled);
     }
 
-    /// Noise within the window takes nothing away that is needed again.
+    /// Noise within the window removes no replica that is needed again.
     #[test]
     fn a_noisy_load_never_flaps(noise in prop::collection::vec(0_u64..60, 200)) {
         let mut web = Follower::new(policy(), 1);

@@ -49,7 +49,7 @@ fn a_run_that_has_begun_gives_way_to_none_that_has_not() {
     note(&mut service, RunId::Asked(7), Some(FIRST));
     let now = active(&service, FIRST);
     assert_eq!((now.len(), &now[0]), (MAX_ACTIVE, &at(0)));
-    // Nor does one of which only this node knows.
+    // Nor does a run that only this node knows of.
     let mut service = minutely(Overlap::Allow, CatchUp::Last);
     (1..=20).for_each(|number| ask(&mut service, number));
     let held = runs(&service, FIRST, |id| *id == RunId::Asked(20));
@@ -116,7 +116,7 @@ fn reports_that_the_job_of_an_awaited_run_is_stopped() {
     assert_eq!(cluster.started.len(), 0);
 }
 
-/// It began as soon as there was room, since that it was cancelled is recorded only then.
+/// Regression: the run started as soon as there was room, because its cancellation is recorded only then.
 #[test]
 fn a_run_that_is_cancelled_while_it_waits_does_not_begin() {
     let mut cluster = TestCluster::new(3);

@@ -1,8 +1,8 @@
-//! Runs by schedule that wait for those of other jobs.
+//! Scheduled runs that depend on runs of other jobs.
 
 use super::*;
 
-/// A job by schedule that waits for the success of another one, if it names one.
+/// A scheduled job that depends on the success of `after`, if given.
 fn scheduled(cron: &str, after: Option<&str>) -> ServiceSpec {
     let mut spec = job(|job| {
         job.retries = 0;
@@ -48,7 +48,7 @@ fn a_run_waits_for_that_of_the_same_time_and_not_for_an_earlier_one() {
         assert!(begins(&mut cluster, &load), "{minute}");
         end_one(&mut cluster, &load, 0);
     }
-    // A failure is the reason for not beginning, and the next one begins all the same.
+    // A failed dependency is reported as the reason for not starting, and the next run starts anyway.
     let export = run_of("export", 2);
     assert!(begins(&mut cluster, &export));
     end_one(&mut cluster, &export, 1);

@@ -48,7 +48,7 @@ fn a_hook_runs_before_a_deploy_and_holds_it_when_it_fails() {
     );
     cluster.run(3_000);
 
-    // The next revision: its hook fails, and what there is goes on.
+    // The next revision's hook fails, and the current replicas keep running.
     cluster.edit(|d| {
         let web = d.services.get_mut(&key("web")).unwrap();
         web.spec = Arc::new(hooked("2", true, false));
@@ -120,7 +120,7 @@ fn a_hook_after_a_deploy_waits_for_all_of_it_and_runs_once() {
         .iter()
         .filter(|w| w.slot.service == key(&post));
     assert_eq!(runs.count(), 1);
-    // One that is never rolled out has none.
+    // A revision that is never rolled out runs no post-deploy hook.
     spec.image = "nonsense".to_owned();
     deploy(&mut cluster, "web", spec);
     let post = hook_of(&cluster, "web", Service::post_hook);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A job of two parts and a service that waits for it, with what their replicas are given.
+/// A running job of two parts, and a service that depends on it.
 fn job_and_dependent() -> (TestCluster, String) {
     let mut cluster = TestCluster::new(3);
     deploy(
@@ -60,7 +60,7 @@ fn dependents_get_the_outputs_of_a_job_also_when_its_nodes_are_gone() {
     ];
     let expected = expected.map(|(n, v)| (n.to_owned(), v.to_owned())).into();
     assert_eq!(given_to_web(&cluster), vec![expected; 2]);
-    // The job is deployed anew, and its new run has not ended; whoever takes over gets what is known.
+    // The job is redeployed and its new run has not ended. A replacement replica gets the last known outputs.
     let before = cluster.environments.len();
     cluster.edit(|d| {
         let job = d.services.get_mut(&key("migrate-db")).unwrap();

@@ -1,4 +1,4 @@
-//! Updates to images that are not there: what runs goes on.
+//! Updates to unavailable images leave the running replicas alone.
 
 use dunlin_state::model::{Mode, NodeId};
 
@@ -8,7 +8,7 @@ use crate::io::WorkloadId;
 
 const NEXT: &str = "registry/web:2";
 
-/// The next version, whose image no node has for this reason.
+/// The next version, with an image that is unavailable for this reason.
 fn absent(cluster: &mut TestCluster, why: Absence) -> ServiceSpec {
     let mut spec = version(2);
     spec.image = NEXT.to_owned();
@@ -20,7 +20,7 @@ fn asked(cluster: &TestCluster) -> bool {
     !cluster.proposed.is_empty()
 }
 
-/// Why a rollout was to be paused.
+/// The reason in the proposal to pause the rollout.
 fn paused_for(cluster: &TestCluster) -> Option<&str> {
     cluster.proposed.iter().find_map(|command| match command {
         Command::Rollout {

@@ -1,4 +1,4 @@
-//! What happens next: the time passes, messages arrive, and effects are carried out.
+//! The event loop: advances time, delivers messages and carries out effects.
 
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ impl TestCluster {
         }
     }
 
-    /// Runtimes kill what has outlived its lease, whether or not a daemon lives.
+    /// Runtimes kill replicas with an expired lease, whether or not the daemon is running.
     fn end_leases(&mut self) {
         let now = self.now;
         let mut over = Vec::new();

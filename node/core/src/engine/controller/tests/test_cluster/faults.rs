@@ -6,7 +6,7 @@ use dunlin_state::model::{NodeId, Problem};
 use super::{Delivery, TestCluster};
 
 impl TestCluster {
-    /// The daemon and its replicas die; the others find out as they would.
+    /// Kills the daemon and its replicas. The other nodes detect that after realistic delays.
     pub(crate) fn kill(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.controller = None;
@@ -18,7 +18,7 @@ impl TestCluster {
         }
     }
 
-    /// Makes the other nodes suspect a living node.
+    /// Makes the other nodes suspect a live node.
     pub(crate) fn suspect(&mut self, id: NodeId) {
         self.nodes.get_mut(&id).unwrap().side = 9;
         for other in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -37,7 +37,7 @@ impl TestCluster {
         self.perform(id, out);
     }
 
-    /// What the daemon of a node finds wrong with its host.
+    /// Makes a node's daemon report problems with its host.
     pub(crate) fn report_problems(&mut self, id: NodeId, problems: Vec<Problem>) {
         let now = self.now();
         let controller = self.nodes.get_mut(&id).and_then(|n| n.controller.as_mut());
@@ -45,7 +45,7 @@ impl TestCluster {
         self.perform(id, out);
     }
 
-    /// Asks a node to leave; its daemon goes when it holds nothing more.
+    /// Asks a node to leave; its daemon exits when it holds no more slots.
     pub(crate) fn leave(&mut self, id: NodeId) {
         let now = self.now();
         let controller = self.nodes.get_mut(&id).and_then(|n| n.controller.as_mut());

@@ -1,4 +1,4 @@
-//! What an controller's orders do on its host: replicas start and stop, keys are kept.
+//! Simulates a controller's host: starts and stops replicas, and stores keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ impl TestCluster {
         let event = match command {
             RuntimeCommand::Adopt => {
                 let node = &self.nodes[&id];
-                // What runs in an engine that does not answer, nobody can say.
+                // The containers of an unresponsive engine cannot be listed.
                 let seen = self.has_engine(id);
                 let living = node.running.iter().map(|w| (w, None));
                 let dead = node.ended.iter().map(|(w, code)| (w, Some((*code, false))));
@@ -99,7 +99,7 @@ impl TestCluster {
         prepared(workload, result)
     }
 
-    /// Whether nodes can start this image now.
+    /// Whether this image is currently unavailable.
     fn is_absent(&self, image: &str) -> bool {
         match self.absent.get(image) {
             Some(Absence::Coming(after)) => *after > self.now,
@@ -156,7 +156,7 @@ impl TestCluster {
         }
     }
 
-    /// The holder of keys, with boxes that are the bytes of whom they are for.
+    /// Simulates the key store. A sealed box is simply the id of its recipient.
     pub(super) fn keep_keys(&mut self, id: NodeId, order: Order) {
         let vault = self.vaults.entry(id).or_default();
         let answer = match order {
@@ -201,7 +201,7 @@ impl TestCluster {
         self.push(0, id, Delivery::Answer(answer));
     }
 
-    /// Adds a secret whose key is sealed to the nodes in `boxes`.
+    /// Adds a secret, with its key sealed to the nodes in `boxes`.
     pub(crate) fn secret(&mut self, name: &str, value: &str, boxes: &[NodeId]) {
         let stored: Bytes = value.as_bytes().to_vec().into();
         let boxes = boxes.iter();
@@ -232,8 +232,8 @@ impl TestCluster {
         }
     }
 
-    /// Invariant I2, as far as the stopping node can know: a replica that serves a wanted slot by
-    /// the present specification on an active node is only stopped when another one serves it.
+    /// Checks invariant I2, as far as the stopping node can know: a replica that serves a wanted slot with the current
+    /// specification on an active node is stopped only when another replica serves that slot.
     fn judge_stop(&mut self, id: NodeId, workload: &WorkloadId) {
         let slot = &workload.slot;
         let revision = self.nodes[&id].revisions.get(workload);
@@ -279,7 +279,7 @@ impl TestCluster {
         }
     }
 
-    /// A node's proxies have connections to these slots of a service, and to no others.
+    /// Sets the slots of a service to which a node's proxies have connections.
     pub(crate) fn connect(&mut self, id: NodeId, name: &str, slots: &[u32]) {
         let slots = slots.iter().map(|index| SlotId {
             service: super::key(name),
@@ -296,13 +296,13 @@ impl TestCluster {
         node.ended.insert(workload.clone(), code);
     }
 
-    /// What has ended is still there for a daemon that starts.
+    /// Leaves an ended attempt for a starting daemon to find.
     pub(crate) fn leave_dead(&mut self, id: NodeId, workload: &WorkloadId, code: i32) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.ended.insert(workload.clone(), code);
     }
 
-    /// The last that a daemon has written of its claims is lost with its disk.
+    /// Discards the claims that a daemon has saved, as if its disk had lost them.
     pub(crate) fn lose_claims(&mut self, id: NodeId) {
         self.nodes.get_mut(&id).unwrap().saved.clear();
     }
@@ -342,7 +342,7 @@ impl TestCluster {
         runtimes.iter().any(|name| name == "docker")
     }
 
-    /// The container engine of a node comes or goes, whether or not its daemon lives.
+    /// Starts or stops a node's container engine, whether or not its daemon is running.
     pub(crate) fn set_engine(&mut self, id: NodeId, there: bool) {
         let now = self.now();
         let node = self.nodes.get_mut(&id).unwrap();

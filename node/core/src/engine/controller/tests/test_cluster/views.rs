@@ -1,4 +1,4 @@
-//! What is true of all nodes together.
+//! Queries over the whole test cluster.
 
 use std::collections::BTreeSet;
 
