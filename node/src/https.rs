@@ -1,4 +1,4 @@
-//! Asks web servers, and says which this host trusts.
+//! A minimal HTTPS client, and the root certificates that this host trusts.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Where systems keep the authorities that they trust: Debian, Fedora, openSUSE, Alpine.
+/// Paths of the system's CA bundle on Debian, Fedora, openSUSE and Alpine.
 const BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -30,7 +30,7 @@ const BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// For clients that trust the certificates in this file, or those that the system trusts.
+/// A TLS client configuration that trusts the certificates in `root`, or else the system's.
 pub(crate) fn client_config(root: Option<&Path>) -> Result<ClientConfig, String> {
     let path = match root {
         Some(root) => root.to_owned(),
@@ -62,8 +62,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 /// A body that is read as it comes.
 pub(crate) type Pieces = BoxStream<'static, Result<Bytes, Fault>>;
 
-/// Sends a request to the server that its URI names, over a connection of its own, and reads up to `limit` bytes of the
-/// answer.
+/// Sends a request over a new connection to the server in its URI, and reads up to `limit` bytes of the response.
 pub(crate) async fn ask<B>(
     config: Arc<ClientConfig>,
     request: Request<B>,

@@ -1,6 +1,7 @@
 //! A registry client for what container engines have no API for: lists of tags, manifests and single blobs.
 //!
-//! A registry that wants a login answers first with where to get a token, as the distribution specification has it.
+//! A registry that requires a login first responds with the URL of its token service, as in the distribution
+//! specification.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,13 +24,13 @@ use tokio::time::timeout;
 
 use crate::https::{self, Pieces};
 
-/// The host behind the name of Docker's own registry.
+/// The real host of Docker Hub's registry.
 const DEFAULT_HOST: &str = "registry-1.docker.io";
 
-/// Where engines have the authorities of single registries.
+/// The directory in which container engines keep the CA certificates of individual registries.
 const AUTHORITIES: &str = "/etc/docker/certs.d";
 
-/// Tags in one answer, bytes of it, and answers that are read.
+/// Tags per page, maximum bytes per page, and maximum pages read.
 const PAGE: usize = 1_000;
 const MAX_ANSWER: usize = 4 * 1024 * 1024;
 const MAX_PAGES: usize = 50;
@@ -45,16 +46,16 @@ const MANIFESTS: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
-/// Time for all of them.
+/// Timeout for all pages together.
 const DEADLINE: Duration = Duration::from_secs(12);
 
 #[derive(Deserialize)]
 struct Tags {
-    /// Absent where a repository has none.
+    /// Absent if the repository has no tags.
     tags: Option<Vec<String>>,
 }
 
-/// Some servers name it in one way, some in the other, and some in both.
+/// Servers send the token as `token`, as `access_token`, or as both.
 #[derive(Deserialize)]
 struct Token {
     token: Option<String>,
@@ -72,7 +73,7 @@ pub(crate) struct Registry {
     authorization: Mutex<Option<String>>,
 }
 
-/// The tags of an image's repository, with the login of a namespace if it has one.
+/// The tags of an image's repository. Uses the namespace's registry credentials if it has any.
 pub(crate) async fn tags(
     runtimes: &RuntimesHandle,
     image: &str,
@@ -227,7 +228,7 @@ impl Registry {
         let Some(realm) = parameter(wanted, "realm").filter(|_| is_bearer(wanted)) else {
             return basic.ok_or_else(|| "it wants a login".to_owned());
         };
-        // What the registry itself is not told in the clear, no other server is.
+        // If the registry uses TLS, do not send the credentials to a token server without it.
         if self.origin.starts_with("https:") && !realm.starts_with("https:") {
             return Err(format!("it gives tokens at {realm}, which is not secure"));
         }
@@ -256,7 +257,7 @@ impl Registry {
                         let url = request.uri_ref().cloned().unwrap_or_default();
                         let with = request.header(AUTHORIZATION, basic);
                         let answer = self.send(with.body(body())).await?;
-                        // Registries refuse an expired login for public images too; without a login they give them.
+                        // Registries reject expired credentials even for public images, so retry anonymously.
                         match answer.status().is_client_error() {
                             true => self.send(Request::get(url).body(body())).await?,
                             false => answer,
@@ -307,7 +308,7 @@ fn parameter<'a>(challenge: &'a str, name: &str) -> Option<&'a str> {
     None
 }
 
-/// Path and query of the next part of a list: `</v2/a/tags/list?last=1.4&n=1000>; rel="next"`.
+/// Path and query of the next page: `</v2/a/tags/list?last=1.4&n=1000>; rel="next"`.
 fn next_page(answer: &Response<Bytes>) -> Option<String> {
     let link = answer.headers().get(LINK)?.to_str().ok()?;
     let (url, rest) = link.strip_prefix('<')?.split_once('>')?;

@@ -45,7 +45,7 @@ pub fn replace(file: &File, temporary: &Path, path: &Path) -> io::Result<()> {
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Makes an error out of the system's, with what was done to which path.
+/// Wraps an I/O error with the action and the path.
 pub fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
     let path = path.to_owned();
     move |source| FileError {

@@ -1,4 +1,4 @@
-//! What a member says of others, and is not so.
+//! False second-hand updates from a lying member.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ const HONEST: [u8; 2] = [1, 2];
 const LIAR: u8 = 3;
 const ABSENT: u8 = 9;
 
-/// Machines by the last byte of their address, and datagrams that arrive at once.
+/// State machines keyed by the last byte of their address, with instant delivery of datagrams.
 struct Town {
     now: u64,
     machines: BTreeMap<u8, Membership>,
@@ -28,7 +28,7 @@ fn place(address: SocketAddr) -> u8 {
 }
 
 impl Town {
-    /// Two honest nodes and a liar, who all know each other.
+    /// Two honest nodes and a liar that all know each other.
     fn new() -> Self {
         let mut town = Self {
             now: 1_000,
@@ -148,7 +148,7 @@ impl Town {
     }
 }
 
-/// An identity of this node at an address where nobody lives.
+/// An identity of the given node at an unused address.
 fn elsewhere(node: u8, boot: u64, bump: u32) -> WireId {
     let mut id = id(node, boot, bump);
     id.member.address = SocketAddr::from(([10, 0, 0, ABSENT], 7000));
@@ -202,7 +202,7 @@ fn the_silence_of_the_invented_is_not_ones_own_trouble() {
     assert!(states.filter(|s| *s == MemberState::Down).count() > 5);
 }
 
-// docs/security.md: false news of members
+// docs/security.md: false membership updates
 #[test]
 fn an_epoch_that_never_was_is_asked_about_and_not_believed() {
     let [honest, victim] = HONEST;
@@ -268,7 +268,7 @@ fn the_answer_to_a_ping_brings_the_refutation_that_its_sender_has_missed() {
     assert_eq!(answer.updates, [Member::new(suspected, 1, State::Alive)]);
 }
 
-// docs/security.md: false news of members
+// docs/security.md: false membership updates
 #[test]
 fn no_node_says_goodbye_for_another() {
     let [honest, victim] = HONEST;
@@ -282,7 +282,7 @@ fn no_node_says_goodbye_for_another() {
     }
 }
 
-// docs/security.md: false news of members
+// docs/security.md: false membership updates
 #[test]
 fn the_first_message_of_a_node_corrects_reports_about_it() {
     let newcomer = 4;
@@ -311,12 +311,12 @@ fn the_first_message_of_a_node_corrects_reports_about_it() {
     }
 }
 
-// docs/security.md: false news of members
+// docs/security.md: false membership updates
 #[test]
 fn the_remains_of_an_earlier_epoch_fall_silent_when_the_later_one_speaks() {
     let [first, old] = HONEST;
     let mut town = Town::new();
-    // A copy of its disk, on another host, and started once more.
+    // A copy of the node's disk is started on another host.
     let mut later = id(old, 2, 0);
     later.member.address = SocketAddr::from(([10, 0, 0, 7], 7000));
     town.settle_in(7, later);

@@ -1,4 +1,4 @@
-//! What is wrong, where, and what to do about it.
+//! Fault messages, their positions and their hints.
 
 use super::{file, parse_text, parse_with, shown};
 
@@ -19,7 +19,7 @@ fn check(text: &str, expected: &[Expected<'_>]) {
     }
 }
 
-/// Checks the faults of a service's keys, whose lines start at 4:5.
+/// Checks the faults of a service's keys. Their lines start at 4:5.
 #[track_caller]
 pub(super) fn service(lines: &str, expected: &[Expected<'_>]) {
     check(&file(lines), expected);
@@ -418,7 +418,7 @@ fn volumes() {
 
 #[test]
 fn interpolation_is_placed_at_the_variable() {
-    // One fault each, and none about what the value would have been.
+    // One fault each, and no follow-up faults about the missing values.
     service(
         "deploy: {replicas: \"${N?}\"}\nports: [\"${P?}\"]\nlabels: ${L?}",
         &[
