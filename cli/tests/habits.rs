@@ -52,6 +52,7 @@ fn a_project_lives_by_the_words_of_docker() {
     run("service scale web=2").expect(0, &[]);
     run("compose stop").expect(0, &["web", "db"]);
     run("ls").expect(0, &["stopped"]);
+    run("logs db").expect(0, &["from db"]);
     run("compose start web").expect(0, &[]);
     run("rm -f web").expect(0, &["web"]);
     run("compose pull").expect(2, &["dunlin deploy --pull always"]);
@@ -97,6 +98,10 @@ fn a_plain_name_means_the_project_of_the_folder() {
         at(&elsewhere, &daemon, words).expect(5, &[&unknown, "did you mean", meant]);
     }
     at(&elsewhere, &daemon, "logs blog_db").expect(0, &["from the db of blog"]);
+    at(&elsewhere, &daemon, "logs Blog_DB").expect(0, &["from the db of blog"]);
+    let listed = at(&elsewhere, &daemon, "ps -q Shop").expect(0, &["db.0", "web.0"]);
+    assert_eq!(listed.text.lines().count(), 2, "{}", listed.text);
+    at(&elsewhere, &daemon, "explain shop").expect(5, &["did you mean 'shop/db' or 'shop/web'?"]);
     at(&elsewhere, &daemon, "stop shop").expect(0, &["shop/db", "shop/web"]);
 }
 
@@ -220,4 +225,21 @@ fn a_second_replica_on_the_data_of_the_first_needs_a_word() {
     // The service has run with two replicas before, so no new confirmation is needed.
     run("-n shop scale db=1").expect(0, &[]);
     run("-n shop scale db=2").expect(0, &[]);
+}
+
+#[test]
+fn a_dollar_sign_that_an_env_file_loses_is_reported() {
+    let (daemon, folder) = (
+        Daemon::start("n1", &[]),
+        tempfile::tempdir().expect("a folder"),
+    );
+    let write = |name, text| fs::write(folder.path().join(name), text).expect("it is written");
+    write(
+        "compose.yaml",
+        "services: {web: {image: web, env_file: app.env}}",
+    );
+    write("app.env", "LOST=pa$word\nKEPT='pa$sword'\n");
+    let said = at(&folder, &daemon, "deploy --dry-run")
+        .expect(0, &["app.env:1", "variable word is not set"]);
+    assert!(!said.text.contains("variable sword"), "{}", said.text);
 }

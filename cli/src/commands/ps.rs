@@ -20,7 +20,7 @@ use crate::template::Template;
 /// Arguments of `dunlin ps`.
 #[derive(Debug, Args)]
 pub struct PsArgs {
-    /// Only replicas of this service
+    /// Only replicas of this service or project
     pub service: Option<String>,
     /// Only replicas on this node
     #[arg(long, value_name = "NODE")]
@@ -41,13 +41,10 @@ pub struct PsArgs {
 
 /// Lists the replicas, then the slots that no node runs.
 pub async fn run(args: &PsArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let service = args.service.as_deref();
+    let (service, namespace) = context.scope(args.service.as_deref()).await?;
     let query = ReplicaQuery {
-        service: context.service_if(service).await?,
-        namespace: match service {
-            Some(_) => None,
-            None => context.namespace.clone(),
-        },
+        service,
+        namespace,
         node: args.node.clone(),
     };
     let mut list = context.client.replicas(&query).await?;

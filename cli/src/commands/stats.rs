@@ -25,7 +25,7 @@ pub struct StatsArgs {
     /// Show past usage, heaviest users first, and disks that will fill up: since an age such as 1d, or a timestamp
     #[arg(long, value_name = "TIME", value_parser = words::since)]
     pub since: Option<Since>,
-    /// Only this service
+    /// Only this service or project
     #[arg(value_name = "SERVICE")]
     pub service: Option<String>,
 }
@@ -33,13 +33,9 @@ pub struct StatsArgs {
 /// Shows the resource usage of replicas on all nodes. Unreachable nodes are named on standard error and make the exit
 /// code 3, since replicas are missing.
 pub async fn run(args: &StatsArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let service = args.service.as_deref();
-    let service = context.service_if(service).await?;
+    let (service, namespace) = context.scope(args.service.as_deref()).await?;
     let query = StatsQuery {
-        namespace: match service {
-            Some(_) => None,
-            None => context.namespace.clone(),
-        },
+        namespace,
         service,
         since: args.since.map(|since| since.instant(context.out.now())),
         follow: !args.no_stream && args.since.is_none(),

@@ -280,7 +280,7 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
         metrics_labels: args.metrics_label,
         dns_suffix: args.dns_suffix,
         data_dir: args.data_dir.unwrap_or_else(default_data_dir),
-        name: args.name,
+        name: args.name.map(|name| name.to_ascii_lowercase()),
         advertise: args.advertise,
         port: args.port,
         api: Some(api),

@@ -38,10 +38,28 @@ impl Context {
         }
     }
 
+    /// The service or else the namespace to which a listing is limited. A project's name stands for its namespace.
+    pub async fn scope(
+        &mut self,
+        text: Option<&str>,
+    ) -> Result<(Option<ServiceKey>, Option<String>), Failure> {
+        let Some(text) = text else {
+            return Ok((None, self.namespace.clone()));
+        };
+        let names = self.with_projects(&[text.to_owned()], true).await?;
+        let project = names
+            .first()
+            .filter(|name| !name.eq_ignore_ascii_case(text));
+        match project.and_then(|name| name.split_once('/')) {
+            Some((namespace, _)) => Ok((None, Some(namespace.to_owned()))),
+            None => Ok((Some(self.service(text).await?), None)),
+        }
+    }
+
     /// Resolves service names. All are resolved before the command acts on the first.
     pub async fn services(&mut self, texts: &[String]) -> Result<Vec<ServiceKey>, Failure> {
         let written = texts;
-        let texts = &self.spelled_out(texts).await?;
+        let texts = &self.spelled_out(&lower(texts)).await?;
         let exact = texts.iter().map(|text| self.exact(text));
         let mut keys = exact.collect::<Result<Vec<_>, _>>()?;
         let is_clear = texts.iter().all(|text| self.says_where(text));
@@ -99,7 +117,13 @@ impl Context {
         let Some((key, text)) = named.find(|(key, _)| !known.contains(key)) else {
             return failure;
         };
-        let near = near(key, self.says_where(text), &known).into_iter();
+        let mut near = near(key, self.says_where(text), &known);
+        if near.is_empty() {
+            // The name may be that of a project.
+            let project = namespace(text);
+            near.extend(known.iter().filter(|k| k.namespace() == project).take(3));
+        }
+        let near = near.into_iter();
         let near: Vec<String> = near.map(|key| format!("'{key}'")).collect();
         let hint = match (near.is_empty(), body.hint) {
             (true, Some(hint)) => hint,
@@ -120,6 +144,7 @@ impl Context {
         if texts.iter().all(|text| self.says_where(text)) {
             return Ok(texts.to_vec());
         }
+        let texts = &lower(texts);
         for text in texts.iter().filter(|text| !is_foreign(text)) {
             self.exact(service_and_slot(text).0)?;
         }
@@ -255,6 +280,11 @@ impl Context {
     }
 }
 
+/// Compose files may write names with capitals; the cluster's names have none.
+fn lower(texts: &[String]) -> Vec<String> {
+    texts.iter().map(|text| text.to_ascii_lowercase()).collect()
+}
+
 /// Up to three services with similar names: in the named namespace or a similarly named one, else in any.
 fn near<'k>(key: &ServiceKey, says_where: bool, known: &'k [ServiceKey]) -> Vec<&'k ServiceKey> {
     let namespaces = known.iter().map(ServiceKey::namespace);
@@ -284,7 +314,7 @@ pub(crate) fn namespace(text: &str) -> String {
 
 /// Whether the text is a Compose or Swarm name that is not a valid service name in the cluster.
 fn is_foreign(text: &str) -> bool {
-    text.contains('_') && !text.contains('/') && text == text.to_lowercase()
+    text.contains('_') && !text.contains('/')
 }
 
 fn spelled_out(text: &str, known: &[ServiceSummary]) -> Result<String, Failure> {

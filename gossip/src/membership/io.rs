@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemberId {
     pub node: NodeId,
-    /// The boot epoch: how often the node has started.
+    /// The boot epoch, which grows with each start of the node.
     pub boot: u64,
     /// The address that receives its membership datagrams.
     pub address: SocketAddr,

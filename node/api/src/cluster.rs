@@ -199,7 +199,7 @@ pub struct Node {
     pub replicas: u32,
     /// Version of its daemon.
     pub version: String,
-    /// How many times the daemon has started.
+    /// The boot epoch: a number that grows with each start of the daemon.
     pub boot: u64,
     /// When the daemon started.
     pub started_at: u64,

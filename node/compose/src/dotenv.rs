@@ -5,7 +5,7 @@
 //! preceding lines.
 
 use super::fault::Position;
-use super::interpolate::{Variables, interpolate};
+use super::interpolate::{Finding, Variables, interpolate};
 use super::report::Report;
 
 /// Reads a file; later values override earlier ones.
@@ -26,11 +26,18 @@ pub(super) fn read_env_file(
         rest: text,
         outside,
         into,
+        unset: Vec::new(),
     };
     while parser.skip_to_statement() {
         let place = parser.place();
-        match parser.statement() {
+        let statement = parser.statement();
+        let unset = std::mem::take(&mut parser.unset);
+        match statement {
             Ok(name) => {
+                for Finding { text, .. } in unset {
+                    let text = format!("{text}; single quotes keep a dollar sign");
+                    report.warn(place, &name, text);
+                }
                 let value = parser.into.get(&name);
                 if value.is_some_and(|value| value.contains('\u{fffd}')) {
                     let text =
@@ -61,6 +68,8 @@ struct Parser<'a> {
     rest: &'a str,
     outside: &'a Variables,
     into: &'a mut Variables,
+    /// The variables of the current statement that are not set.
+    unset: Vec<Finding>,
 }
 
 impl Parser<'_> {
@@ -167,13 +176,13 @@ impl Parser<'_> {
         Err(format!("the quote {quote} is not closed"))
     }
 
-    fn expanded(&self, text: &str) -> Result<String, String> {
+    fn expanded(&mut self, text: &str) -> Result<String, String> {
         if !text.contains('$') {
             return Ok(text.to_owned());
         }
         let mut known = self.into.clone();
         known.extend(self.outside.clone());
-        interpolate(text, &known, &mut Vec::new()).map_err(|finding| finding.text)
+        interpolate(text, &known, &mut self.unset).map_err(|finding| finding.text)
     }
 }
 

@@ -259,7 +259,7 @@ fn said(spec: &ServiceSpec, middlewares: &Middlewares) -> Said {
         .iter()
         .any(|note| note.starts_with(traefik::ROUTER));
     if said.routes.is_empty() && !is_left_out {
-        let mut variables = virtual_host::routes(&spec.environment);
+        let mut variables = virtual_host::routes(&spec.environment, &spec.labels);
         variables.choose(lowest.map(|_| 80));
         said.routes = variables.routes;
         said.notes.extend(variables.notes);

@@ -41,8 +41,9 @@ const PLENTY: u64 = 100 << 30;
 /// Milliseconds after its due time until a backup counts as late. A large volume takes a while.
 const LATE_BACKUP_MS: u64 = 3 * 3_600_000;
 
-/// For each kind of certificate: its renewal is late when it expires within this many milliseconds.
 const DAY_MS: u64 = 86_400_000;
+
+/// For each kind of certificate: its renewal is late when it expires within this many milliseconds.
 const LATE_MS: [(&str, u64); 2] = [("internal", DAY_MS), ("acme", 10 * DAY_MS)];
 const LATE_BY_HAND_MS: u64 = 14 * DAY_MS;
 

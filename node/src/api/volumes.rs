@@ -428,8 +428,7 @@ fn destination(
     let home = known.as_ref().and_then(|known| known.copies.first());
     if let Some(copy) = home.filter(|_| !target.force) {
         let text = format!("{} has the data of volume {volume}", copy.node_name);
-        let hint =
-            "use --force to use the archive instead; data on other nodes stays there, unused";
+        let hint = "--force uses the archive from now on; other nodes keep their old data, unused";
         return Err(Failure(
             ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
         ));

@@ -220,7 +220,7 @@ async fn listen(from: impl AsyncRead + Unpin, to: &mpsc::Sender<ExecInput>) {
             Ok(Ok(_) | Err(_)) | Err(_) => return,
         };
         if to.send(input).await.is_err() {
-            // The command no longer reads input, but the end of the connection still counts.
+            // The command no longer reads input. A failed write or ping detects the end of the connection.
             std::future::pending::<()>().await;
         }
     }

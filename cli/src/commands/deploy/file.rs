@@ -161,8 +161,25 @@ fn refuse(path: &Path, faults: &[ComposeError], context: &mut Context) -> Failur
         1 => "a fault".to_owned(),
         more => format!("{more} faults"),
     };
-    Failure::usage(format!(
-        "{} has {count}; nothing was changed",
-        path.display()
-    ))
+    let what = match path.exists() || path == Path::new("-") {
+        true => format!("has {count}"),
+        false => "does not exist".to_owned(),
+    };
+    Failure::usage(format!("{} {what}; nothing was changed", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn env_files_of_the_command_line_replace_those_of_the_variable() {
+        let variables = [("COMPOSE_ENV_FILES".to_owned(), "a.env,,b.env".to_owned())].into();
+        assert_eq!(
+            env_files(&[], &variables),
+            ["a.env", "b.env"].map(PathBuf::from)
+        );
+        let given = [PathBuf::from("c.env")];
+        assert_eq!(env_files(&given, &variables), given);
+    }
 }

@@ -18,8 +18,24 @@ const INTERNAL: [&str; 4] = [
 /// Unsupported variables that would change what is served.
 const UNKNOWN: [&str; 1] = ["VIRTUAL_HOST_MULTIPORTS"];
 
+const LABEL: &str = "com.github.nginx-proxy.nginx-proxy.";
+
+/// Labels of nginx-proxy that do not decide who may connect.
+const HARMLESS: [&str; 7] = [
+    "debug-endpoint",
+    "http2.enable",
+    "http3.enable",
+    "keepalive",
+    "loadbalance",
+    "non-get-redirect",
+    "trust-default-cert",
+];
+
 /// Reads routes from the variables of nginx-proxy, such as `VIRTUAL_HOST`.
-pub(super) fn routes(environment: &BTreeMap<String, String>) -> Said {
+pub(super) fn routes(
+    environment: &BTreeMap<String, String>,
+    labels: &BTreeMap<String, String>,
+) -> Said {
     let of = |name: &str| environment.get(name).map_or("", |value| value.trim());
     let mut said = Said::default();
     for name in UNKNOWN {
@@ -31,7 +47,7 @@ pub(super) fn routes(environment: &BTreeMap<String, String>) -> Said {
     if of("VIRTUAL_HOST").is_empty() {
         return said;
     }
-    let access = match access(of("NETWORK_ACCESS")) {
+    let access = match unrestricted(labels).and_then(|()| access(of("NETWORK_ACCESS"))) {
         Ok(access) => access,
         Err(reason) => {
             said.notes
@@ -76,6 +92,12 @@ pub(super) fn routes(environment: &BTreeMap<String, String>) -> Said {
             said.notes.push(text);
             continue;
         }
+        if name.starts_with("*.") {
+            let text = format!(
+                "VIRTUAL_HOST: '{host}' covers one more label here, and any number with nginx"
+            );
+            said.notes.push(text);
+        }
         said.routes.push(Ranked::unordered(HttpRoute {
             host: name,
             path: path.clone(),
@@ -87,6 +109,19 @@ pub(super) fn routes(environment: &BTreeMap<String, String>) -> Said {
         }));
     }
     said
+}
+
+/// Fails if a label may restrict access, as `ssl_verify_client` does.
+fn unrestricted(labels: &BTreeMap<String, String>) -> Result<(), String> {
+    let restricts = |(label, value): &(&String, &String)| match label.strip_prefix(LABEL) {
+        Some("ssl_verify_client") => *value != "off",
+        Some(name) => !HARMLESS.contains(&name),
+        None => false,
+    };
+    match labels.iter().find(restricts) {
+        Some((label, _)) => Err(format!("the label {label} may restrict access")),
+        None => Ok(()),
+    }
 }
 
 /// The step that restricts a service's clients, if `NETWORK_ACCESS` asks for one.

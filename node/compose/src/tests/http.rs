@@ -227,6 +227,28 @@ fn nginx_proxys_internal_network_is_a_list_of_addresses() {
     );
 }
 
+// docs/security.md: private sites made public
+#[test]
+fn a_site_that_needs_client_certificates_is_left_out() {
+    let of = |label: &str| {
+        routes(&format!(
+            "    environment: {{VIRTUAL_HOST: a.org}}\n    labels: ['com.github.nginx-proxy.nginx-proxy.{label}']\n"
+        ))
+    };
+    for label in [
+        "ssl_verify_client=on",
+        "ssl_verify_client=optional",
+        "unheard-of=1",
+    ] {
+        let (routes, warnings) = of(label);
+        assert_eq!(routes, [], "{label}");
+        assert!(warnings[0].contains("may restrict access"), "{warnings:?}");
+    }
+    for label in ["ssl_verify_client=off", "keepalive=auto"] {
+        assert_eq!(of(label).0.len(), 1, "{label}");
+    }
+}
+
 /// One service's catch-all route goes last, and a path route for a wildcard host is copied to each matching host.
 #[test]
 fn routes_of_a_file_have_traefiks_order() {

@@ -126,15 +126,27 @@ async fn only_admins_nodes_get_the_key_of_the_authority() {
     while certificates.shown("shop.lan").is_none() {
         tokio::task::yield_now().await;
     }
-    let given = |asker| certificates.authority_for(authority::AUTHORITY, asker);
+    let given = async |asker| {
+        let (served, mut asking) = tokio::io::duplex(1 << 16);
+        let asked = peers::Asked::Certificate(authority::AUTHORITY.to_owned());
+        peers::serve(&certificates, (Box::new(served), asker), asked).await;
+        let mut text = Vec::new();
+        tokio::io::AsyncReadExt::read_to_end(&mut asking, &mut text)
+            .await
+            .unwrap();
+        serde_json::from_slice::<peers::Reply>(&text).unwrap()
+    };
     for (asker, has_key) in [(Some(admin), true), (Some(worker), false), (None, false)] {
-        let bundle = given(asker).bundle.unwrap();
+        let bundle = given(asker).await.bundle.unwrap();
         assert_eq!(!bundle.key.is_empty(), has_key, "{asker:?}");
         assert_eq!(Some(bundle.chain), certificates.authority());
     }
     // Other nodes get signed certificates, and only for the cluster's hosts.
     let signed = certificates.signed_for("shop.lan").bundle.unwrap();
-    assert!(authority::has_signed(&given(None).bundle.unwrap(), &signed));
+    assert!(authority::has_signed(
+        &given(None).await.bundle.unwrap(),
+        &signed
+    ));
     assert_eq!(certificates.signed_for("bank.example.org").bundle, None);
     assert!(certificates.has_key_of_authority(admin) && !certificates.has_key_of_authority(worker));
     stop.cancel();
