@@ -51,7 +51,7 @@ impl Membership {
     }
 
     /// Notifies a suspect of the suspicion over every path.
-    pub(super) fn notify_suspect(&mut self, member: &WireId, turn: &mut Turn) {
+    pub(super) fn send_suspicion(&mut self, member: &WireId, turn: &mut Turn) {
         let suspect = self.peers.get(&member.member.node);
         if !suspect.is_some_and(|peer| peer.id == *member && peer.state == MemberState::Suspect) {
             return;

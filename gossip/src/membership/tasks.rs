@@ -16,7 +16,7 @@ impl Membership {
                 since,
                 timer,
             } => self.convict(member, since, timer, turn),
-            Task::NotifySuspect(member) => self.notify_suspect(&member, turn),
+            Task::NotifySuspect(member) => self.send_suspicion(&member, turn),
             Task::Ask(reported) => self.ask_reported(&reported, turn),
             Task::Probe(target) => self.probe(target, turn),
             Task::Probing { number, step } => self.probing(number, step, turn),

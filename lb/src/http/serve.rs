@@ -255,10 +255,9 @@ impl HttpProxy {
         };
         match pool.admit(incoming.arrival.from.ip()) {
             Ok(()) => Ok(pool),
-            Err(TurnedAway::Denied) => Err(say(
-                StatusCode::FORBIDDEN,
-                "access from your address is not allowed",
-            )),
+            Err(TurnedAway::Denied) => {
+                Err(say(StatusCode::FORBIDDEN, "your address is not allowed"))
+            }
             Err(TurnedAway::Limited) => Err(say(
                 StatusCode::TOO_MANY_REQUESTS,
                 "too many requests; wait a moment",

@@ -150,10 +150,7 @@ impl Steps {
                 }
                 Step::AllowClients(networks) if networks.iter().any(|n| n.contains(client)) => {}
                 Step::AllowClients(_) => {
-                    return Err(say(
-                        StatusCode::FORBIDDEN,
-                        "access from your address is not allowed",
-                    ));
+                    return Err(say(StatusCode::FORBIDDEN, "your address is not allowed"));
                 }
                 Step::ForwardAuth(auth) => auth.ask(proxy, request, incoming).await?,
                 Step::Rate(rate) => rate.admit(client)?,

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame};
 use dunlin_core::engine::Engine;
 use dunlin_runtime::{RegistryAccess, SharedImage};
-use dunlin_state::model::{Mode, NodeId, NodeRegister, Phase, SlotId, ZONE_LABEL};
+use dunlin_state::model::route::ZONE_LABEL;
+use dunlin_state::model::{Mode, NodeId, NodeRegister, Phase, SlotId};
 use futures::FutureExt as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
@@ -55,7 +56,7 @@ async fn send(
     (order, digest, offset): (Order, String, u64),
 ) -> Result<(), ErrorBody> {
     let namespace = check(server, &order).await?;
-    let (image, follows) = ((&*order.image, &*namespace), server.node < order.from);
+    let (image, follows) = ((&*order.image, &*namespace), Some(server.node) < order.from);
     let pieces = server.pulls.blob(image, (&digest, offset), follows).await;
     let none = || ErrorBody::new(ErrorCode::NoSuchItem, "this node does not pull the layer");
     let pieces = server.runtimes.paced(pieces.ok_or_else(none)?);

@@ -55,17 +55,12 @@ pub(super) fn routes(
             return said;
         }
     };
-    let port = match of("VIRTUAL_PORT") {
-        "" => None,
-        text => match text.parse::<u16>().ok().filter(|port| *port != 0) {
-            Some(port) => Some(port),
-            None => {
-                said.notes
-                    .push(format!("VIRTUAL_PORT was ignored: '{text}' is not a port"));
-                None
-            }
-        },
-    };
+    let named = of("VIRTUAL_PORT");
+    let port = named.parse::<u16>().ok().filter(|port| *port != 0);
+    if port.is_none() && !named.is_empty() {
+        let text = format!("VIRTUAL_PORT was ignored: '{named}' is not a port");
+        said.notes.push(text);
+    }
     let path = whole(of("VIRTUAL_PATH"));
     if !path.is_empty() && !path.starts_with('/') {
         let text = format!("VIRTUAL_HOST was ignored: the path '{path}' is a regular expression");

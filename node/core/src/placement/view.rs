@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::desired::{Desired, NodeIntent};
+use dunlin_state::desired::Desired;
 use dunlin_state::model::{
     Availability, Claim, Facts, HeldVolume, HostPort, NodeId, NodeReport, Resources, ServiceKey,
     ServiceSpec,

@@ -4,9 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use dunlin_state::desired::Desired;
-use dunlin_state::model::{
-    Availability, HeldVolume, NodeId, ServiceKey, Standby, VolumeId, ZONE_LABEL,
-};
+use dunlin_state::model::route::ZONE_LABEL;
+use dunlin_state::model::{Availability, HeldVolume, NodeId, ServiceKey, Standby, VolumeId};
 
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;

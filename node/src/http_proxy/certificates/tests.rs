@@ -128,8 +128,8 @@ async fn only_admins_nodes_get_the_key_of_the_authority() {
     }
     let given = async |asker| {
         let (served, mut asking) = tokio::io::duplex(1 << 16);
-        let asked = peers::Asked::Certificate(authority::AUTHORITY.to_owned());
-        peers::serve(&certificates, (Box::new(served), asker), asked).await;
+        let asked = Asked::Certificate(authority::AUTHORITY.to_owned());
+        serve(&certificates, (Box::new(served), asker), asked).await;
         let mut text = Vec::new();
         tokio::io::AsyncReadExt::read_to_end(&mut asking, &mut text)
             .await

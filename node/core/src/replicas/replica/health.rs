@@ -10,9 +10,9 @@
 //!   failed `retries` times in a row. Together the thresholds keep an intermittent replica from flapping in and out of
 //!   the routes.
 //! - Until the first success, probes are frequent, so that a replica is ready as early as possible. Their failures
-//!   count only from the time at which Docker's own schedule would have counted `retries` of them: after `start_period
-//!   + retries * interval`. The failure reason is reported sooner, so that `deploy` can show why the replica is not
-//!   ready.
+//!   count only from the time at which Docker's own schedule would have counted `retries` of them: after
+//!   `start_period + retries * interval`. The failure reason is reported sooner, so that `deploy` can show why the
+//!   replica is not ready.
 //! - A failing restart check stops the attempt once, and only if the check has passed before. Otherwise a database that
 //!   initialises for minutes would never finish, and would be damaged each time. The restart policy decides what
 //!   follows, and with which delay.
