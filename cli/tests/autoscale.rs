@@ -139,7 +139,7 @@ fn replicas_follow_the_load_and_the_first_connection_wakes_a_service() {
         .expect(6, &["is autoscaled between 0 and 3 replicas"]);
 
     drop(held);
-    until("no replica when nobody connects", || {
+    until("no replica when no client connects", || {
         counts(&two, "web").1 == 0
     });
     until("a name for that", || {

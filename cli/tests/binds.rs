@@ -44,7 +44,7 @@ fn a_service_stays_with_its_files() {
         let nodes = one.ask(&["nodes"]).text;
         nodes.contains("down")
     });
-    until("why nobody takes it", || {
+    until("the reason why no node can run it", || {
         one.ask(&["explain", "db"])
             .text
             .contains("its files are on n2")
@@ -71,7 +71,7 @@ fn a_service_stays_with_its_files_whatever_their_host_is_called() {
     let two = Daemon::start("pi", &["--join", &one.ticket()]);
     until("a cluster of two", || one.sees(2) && two.sees(2));
     one.end();
-    until("why nobody takes it", || {
+    until("the reason why no node can run it", || {
         let explained = two.ask(&["explain", "db"]).text;
         explained.contains("its files are on pi (") && explained.contains("start pi")
     });

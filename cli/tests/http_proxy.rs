@@ -71,7 +71,7 @@ fn every_node_leads_requests_by_host() {
     let two = start("two", &["--join", &ticket]);
     assert!(
         ask(&one, "shop.lan", "/").is_none(),
-        "nobody has named a host"
+        "no service has a host name yet"
     );
     deploy(&one, home.path(), "['shop.lan:80', 'shop.lan:80/api']");
     for daemon in [&one, &two] {
@@ -91,7 +91,9 @@ fn every_node_leads_requests_by_host() {
     let words = ["-n", "evil", "run", "--http", "shop.lan", "--", "true"];
     one.ask(&words).expect(6, &["belongs to"]);
     one.ask(&["rm", "web"]).expect(0, &[]);
-    until("a closed door", || ask(&two, "shop.lan", "/").is_none());
+    until("the HTTP port to close", || {
+        ask(&two, "shop.lan", "/").is_none()
+    });
 }
 
 /// Pebble, a test ACME authority without persistent state that imitates the faults of real ones.

@@ -405,7 +405,7 @@ fn services_that_share_no_network_are_kept_apart() {
     // A service that joins the network gets access.
     let text = text.replace("networks: [front], x-dunlin", "networks: [back], x-dunlin");
     daemon.deploy(&text, &["--timeout", "60s"]).expect(0, &[]);
-    until("an answer for the former outsider", || {
+    until("an answer for the service that joined", || {
         log("outsider").contains("answered")
     });
     daemon

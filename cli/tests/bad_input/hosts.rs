@@ -22,7 +22,9 @@ fn a_damaged_state_is_refused_and_fetched_from_others() {
     second
         .deploy(&sleeper("web"), &["--timeout", "30s"])
         .expect(0, &[]);
-    until("the news", || first.ask(&["ls", "-q"]).text == "web\n");
+    until("web on the first node", || {
+        first.ask(&["ls", "-q"]).text == "web\n"
+    });
     second.end();
     let path = second.directory.join(STATE);
     let good = fs::read(&path).expect("a state");

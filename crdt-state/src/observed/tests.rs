@@ -33,7 +33,7 @@ fn the_newest_register_wins_in_any_order() {
     let b = table(&[(2, 1, 1), (1, 2, 0), (1, 1, 9)]);
     assert_eq!(a, b);
     assert_eq!(a.version(node(1)), Some(Version { boot: 2, seq: 0 }));
-    assert!(!a.merge(register(1, 2, 0)), "the same again is no news");
+    assert!(!a.merge(register(1, 2, 0)), "a duplicate changes nothing");
     a.forget(node(1));
     assert!(a.get(node(1)).is_none());
     assert_eq!(a.len(), 1);

@@ -93,7 +93,7 @@ pub enum OpenError {
     #[error("it has been tampered with")]
     Forged,
     /// A member sealed it in another member's name.
-    #[error("it was not sealed by {0:?}, in whose name it comes")]
+    #[error("it was not sealed by its claimed sender {0:?}")]
     Impersonated(PublicKey),
     #[error("it has been seen before, or is too old to check")]
     Replayed,

@@ -203,7 +203,7 @@ fn two_that_cannot_reach_each_other_are_both_alive() {
         }
     }
     let down = |(_, _, event): &(u64, usize, MemberEvent)| matches!(event, MemberEvent::Down(_));
-    assert!(!sim.log.iter().any(down), "somebody was declared down");
+    assert!(!sim.log.iter().any(down), "a node was declared down");
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn a_short_stall_marks_no_node_down() {
         let accused = sim.log.iter().any(|(_, observer, event)| {
             *observer == 3 && matches!(event, MemberEvent::Suspect(id) if id.node != node_id(3))
         });
-        assert!(!accused, "seed {seed}: the stalled node accused somebody");
+        assert!(!accused, "seed {seed}: the stalled node suspected a peer");
     }
 }
 

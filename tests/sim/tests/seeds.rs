@@ -89,7 +89,7 @@ fn rollouts_end_at_one_revision() {
         assert_holds(Scenario::Rollout, seed);
     }
     let steered = replay(Scenario::Rollout, 1).steered;
-    assert!(steered > 0, "somebody holds rollouts and lets them go on");
+    assert!(steered > 0, "a user pauses and resumes rollouts");
 }
 
 /// No service starts before its dependencies are met, and all services start eventually.
@@ -122,7 +122,7 @@ fn higher_priorities_find_room() {
         assert_eq!(run.violations, Vec::<String>::new(), "{story}");
     }
     let preempted = runs.iter().map(|run| run.preempted);
-    assert!(preempted.sum::<u64>() > 0, "somebody makes way");
+    assert!(preempted.sum::<u64>() > 0, "a replica is preempted");
 }
 
 /// Replicas move to joining hosts while other hosts die, without violations.

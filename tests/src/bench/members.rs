@@ -144,7 +144,7 @@ async fn cable_pulled(
         serf.whole().await?;
     }
     own.map(|own| (own, peer))
-        .ok_or_else(|| LabError::broken("nobody knows"))
+        .ok_or_else(|| LabError::broken("the failure was not detected"))
 }
 
 async fn all_know(lab: &Lab, victim: usize) -> bool {

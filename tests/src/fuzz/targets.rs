@@ -60,7 +60,7 @@ fn datagram(bytes: &[u8]) {
     for sealed in [bytes, &seeds::sealed(bytes)] {
         if let Ok(opened) = opener.open(&key, &mut pairs, sealed) {
             let known = (1..=3).any(|n| *seeds::member(n).node.as_bytes() == opened.sender.0);
-            assert!(known, "nobody else can have sealed {:?}", opened.text);
+            assert!(known, "only a member can have sealed {:?}", opened.text);
             let again = opener.open(&key, &mut pairs, sealed);
             assert_eq!(again, Err(OpenError::Replayed));
         }

@@ -17,7 +17,7 @@ fn shop() -> FakeDaemon {
         match path {
             "/v1/services" => Answer::raw(200, SERVICES.to_owned()),
             _ if asked.line.starts_with("GET /v1/services/") => {
-                Answer::error(&ErrorBody::new(ErrorCode::NoSuchService, "not told"))
+                Answer::error(&ErrorBody::new(ErrorCode::NoSuchService, "no such service"))
             }
             _ => Answer::raw(
                 200,

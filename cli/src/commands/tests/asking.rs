@@ -239,7 +239,7 @@ async fn explain() {
                 node_name: None,
                 phase: None,
                 ready: false,
-                message: Some("nobody can take it".into()),
+                message: Some("no node can run it".into()),
             },
         ],
         nodes: vec![
@@ -272,7 +272,7 @@ autoscale: 1..10 replicas: 350 connections, with a target of 100 connections a r
 
 SLOT  NODE  STATUS  MESSAGE
 0     n1    ready   -
-1     -     vacant  nobody can take it
+1     -     vacant  no node can run it
 
 NODE  CAN RUN ANOTHER?  REASON                  WHAT WOULD HELP
 n1    yes               -                       -

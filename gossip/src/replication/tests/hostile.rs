@@ -383,7 +383,11 @@ fn a_node_that_was_heard_has_room_among_invented_ones() {
     let invented = machine.registers.table().len();
     let newcomer = giant(200);
     machine.handle(said(Message::Registers(vec![newcomer.clone()])), at(20));
-    assert_eq!(machine.registers.table().len(), invented, "nobody knows it");
+    assert_eq!(
+        machine.registers.table().len(),
+        invented,
+        "the node is unknown"
+    );
     // Nodes heard first-hand get room, and gradually evict the fabricated ones.
     let mut evicted = Vec::new();
     for number in 200..212 {

@@ -563,7 +563,7 @@ fn what_has_no_meaning_here_is_named() {
     );
     let hosts: Vec<&str> = routes.iter().map(|route| route.host.as_str()).collect();
     assert_eq!(hosts, ["a.org", "*.b.org"]);
-    assert!(routes[0].plain, "nobody asked for HTTPS");
+    assert!(routes[0].plain, "HTTPS was not requested");
     let all = warnings.join("\n");
     assert!(all.contains("'call' (grpcweb) was ignored"), "{all}");
     assert!(all.contains("the names of HostRegexp([ab]+)"), "{all}");

@@ -208,7 +208,7 @@ mod tests {
     fn what_a_failed_start_left_running_is_a_stray() {
         let waiters = Waiters::default();
         waiters.set_adopted(false);
-        assert!(!waiters.is_stray("a", "name"), "nobody has looked yet");
+        assert!(!waiters.is_stray("a", "name"), "adoption has not run yet");
         assert!(waiters.take_owed() && !waiters.take_owed());
         waiters.set_adopted(true);
         assert!(!waiters.take_owed());
@@ -241,6 +241,6 @@ mod tests {
         waiters.note_stopping("a");
         waiters.note_signal("a", 15);
         assert_eq!(waiters.asked("a"), (true, None), "its own signal");
-        assert!(!waiters.is_same_start("b", Some("1")), "nobody waits");
+        assert!(!waiters.is_same_start("b", Some("1")), "it has no waiter");
     }
 }

@@ -88,7 +88,12 @@ async fn a_replica_keeps_nothing_open_that_the_daemon_has_inherited() {
     let reader = std::fs::File::from(reader);
     let end = tokio::task::spawn_blocking(move || std::io::read_to_string(reader));
     let end = tokio::time::timeout(Duration::from_secs(20), end).await;
-    assert_eq!(end.expect("somebody keeps it open").unwrap().unwrap(), "");
+    assert_eq!(
+        end.expect("a process keeps the pipe open")
+            .unwrap()
+            .unwrap(),
+        ""
+    );
     lab.stop_all().await;
 }
 

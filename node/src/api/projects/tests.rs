@@ -113,7 +113,7 @@ fn small_files_of_bind_mounts_are_in_the_archive() {
         (&file.bytes[..], file.mode, found.len()),
         (&b"n"[..], 0o644, 1)
     );
-    assert!(!facts.is_node, "nobody has said where the folder is");
+    assert!(!facts.is_node, "the folder's location was not given");
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(crate) fn start_has_its_outputs(world: &mut Simulation, host: usize, workloa
             let given = workload.given.get(&variable);
             if given.is_none_or(|value| !world.watch.outputs.contains(value)) {
                 wrong.push(format!(
-                    "n{host} starts {} with {variable} = {given:?}, which nobody wrote",
+                    "n{host} starts {} with {variable} = {given:?}, which no job wrote",
                     workload.id.slot
                 ));
             }
@@ -141,7 +141,7 @@ fn untrue_records(
         .flat_map(|last| last.outputs.iter());
     let invented = outputs.filter(|(_, value)| !world.watch.outputs.contains(*value));
     wrong.extend(invented.map(|(name, value)| {
-        format!("n{host} records {name}={value} of {key}, which nobody wrote")
+        format!("n{host} records {name}={value} of {key}, which no job wrote")
     }));
     wrong
 }

@@ -124,7 +124,7 @@ impl Simulation {
         let Some(copy) = self.standby.0.remove(&(host, volume.clone())) else {
             return;
         };
-        self.note(format!("somebody promotes {volume} on n{host}"));
+        self.note(format!("a user promotes {volume} on n{host}"));
         self.hosts[host].runtime.put_data(volume.clone(), copy.data);
         check::accept_loss(self, host, &volume);
         let engine = self.hosts[host].engine.iter();

@@ -123,7 +123,7 @@ async fn killed(
     authority.wait_for(MOMENTS[0], before)?;
     let line = format!("ordering a certificate for {name}");
     let victim = lab.hosts.iter().position(|host| host.has_logged(&line));
-    let victim = victim.ok_or_else(|| LabError::broken("nobody says that it orders"))?;
+    let victim = victim.ok_or_else(|| LabError::broken("no host logged a certificate order"))?;
     // The authority must validate the name at a host that stays up.
     let other = lab.network.address((victim + 1) % lab.hosts.len());
     authority.name(&name, &other)?;

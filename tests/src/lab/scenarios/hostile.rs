@@ -79,7 +79,7 @@ pub(super) async fn run(
 
     let start = Instant::now();
     outsiders(lab, &peace).await?;
-    said("strangers", start);
+    said("unknown peers", start);
 
     let start = Instant::now();
     let mallory = liar(lab, &mut peace).await?;
@@ -166,7 +166,7 @@ async fn outsiders(lab: &Lab, peace: &Peace) -> Result<(), LabError> {
     let ports = peace.honest.len();
     let refused = |m: &Mallory| m.refusals.len() >= ports;
     outsider
-        .until("every host refuses a stranger", PATIENCE, refused)
+        .until("every host refuses an unknown peer", PATIENCE, refused)
         .await?;
     outsider.live(Duration::from_secs(1)).await;
     is_refused(lab, &outsider).await?;
@@ -179,13 +179,13 @@ async fn outsiders(lab: &Lab, peace: &Peace) -> Result<(), LabError> {
         }
     }
     outsider.vanish().await;
-    peace.holds(lab, "strangers").await
+    peace.holds(lab, "unknown peers").await
 }
 
 /// Checks that the peer has no connection and that no host lists it as a live member.
 async fn is_refused(lab: &Lab, who: &Mallory) -> Result<(), LabError> {
     if !who.connected.is_empty() || who.welcome.is_some() {
-        return Err(LabError::broken("somebody was let in who does not belong"));
+        return Err(LabError::broken("an unauthorised peer was admitted"));
     }
     for host in &lab.hosts {
         let nodes = host.client().nodes().await;
@@ -242,7 +242,7 @@ async fn liar(lab: &Lab, peace: &mut Peace) -> Result<Mallory, LabError> {
         )
     };
     match mallory.heard.iter().any(given) {
-        true => Err(LabError::broken("somebody gave a secret to the liar")),
+        true => Err(LabError::broken("a host gave a secret to the liar")),
         false => Ok(mallory),
     }
 }
@@ -343,7 +343,7 @@ async fn outcast(
     let refused = |m: &Mallory| m.refusals.len() >= all && m.connected.is_empty();
     knock(&mut admitted, &peace.honest);
     admitted
-        .until("whom it admits is refused", PATIENCE, refused)
+        .until("a peer that it admits is refused", PATIENCE, refused)
         .await?;
     admitted.vanish().await;
     peace.holds(lab, "a removal").await

@@ -187,8 +187,8 @@ impl Torture {
             if let Some(end) = host.engine_ended() {
                 let name = host.name();
                 return Err(LabError::broken(format!(
-                    "the container engine of {name} has ended by itself, for which nobody here can \
-                     answer: {end}"
+                    "the container engine of {name} exited by itself, which is outside this \
+                     test's control: {end}"
                 )));
             }
             if let Some(line) = host.panic() {

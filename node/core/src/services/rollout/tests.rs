@@ -333,7 +333,7 @@ fn connections_get_their_time_before_a_replica_stops() {
     assert!(cluster.run_until(1_000, draining).is_some());
     cluster.run(500);
     assert_eq!(cluster.running().len(), 3, "it still runs");
-    assert_eq!(cluster.served().len(), 2, "and is offered to nobody");
+    assert_eq!(cluster.served().len(), 2, "but gets no traffic");
     cluster.edit(|d| d.services.get_mut(&key("web")).unwrap().replicas = 3);
     cluster.run(50);
     assert_eq!(cluster.served().len(), 3, "wanted again, it goes on");

@@ -139,7 +139,7 @@ mod tests {
         ) -> BoxFuture<'a, Borrowed> {
             let next = self.0.iter().find(|(node, _)| !failed.contains(node));
             let borrowed = match next {
-                None => Borrowed::Nowhere("nobody has it".to_owned()),
+                None => Borrowed::Nowhere("no node has it".to_owned()),
                 Some((node, is_whole)) => {
                     let end = match is_whole {
                         true => Ok(Bytes::from_static(b"c")),

@@ -50,7 +50,7 @@ mod tests {
         assert!(!process_handle.is_over() && runs(child.id().into()));
         child.kill().unwrap();
         while !process_handle.is_over() {}
-        assert!(!runs(child.id().into()), "nobody has waited for it yet");
+        assert!(!runs(child.id().into()), "it is not reaped yet");
         child.wait().unwrap();
         assert!(!runs(child.id().into()));
         assert!(ProcessHandle::of(child.id().into()).is_none());

@@ -69,7 +69,7 @@ pub(super) const LIES: &[Lie] = &[
     lie("a claim to what is another's by name", stolen_claim, 3),
     lie("registers as large as can be", huge_registers, 3),
     lie("nodes that do not exist", invented_nodes, 3),
-    lie("awards that nobody has bid for", stale_awards, 2),
+    lie("awards without a bid", stale_awards, 2),
     lie("what others have said, again", replays, 2),
     lie("messages that are none", junk, 3),
     lie("a deploy without a signature", unsigned_deploy, 2),
@@ -92,7 +92,7 @@ fn whisper(mallory: &mut Mallory, false_self: MemberId) {
 fn victim(honest: &[Honest]) -> Result<&Honest, LabError> {
     honest
         .last()
-        .ok_or_else(|| LabError::broken("there is nobody"))
+        .ok_or_else(|| LabError::broken("there is no honest host"))
 }
 
 fn later_epoch(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabError> {

@@ -120,7 +120,7 @@ impl Rows {
         let (calls, failed) = (calls - before.0, failures - before.1);
         match failed {
             0 if calls > 0 => Ok(()),
-            0 => Err(LabError::broken(format!("{when}: nobody has called"))),
+            0 => Err(LabError::broken(format!("{when}: no calls were made"))),
             _ => Err(LabError::broken(format!(
                 "{when}: {failed} of {calls} calls to port {} failed, the last with: {}",
                 self.port,

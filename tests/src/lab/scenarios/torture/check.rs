@@ -127,7 +127,7 @@ fn unwanted(view: &View) -> Vec<String> {
     let known: BTreeSet<_> = view.services.iter().map(|s| &s.service).collect();
     let list = view.replicas.replicas.iter();
     list.filter(|r| !known.contains(&r.service))
-        .map(|r| format!("nobody wants {}", claim(r)))
+        .map(|r| format!("{} belongs to no service", claim(r)))
         .collect()
 }
 

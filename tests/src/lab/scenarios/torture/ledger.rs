@@ -123,7 +123,7 @@ impl Ledger {
     pub(super) fn judge(&self, service: usize, wanted: Option<&ServiceDetail>) -> Option<String> {
         let name = name(service);
         let Some(entry) = self.services.get(&service) else {
-            return wanted.map(|_| format!("nobody ever asked for {name}"));
+            return wanted.map(|_| format!("{name} was never deployed"));
         };
         let tag = wanted.and_then(tag);
         let possible = entry.tag.possible();

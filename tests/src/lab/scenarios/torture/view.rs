@@ -49,7 +49,7 @@ impl View {
         for name in fixed::NAMES {
             match inspect(&client, name).await {
                 Ok(Some(detail)) => fixed.push(detail),
-                Ok(None) => return Err(format!("{host}: nobody removed {name}, and it is gone")),
+                Ok(None) => return Err(format!("{host}: {name} is gone but was never removed")),
                 Err(error) => return Err(format!("{host}: {error}")),
             }
         }

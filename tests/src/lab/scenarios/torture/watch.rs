@@ -72,7 +72,9 @@ impl Watch {
         let ended = std::mem::take(&mut seen.ended);
         let untouched = ended.iter().filter(|who| !touched.contains(&who.node));
         found.extend(untouched.map(|who| {
-            format!("{who} has ended: nothing was done to its host, and nobody else had its slot")
+            format!(
+                "{who} has ended: nothing was done to its host, and no other replica had its slot"
+            )
         }));
         found
     }
@@ -208,7 +210,11 @@ mod tests {
         assert_eq!(ended(&[(0, &[here, there]), (100, &[there])]), []);
         let both = [(0, &[here, there][..]), (100, &[here]), (200, &[])];
         assert_eq!(ended(&both), [], "the other one was there a moment ago");
-        assert_eq!(ended(&[(0, &[here]), (3_000, &[])]), [], "nobody looked");
+        assert_eq!(
+            ended(&[(0, &[here]), (3_000, &[])]),
+            [],
+            "no sample was taken"
+        );
         assert_eq!(ended(&[(0, &[(1, ALONE, 0, "h0")]), (100, &[])]), []);
     }
 

@@ -63,7 +63,7 @@ fn a_lost_node_is_reported_once_and_once_more_when_it_is_back() {
     );
     let ids = cluster.notified.iter();
     let ids: Vec<String> = ids.map(|(_, _, m)| m.alerts[0].id.clone()).collect();
-    assert_eq!(ids[0], ids[1], "what was solved can be told");
+    assert_eq!(ids[0], ids[1], "the resolved alert keeps its id");
     cluster.kill(node_id(2));
     cluster.run(60_000);
     assert_eq!(cluster.notified.len(), 3);
@@ -104,7 +104,7 @@ fn what_belongs_together_is_one_message() {
     assert_eq!(
         cluster.notified.len(),
         1,
-        "what nobody wants any more is not solved"
+        "removing a service does not report its alert as resolved"
     );
 }
 

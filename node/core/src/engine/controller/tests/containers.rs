@@ -26,11 +26,11 @@ fn running(nodes: usize) -> (TestCluster, NodeId) {
 }
 
 fn holder(cluster: &TestCluster) -> NodeId {
-    cluster.claims().next().expect("nobody holds it").0
+    cluster.claims().next().expect("no node claims the slot").0
 }
 
 fn message(cluster: &TestCluster) -> String {
-    let (_, claim) = cluster.claims().next().expect("nobody holds it");
+    let (_, claim) = cluster.claims().next().expect("no node claims the slot");
     claim.message.unwrap_or_default()
 }
 
@@ -292,7 +292,7 @@ fn a_replica_is_ready_once_it_has_opened_an_undeclared_port() {
     let ready = |cluster: &TestCluster| cluster.claims().filter(|(_, claim)| claim.ready).count();
     cluster.deploy("web", web("1"), 1);
     cluster.run(1_500);
-    assert_eq!(ready(&cluster), 0, "nobody listens yet");
+    assert_eq!(ready(&cluster), 0, "the port is not open yet");
     cluster.run(2_500);
     assert_eq!(ready(&cluster), 1);
 
@@ -327,7 +327,7 @@ fn a_call_to_an_undeclared_port_ends_before_the_replica_does() {
     cluster.connect(before[0].0, "web", &[0]);
     cluster.deploy("web", web("2"), 1);
     cluster.run(1_000);
-    assert_eq!(cluster.running(), before, "somebody waits for its answer");
+    assert_eq!(cluster.running(), before, "a client is still connected");
     cluster.connect(before[0].0, "web", &[]);
     let replaced = |f: &TestCluster| f.is_exact("web") && f.running() != before;
     assert!(cluster.run_until(5_000, replaced).is_some());

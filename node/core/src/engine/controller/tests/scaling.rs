@@ -201,7 +201,7 @@ fn a_suspected_node_takes_nothing_away() {
     assert_ne!(
         author(&cluster),
         quiet,
-        "for this test somebody else has to decide"
+        "this test needs another node to decide"
     );
     cluster.suspect(quiet);
     under_load(&mut cluster, 300, &|_| load(0));

@@ -106,7 +106,7 @@ fn a_replica_with_connections_runs_on_until_they_end() {
     assert_eq!((cluster.served().len(), cluster.running().len()), (1, 2));
     cluster.connect(holder, "web", &[]);
     cluster.run(300);
-    assert_eq!(cluster.running().len(), 1, "nobody uses it any more");
+    assert_eq!(cluster.running().len(), 1, "its last client has left");
 }
 
 #[test]

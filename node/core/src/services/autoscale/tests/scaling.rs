@@ -193,7 +193,11 @@ fn adds_replicas_ahead_of_a_morning_that_it_knows() {
         web.look(&load);
     }
     assert!(web.replicas > 5, "{} a minute before eight", web.replicas);
-    assert_eq!(of_the_hour(web.now), seen(100), "nobody is there yet");
+    assert_eq!(
+        of_the_hour(web.now),
+        seen(100),
+        "the load has not risen yet"
+    );
 }
 
 prop_compose! {
