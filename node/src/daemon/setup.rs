@@ -220,6 +220,10 @@ fn context(
 }
 
 /// Connects the parts by bounded queues.
+#[expect(
+    clippy::too_many_lines,
+    reason = "the composition root names every part once"
+)]
 fn assemble(
     built: Built,
     info: NodeInfo,
@@ -238,12 +242,8 @@ fn assemble(
     let event_log = EventLog::open(&dir);
     let own = (node, me.seed, me.publish_ip);
     let seen = (&event_log, &runtimes_handle, built.naming.as_ref());
-    let kept = (
-        &built.http_proxy,
-        me.belonging.name(),
-        dir.as_path(),
-        &vault,
-    );
+    let cluster = me.belonging.name();
+    let kept = (&built.http_proxy, cluster, dir.as_path(), &vault);
     let places = (me.data_plane, &routes, built.transparent);
     let listeners = listeners(own, places, seen, kept, &mut succession)?;
     let (mut node_link, traffic) = (listeners.node_link, listeners.traffic);
@@ -251,11 +251,8 @@ fn assemble(
     let (trust_manager, belonging) = TrustManager::new(place, gate, ends.0.clone(), barred);
     let (followed, measuring) = Measuring::new(&handle, &runtimes_handle, &traffic.proxies);
     let own_side = (node, me.name, runtimes_handle.clone(), handle.clone());
-    let held = (
-        built.authority,
-        VolumeRoot::below(&dir),
-        listeners.certificates,
-    );
+    let volumes = VolumeRoot::below(&dir);
+    let held = (built.authority, volumes, listeners.certificates);
     let links = (&net.control, &traffic.node_link);
     let servers = Servers::new(own_side, held, &event_log, links, (&vault, &dir));
     let heard = (net.received, net.events, net.gate);
@@ -279,14 +276,8 @@ fn assemble(
     let (handles, asked) = ((&handle, &event_log), info.asked.clone());
     let joining = Joining::new(handles, &net.control, net.trust, me.follows, asked);
     let dns = (built.naming).map(|n| n.serving(routes.clone(), runtimes_handle.clone()));
-    let context = context(
-        handle,
-        info,
-        servers.reach,
-        (event_log, traffic),
-        ends,
-        vault,
-    );
+    let observed = (event_log, traffic);
+    let context = context(handle, info, servers.reach, observed, ends, vault);
     Ok(BuiltNode {
         handover: succession.handover,
         context,

@@ -94,10 +94,8 @@ pub(super) fn plan(
             (None, true) => {}
             (None, false) => {
                 let text = format!("{} has no copy of volume {volume}", to.name);
-                return refuse(
-                    text,
-                    "`dunlin volume ls` shows which nodes have one".to_owned(),
-                );
+                let hint = "`dunlin volume ls` shows which nodes have one";
+                return refuse(text, hint.to_owned());
             }
         }
     }

@@ -29,9 +29,10 @@ pub(super) async fn measure(lab: &mut Lab, figures: &mut Figures) -> Result<(), 
     let registry = Registry::start(lab).await?;
     let image = registry.push(lab, "large:1", &layers)?;
     lab.network.limit(Some(LINK))?;
-    let start = Instant::now();
+    let (pull, start) = (["pull", &image], Instant::now());
     std::thread::scope(|scope| {
-        let pull = |host| scope.spawn(|| Host::docker(host, &["pull", &image]));
+        let words = &pull;
+        let pull = |host| scope.spawn(move || Host::docker(host, words));
         let pulls: Vec<_> = lab.hosts.iter().map(pull).collect();
         let failed = |_panic| LabError::broken("a thread panicked");
         pulls
