@@ -60,6 +60,9 @@ fn what_was_lost_comes_back() {
     };
     assert_eq!(saved.files, 1, "{saved:?}");
 
+    one.ask(&["backup", "check", VOLUME])
+        .expect(0, &["offsite has no errors"]);
+
     fs::write(file(&one), "two\n").expect("it is written");
     let restore = ["backup", "restore", VOLUME];
     one.ask(&restore).expect(6, &["db.0 runs", "dunlin stop"]);
@@ -85,6 +88,40 @@ fn what_was_lost_comes_back() {
     one.ask(&["rollback", "nothing"]).expect(5, &["nothing"]);
 
     recovered(&one, &address, &phrase);
+}
+
+#[test]
+fn a_backup_is_neither_overlooked_nor_taken_for_the_newest() {
+    let place = tempfile::tempdir().expect("a directory");
+    let one = Daemon::start("n1", &[]);
+    let mut two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    one.ask(&["cordon", "n2"]).expect(0, &[]);
+    let file = "services: {db: {command: [sleep, '1000'], volumes: ['data:/data'], x-dunlin: {runtime: process}}}\nvolumes: {data: {}}";
+    one.deploy(file, &[]).expect(0, &[]);
+    for (name, address) in [
+        ("near", &*place.path().to_string_lossy()),
+        ("far", "node:n2"),
+    ] {
+        one.ask(&["backup", "target", "add", name, address])
+            .expect(0, &[]);
+        one.ask(&["backup", "run", VOLUME, "--to", name])
+            .expect(0, &[]);
+    }
+    one.ask(&["down", "p", "-v", "-y", "--now"]).expect(0, &[]);
+    one.deploy(file, &[])
+        .expect(6, &["no node has volume", "dunlin backup restore"]);
+    two.end();
+    until("the loss of n2", || {
+        one.ask(&["backup", "ls"])
+            .text
+            .contains("n2, which has it, is down")
+    });
+    one.ask(&["backup", "restore", VOLUME])
+        .expect(6, &["may have a newer backup", "--from near"]);
+    one.ask(&["backup", "restore", VOLUME, "--from", "near"])
+        .expect(0, &[]);
+    one.deploy(file, &[]).expect(0, &[]);
 }
 
 /// A new cluster recovers the old one's state.

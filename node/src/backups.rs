@@ -220,6 +220,15 @@ impl Backups {
         };
         let (address, access) = (target.address.parse::<Address>(), target.access.clone());
         let address = address.map_err(|error| failed(&error))?;
+        if let Some(node) = target.node {
+            let lost = self.engine.ask(move |engine| {
+                let is_lost = node != engine.me().node && !engine.health(node).holds_claims();
+                is_lost.then(|| place(engine, node).0.name)
+            });
+            if let Ok(Some(name)) = lost.await {
+                return Err(failed(&format!("{name}, which has it, is down")));
+            }
+        }
         let turns = if is_long { &self.long } else { &self.short };
         let turn = Arc::clone(turns).acquire_owned().await;
         let turn = turn.map_err(|error| failed(&error))?;

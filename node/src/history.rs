@@ -10,6 +10,7 @@ mod sum;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -80,6 +81,8 @@ pub(crate) struct Used {
     pub(crate) totals: Totals,
     /// Millicores in equal time intervals, oldest first.
     pub(crate) trend: Vec<u64>,
+    /// Bytes in a replica's volumes at the start and at the end of the period.
+    pub(crate) volumes: Option<(u64, u64)>,
 }
 
 /// Disk usage, in bytes.
@@ -123,6 +126,12 @@ impl History {
     /// Usage in the last minute; `None` during the first minute.
     pub(crate) fn in_use(&self) -> Option<InUse> {
         self.hour().last()
+    }
+
+    /// Bytes in the volumes of each replica that has any, as measured within this hour.
+    pub(crate) fn volumes(&self) -> BTreeMap<SlotId, u64> {
+        let volumes = self.hour().volumes.clone().into_iter();
+        volumes.map(|(slot, size)| (slot, size << 10)).collect()
     }
 
     /// Appends a finished hour to the journals.

@@ -78,8 +78,8 @@ pub struct LsArgs {
 /// Arguments of `dunlin backup check`.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// The backup targets; all by default
-    #[arg(value_name = "TARGET")]
+    /// Backup targets, or volumes for the targets that have their backups; all targets by default
+    #[arg(value_name = "TARGET|VOLUME")]
     pub targets: Vec<String>,
     /// Read every byte, which takes as long as restoring everything
     #[arg(long)]
@@ -270,12 +270,36 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-async fn check(args: &CheckArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let mut names = args.targets.clone();
-    if names.is_empty() {
-        let targets = context.client.backup_targets().await?;
-        names.extend(targets.into_iter().map(|target| target.name));
+/// The targets that these names of targets or volumes stand for; all of them if there is no name.
+async fn targets_of(texts: &[String], context: &Context) -> Result<BTreeSet<String>, Failure> {
+    let all = context.client.backup_targets().await?;
+    let all: BTreeSet<String> = all.into_iter().map(|target| target.name).collect();
+    let (mut names, others): (BTreeSet<String>, _) =
+        texts.iter().cloned().partition(|text| all.contains(text));
+    for text in &others {
+        let backups = context
+            .client
+            .backups(&BackupQuery::default())
+            .await?
+            .backups;
+        let saved = backups.iter().map(|backup| backup.volume.clone()).collect();
+        let volumes = named(text, &saved, context).await?;
+        let mut own = backups
+            .into_iter()
+            .filter(|backup| volumes.contains(&backup.volume))
+            .peekable();
+        if own.peek().is_none() {
+            return Err(Failure::usage(format!(
+                "'{text}' is neither a backup target nor a volume with a backup"
+            )));
+        }
+        names.extend(own.map(|backup| backup.target));
     }
+    Ok(if texts.is_empty() { all } else { names })
+}
+
+async fn check(args: &CheckArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let names = targets_of(&args.targets, context).await?;
     let mut results = Vec::new();
     for name in &names {
         let check = BackupCheck {

@@ -99,11 +99,14 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
             records,
         });
     }
-    let mut exit = Exit::Ok;
+    let (mut exit, mut silent) = (Exit::Ok, BTreeSet::new());
     let mut merged = Merged::new(sources, args.follow);
     while let Some((name, prefixed, record)) = merged.next().await? {
-        if matches!(record, LogRecord::Unreachable { .. }) {
+        if let LogRecord::Unreachable { node_name, .. } = &record {
             exit = Exit::Unreachable;
+            if !silent.insert(node_name.clone()) && !context.json {
+                continue;
+            }
         }
         if context.json {
             context.out.json_line(&record)?;

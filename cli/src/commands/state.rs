@@ -45,6 +45,13 @@ pub async fn run(args: &StateArgs, context: &mut Context) -> Result<Exit, Failur
             let state = context.client.state().await?;
             let content = serde_json::to_vec(&state).map_err(sealed::ended)?;
             sealed::write(file, &sealed::passphrase(phrase, true)?, &content)?;
+            if context.json {
+                let (services, items) = (state.services.len(), state.items.len());
+                context.out.json(
+                    &serde_json::json!({"file": file, "services": services, "items": items}),
+                )?;
+                return Ok(Exit::Ok);
+            }
             let text = format!(
                 "{} services, {} secrets and configs are in {}",
                 state.services.len(),

@@ -71,6 +71,12 @@ pub enum StatsRecord {
         /// CPU use in equal intervals of the period, oldest first, in thousandths of a core.
         #[serde(default)]
         trend: Vec<u64>,
+        /// Bytes in its volumes, measured once an hour. A shared volume counts for one of its replicas.
+        #[serde(default)]
+        disk: u64,
+        /// The same at the start of the period.
+        #[serde(default)]
+        disk_before: u64,
     },
     /// The usage of a whole host since the requested time, including other programs.
     Host {

@@ -238,12 +238,17 @@ fn title(glances: &[Glance<'_>]) -> String {
         .iter()
         .filter(|glance| glance.state.is_trouble())
         .count();
+    let is_starting =
+        |glance: &&Glance<'_>| glance.state == State::Busy && glance.service.ready == 0;
+    let starting = glances.iter().filter(is_starting).count();
     match (glances.len(), down, short) {
         (0, ..) => "Nothing is deployed yet".to_owned(),
         (_, 1, _) => format!("1 of {all} is down"),
         (_, 2.., _) => format!("{down} of {all} are down"),
         (_, 0, 1) => format!("1 of {all} needs attention"),
         (_, 0, 2..) => format!("{short} of {all} need attention"),
+        (_, 0, 0) if starting == 1 => format!("1 of {all} is starting"),
+        (_, 0, 0) if starting > 1 => format!("{starting} of {all} are starting"),
         (1, 0, 0) => "The service is up".to_owned(),
         (_, 0, 0) => format!("All {all} are up"),
     }

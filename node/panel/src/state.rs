@@ -75,6 +75,10 @@ pub(crate) fn of_service(
     let fails = replicas
         .iter()
         .any(|replica| !replica.superseded && of_replica(replica).0 == State::Fail);
+    let is_lost = !replicas.is_empty()
+        && replicas
+            .iter()
+            .all(|replica| of_replica(replica).0 == State::Lost);
     let halted = progress.is_some_and(|p| p.halted.is_some() || p.stuck.is_some());
     let is_new = progress.is_some_and(|p| p.updated < p.wanted);
     if !service.running {
@@ -88,7 +92,7 @@ pub(crate) fn of_service(
     }
     match (ready, wanted) {
         (_, 0) => (State::Off, "no replicas".to_owned()),
-        (0, _) if fails || halted => (State::Fail, "down".to_owned()),
+        (0, _) if fails || halted || is_lost => (State::Fail, "down".to_owned()),
         (0, _) if replicas.is_empty() => (State::Wait, "has no node".to_owned()),
         (0, _) => (State::Busy, "starts".to_owned()),
         _ if ready < wanted && fails => {

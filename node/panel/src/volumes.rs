@@ -30,6 +30,8 @@ pub struct Volumes {
     pub backups: Vec<Backup>,
     /// Why backups are missing.
     pub faults: Vec<String>,
+    /// Whether the targets have not answered yet.
+    pub is_reading: bool,
 }
 
 impl Volumes {
@@ -165,7 +167,9 @@ impl Volumes {
         html! {
             section aria-labelledby="restore" {
                 div.bar { h2 #restore { "Restore" } " " (command("dunlin backup restore VOLUME --at TIME --as NEW")) }
-                @if newest.is_empty() {
+                @if self.is_reading {
+                    (status(State::Busy, "The backups are being read."))
+                } @else if newest.is_empty() {
                     (empty("There are no backups to restore.", "dunlin backup run VOLUME"))
                 } @else if !frame.person.may_manage() && newest.iter().all(|backup| !frame.person.may_write_in(backup.volume.namespace())) {
                     (status(State::Deny, "Only operators may restore volumes."))

@@ -86,7 +86,7 @@ use process::ProcessRuntime;
 pub use secrets::SecretVault;
 use select::Choice;
 use snapshot::{Freezer, Freezes};
-pub use snapshot::{NoSnapshot, Snapshot, Writers, times_are_reliable};
+pub use snapshot::{NoSnapshot, Snapshot, Writers, disk_usage, times_are_reliable};
 use supervisor::freezer::Target;
 use transfer::{Source, Spool};
 pub use volumes::VolumeRoot;

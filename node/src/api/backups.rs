@@ -1,5 +1,7 @@
 //! Backup targets, and the routes that save and restore volumes.
 
+mod guard;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::rejection::PathRejection;
@@ -15,10 +17,11 @@ use dunlin_backup::{Access, Address, new_passphrase};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::desired::Command;
-use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId, ServiceKey, VolumeId};
+use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId, VolumeId};
 use dunlin_state::windows::in_words;
 use futures::future::join_all;
 
+pub(super) use self::guard::check_deploy;
 use super::exec::{Input, chain, converse};
 use super::failure::{Answer, Failure, Query};
 use super::services::change;
@@ -343,7 +346,21 @@ async fn choose(
         let text = format!("several backups begin with '{id}': {}", ids.join(", "));
         return Err(Failure::new(ErrorCode::BadRequest, text));
     }
-    found.next_back().cloned().ok_or_else(|| {
+    let newest = found.next_back();
+    if let (Some(newest), Some(fault), "") = (newest, list.faults.first(), id) {
+        let text = format!(
+            "a target that cannot be read may have a newer backup of volume {volume}: {fault}"
+        );
+        let hint = format!(
+            "`--from {}` restores the backup of {}",
+            newest.target,
+            in_words(newest.at)
+        );
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+        ));
+    }
+    newest.cloned().ok_or_else(|| {
         let mut text = format!("there is no such backup of volume {volume}");
         for fault in &list.faults {
             text.push_str(&format!("; {fault}"));
@@ -400,85 +417,4 @@ fn destination(engine: &Engine, volume: &VolumeId, order: &RestoreOrder) -> Resu
         place(engine, node, &name),
         chain(engine, volume.namespace()),
     ))
-}
-
-/// The volumes with a backup policy that a deploy would create, each with the target that the policy names.
-fn begun(engine: &Engine, commands: &[Command]) -> BTreeMap<(String, String), Option<String>> {
-    let known = engine.volumes();
-    let mut begun = BTreeMap::new();
-    for command in commands {
-        let Command::Deploy { service, spec, .. } = command else {
-            continue;
-        };
-        for (source, policy) in &spec.policy.backups {
-            let (namespace, name) = ServiceKey::place_of(service.namespace(), source);
-            let is_same =
-                |volume: &VolumeId| (volume.namespace(), volume.name()) == (namespace, name);
-            let mut mounts = spec.volumes.iter().filter(|mount| mount.source == *source);
-            if !known.iter().any(|copy| is_same(&copy.held.volume))
-                && mounts.all(|mount| !mount.allow_empty)
-            {
-                begun.insert((namespace.to_owned(), name.to_owned()), policy.to.clone());
-            }
-        }
-    }
-    begun
-}
-
-/// Refuses a deploy that names an unknown target, or that would create an empty volume although a backup exists (for
-/// example after all nodes were lost).
-pub(super) async fn check_deploy(context: &Context, commands: &[Command]) -> Result<(), Failure> {
-    let specs = commands.iter().filter_map(|command| match command {
-        Command::Deploy { spec, .. } => Some(spec),
-        _ => None,
-    });
-    let policies: Vec<_> = specs
-        .flat_map(|spec| spec.policy.backups.values())
-        .collect();
-    if policies.is_empty() {
-        return Ok(());
-    }
-    let names = context.backups.names().await.map_err(Failure)?;
-    let mut wanted = policies.iter().filter_map(|policy| policy.to.as_ref());
-    if let Some(absent) = wanted.find(|name| !names.contains(name)) {
-        let hint = format!("`dunlin backup target add {absent} ADDRESS` adds it");
-        return Err(Failure(no_such_target(absent).with_hint(hint)));
-    }
-    let asked = commands.to_vec();
-    let begun = context
-        .engine
-        .ask(move |engine| begun(engine, &asked))
-        .await?;
-    for ((namespace, name), target) in begun {
-        let found = find(context, target.as_deref()).await?;
-        let is_same = |backup: &&Backup| {
-            (backup.volume.namespace(), backup.volume.name()) == (&*namespace, &*name)
-        };
-        let newest = found.backups.iter().rev().find(is_same);
-        if let Some(Backup {
-            volume, at, target, ..
-        }) = newest
-        {
-            let text = format!(
-                "no node has volume {volume}, and {target} has its backup of {}",
-                in_words(*at)
-            );
-            let hint = format!(
-                "`dunlin backup restore {volume}` brings it back; `dunlin volume create {volume}` begins with an empty one"
-            );
-            return Err(Failure(
-                ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
-            ));
-        }
-        if let Some(fault) = found.faults.first() {
-            let text =
-                format!("cannot find out whether volume {namespace}/{name} has a backup: {fault}");
-            let hint =
-                format!("`dunlin volume create {namespace}/{name}` begins with an empty one");
-            return Err(Failure(
-                ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
-            ));
-        }
-    }
-    Ok(())
 }

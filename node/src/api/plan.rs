@@ -14,7 +14,7 @@ use dunlin_state::model::NodeId;
 
 use super::body::Body;
 use super::failure::{Answer, Failure};
-use super::{Caller, Context, services, views};
+use super::{Caller, Context, backups, services, views};
 use crate::daemon::handle::Unanswered;
 
 /// Answers like a deploy, but changes nothing.
@@ -33,6 +33,7 @@ pub(super) async fn plan_of(
     caller: &Caller,
     commands: Vec<Command>,
 ) -> Result<DeployPlan, Failure> {
+    backups::check_deploy(context, &commands).await?;
     let confined = caller.confined().is_some();
     let services = context
         .engine

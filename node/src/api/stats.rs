@@ -129,18 +129,29 @@ fn past_records(from: &Destination, used: &PastUsage, caller: &Caller) -> Vec<St
     let seen = used.replicas.iter();
     let seen = seen.filter(|(slot, _)| caller.sees(slot.service.namespace()));
     let mut records: Vec<StatsRecord> = seen
-        .map(|(slot, UsedBefore { totals, trend })| StatsRecord::Past {
-            slot: slot.clone(),
-            node,
-            node_name: name.clone(),
-            cpu_millis: totals.cpu(),
-            cpu_peak: totals.cpu_peak,
-            memory: totals.memory(),
-            memory_peak: totals.memory_peak << 10,
-            received: totals.received << 10,
-            sent: totals.sent << 10,
-            trend: trend.clone(),
-        })
+        .map(
+            |(
+                slot,
+                UsedBefore {
+                    totals,
+                    trend,
+                    volumes,
+                },
+            )| StatsRecord::Past {
+                slot: slot.clone(),
+                node,
+                node_name: name.clone(),
+                cpu_millis: totals.cpu(),
+                cpu_peak: totals.cpu_peak,
+                memory: totals.memory(),
+                memory_peak: totals.memory_peak << 10,
+                received: totals.received << 10,
+                sent: totals.sent << 10,
+                trend: trend.clone(),
+                disk: volumes.unwrap_or_default().1,
+                disk_before: volumes.unwrap_or_default().0,
+            },
+        )
         .collect();
     let requests = used.requests.iter();
     let requests = requests.filter(|(service, _)| caller.sees(service.namespace()));

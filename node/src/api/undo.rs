@@ -8,9 +8,10 @@ use axum::{Extension, Json};
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, SILENCE, UndoRequest, Undone};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
+use dunlin_deploy::PROJECT_LABEL;
 use dunlin_runtime::archive::KeptData;
 use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
-use dunlin_state::model::{ServiceKey, VolumeId};
+use dunlin_state::model::{ProjectFiles, ServiceKey, VolumeId};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -86,7 +87,10 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
     let is_needed = |item: &RemovedItem| {
         services.iter().any(|removed| {
             let namespace = removed.service.namespace();
-            mounted_items(&removed.spec, namespace, item.kind).any(|key| key == item.item)
+            let project = removed.spec.labels.get(PROJECT_LABEL);
+            let files = project.and_then(|project| ProjectFiles::key(namespace, project));
+            files.as_ref() == Some(&item.item)
+                || mounted_items(&removed.spec, namespace, item.kind).any(|key| key == item.item)
         })
     };
     let mut items = removed.items;

@@ -58,6 +58,9 @@ pub(super) struct Hour {
     #[serde(with = "slots")]
     replicas: Vec<(SlotId, Series)>,
     requests: Vec<(ServiceKey, Requests)>,
+    /// The size of each replica's volumes, in KiB.
+    #[serde(with = "slots", skip_serializing_if = "Vec::is_empty")]
+    pub(super) volumes: Vec<(SlotId, u64)>,
 }
 
 /// The totals of one or more hours.
@@ -71,6 +74,8 @@ pub(super) struct Summary {
     #[serde(with = "slots")]
     pub(super) replicas: Vec<(SlotId, Totals)>,
     pub(super) requests: Vec<(ServiceKey, u64)>,
+    #[serde(with = "slots", skip_serializing_if = "Vec::is_empty")]
+    pub(super) volumes: Vec<(SlotId, u64)>,
 }
 
 /// Sums and peaks over minutes. Memory and traffic are in KiB.
@@ -341,6 +346,7 @@ impl Hour {
             host: self.host.totals(),
             disk_size: self.disk_size,
             disk: self.disk,
+            volumes: self.volumes.clone(),
             replicas: replicas
                 .map(|(slot, series)| (slot.clone(), series.totals()))
                 .collect(),

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dunlin_core::engine::Engine;
 use dunlin_core::io::WorkloadId;
-use dunlin_runtime::Usage;
-use dunlin_state::model::{Phase, ServiceKey};
+use dunlin_runtime::{Usage, VolumeRoot, disk_usage};
+use dunlin_state::model::{Phase, ServiceKey, SlotId, VolumeId};
 use futures::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -28,6 +28,8 @@ struct Before {
     host: Option<host::CpuTicks>,
     replicas: BTreeMap<WorkloadId, (Instant, Usage)>,
     requests: BTreeMap<ServiceKey, u64>,
+    /// The volumes that were measured in this hour, with their sizes in KiB.
+    volumes: BTreeMap<VolumeId, u64>,
 }
 
 /// Records until `stop` is cancelled, then writes the current hour.
@@ -61,6 +63,7 @@ async fn look(context: &Context, history: &History, before: &mut Before) {
     let number = history.hour().number;
     if number != now / HOUR_MS {
         close(history, Hour::at(now)).await;
+        before.volumes.clear();
     }
     let used = replicas(context, before).await;
     let ticks = host::cpu_ticks();
@@ -69,7 +72,9 @@ async fn look(context: &Context, history: &History, before: &mut Before) {
         .map(|(now, then)| now.millis_since(&then));
     before.host = ticks;
     let requests = requests(context, before);
+    let volumes = volumes(context, before).await;
     let mut hour = history.hour();
+    hour.volumes = volumes.into_iter().collect();
     // The first sample has no predecessor to compare with.
     if let Some(cpu_millis) = cpu_millis {
         let (_, memory) = host::memory_size_and_use();
@@ -115,6 +120,37 @@ async fn replicas(context: &Context, before: &mut Before) -> Vec<(WorkloadId, Mi
     }
     before.replicas = fresh;
     all
+}
+
+/// KiB in each replica's volumes; a shared volume counts for its first user. Each volume is measured once an hour,
+/// since that walks all of its directories.
+async fn volumes(context: &Context, before: &mut Before) -> BTreeMap<SlotId, u64> {
+    let used = context.engine.ask(|engine| {
+        let held = engine.report().volumes.into_iter();
+        let used = held.filter_map(|held| {
+            Some((
+                engine.volume_users(&held.volume).into_iter().min()?,
+                held.volume,
+            ))
+        });
+        used.collect::<Vec<_>>()
+    });
+    let mut sizes = BTreeMap::new();
+    for (slot, volume) in used.await.unwrap_or_default() {
+        let size = match before.volumes.get(&volume) {
+            Some(size) => *size,
+            None => {
+                let path = VolumeRoot::below(&context.info.data_dir).path(&volume);
+                let size = tokio::task::spawn_blocking(move || disk_usage(&path)).await;
+                *before
+                    .volumes
+                    .entry(volume)
+                    .or_insert(size.unwrap_or(0) >> 10)
+            }
+        };
+        *sizes.entry(slot).or_default() += size;
+    }
+    sizes
 }
 
 fn running(engine: &Engine) -> Vec<WorkloadId> {

@@ -27,6 +27,8 @@ pub(super) struct Sum<'a> {
     host: (Totals, Trend),
     replicas: BTreeMap<SlotId, (Totals, Trend)>,
     requests: BTreeMap<ServiceKey, u64>,
+    /// The first and the last size of each replica's volumes.
+    volumes: BTreeMap<SlotId, (u64, u64)>,
 }
 
 impl<'a> Sum<'a> {
@@ -40,6 +42,7 @@ impl<'a> Sum<'a> {
             host: Default::default(),
             replicas: BTreeMap::new(),
             requests: BTreeMap::new(),
+            volumes: BTreeMap::new(),
         }
     }
 
@@ -59,6 +62,10 @@ impl<'a> Sum<'a> {
             if self.is_wanted(service) {
                 *self.requests.entry(service.clone()).or_default() += count;
             }
+        }
+        for (slot, size) in &hour.volumes {
+            let size = size.saturating_mul(1 << 10);
+            self.volumes.entry(slot.clone()).or_insert((size, 0)).1 = size;
         }
         for (at, slot, cpu) in processors {
             let trend = match slot {
@@ -82,16 +89,22 @@ impl<'a> Sum<'a> {
     }
 
     pub(super) fn finish(self, disk: Disk) -> PastUsage {
-        let used = |(totals, trend): (Totals, Trend)| Used {
+        let used = |(totals, trend): (Totals, Trend), volumes| Used {
             totals,
+            volumes,
             trend: trend.iter().map(|(sum, n)| sum / n.max(&1)).collect(),
         };
         let replicas = self.replicas.into_iter();
-        let mut replicas: Vec<_> = replicas.map(|(slot, all)| (slot, used(all))).collect();
+        let mut replicas: Vec<_> = replicas
+            .map(|(slot, all)| {
+                let used = used(all, self.volumes.get(&slot).copied());
+                (slot, used)
+            })
+            .collect();
         replicas.sort_by_key(|(_, used)| Reverse(used.totals.cpu_sum));
         replicas.truncate(MAX_SHOWN);
         PastUsage {
-            host: used(self.host),
+            host: used(self.host, None),
             replicas,
             requests: self.requests.into_iter().collect(),
             disk,

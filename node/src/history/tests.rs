@@ -25,6 +25,7 @@ fn used(cpu_millis: u64) -> Minute {
 fn hour(number: u64, disk: u64) -> Hour {
     let start = number * HOUR_MS;
     let mut hour = Hour::at(start);
+    hour.volumes = vec![(slot(0), disk)];
     for minute in 0..60 {
         let now = start + minute * 60_000;
         hour.add_host(now, used(500), (1_000 << 20, disk << 20));
@@ -47,7 +48,7 @@ fn a_day_is_there_by_the_minute_and_a_month_by_the_hour() {
         ..PastQuery::default()
     };
     let minutes = history.look_back(&since(now - 10 * 60_000), now);
-    let (_, Used { totals, trend }) = &minutes.replicas[0];
+    let (_, Used { totals, trend, .. }) = &minutes.replicas[0];
     assert_eq!(*trend, (50..60).collect::<Vec<_>>());
     assert_eq!(minutes.requests[0].1, 20);
     assert_eq!(
@@ -58,6 +59,7 @@ fn a_day_is_there_by_the_minute_and_a_month_by_the_hour() {
     let month = history.look_back(&since(0), now);
     assert_eq!(month.replicas[0].1.totals.minutes, 6_000);
     assert_eq!(month.host.totals.cpu(), 500);
+    assert_eq!(month.replicas[0].1.volumes, Some((100 << 10, 199 << 10)));
     assert_eq!(month.host.trend.len(), 24);
     // 199 of 1000 MiB are in use, and one more each hour.
     let full_in = Some(801);

@@ -258,17 +258,37 @@ async fn save(
             open.save(folder, &Subject { name, tag, settled })
         });
         let saved = patiently(to, work).await?;
-        // The volume was read in place, so a replica that started in the meantime may have changed it.
-        if writers.is_empty() && !copies::writers(&server.engine, volume).await?.is_empty() {
+        // A volume that was read in place may have been changed by a replica that started in the meantime.
+        let is_torn =
+            writers.is_empty() && !copies::writers(&server.engine, volume).await?.is_empty();
+        let is_replaced = is_replaced(server, volume).await?;
+        if is_torn || is_replaced {
             let id = saved.id;
             let work = server.backups.with(&opened, move |open| open.forget(&id));
             patiently(to, work).await?;
-            continue;
+            match is_replaced {
+                true => {
+                    return Err(failed(
+                        &"another node has the active copy of the volume now",
+                    ));
+                }
+                false => continue,
+            }
         }
         let saved = shown(saved, target).ok_or_else(|| failed(&"it has no name"))?;
         mark(server, volume, &saved)?;
         return Ok(saved);
     }
+}
+
+/// Whether another node's copy is active. A backup of the copy here would then pass for the newest data.
+async fn is_replaced(server: &StreamServer, volume: &VolumeId) -> Result<bool, ErrorBody> {
+    let (volume, me) = (volume.clone(), server.node);
+    let asked = server.engine.ask(move |engine| {
+        let mut copies = engine.volumes().into_iter();
+        copies.any(|copy| copy.held.volume == volume && copy.counts && copy.node != me)
+    });
+    asked.await.map_err(unanswered)
 }
 
 /// The time before which file timestamps reliably show changes in this directory; `None` if they can miss changes.

@@ -72,6 +72,8 @@ fn replicas(records: &[StatsRecord], context: &Context) -> Table {
             received,
             sent,
             trend,
+            disk,
+            disk_before,
             ..
         } = record
         {
@@ -85,6 +87,7 @@ fn replicas(records: &[StatsRecord], context: &Context) -> Table {
                 Cell::from(size(*memory)),
                 Cell::from(size(*memory_peak)),
                 Cell::from(format!("{} / {}", size(*received), size(*sent))),
+                volumes(*disk_before, *disk),
             ];
             rows.push(((*cpu_millis, *memory), row));
         }
@@ -99,6 +102,7 @@ fn replicas(records: &[StatsRecord], context: &Context) -> Table {
         "MEMORY",
         "MOST",
         "NET IN/OUT",
+        "VOLUMES",
     ]);
     rows.into_iter().for_each(|(_, row)| table.row(row));
     table
@@ -153,6 +157,8 @@ struct Service {
     memory: u64,
     network: u64,
     requests: u64,
+    disk: u64,
+    disk_before: u64,
 }
 
 /// The table of services, summed over all nodes, heaviest users first.
@@ -166,12 +172,16 @@ fn services(records: &[StatsRecord], context: &Context) -> Table {
                 memory,
                 received,
                 sent,
+                disk,
+                disk_before,
                 ..
             } => {
                 let sum = sums.entry(&slot.service).or_default();
                 sum.cpu_millis += cpu_millis;
                 sum.memory += memory;
                 sum.network += received + sent;
+                sum.disk += disk;
+                sum.disk_before += disk_before;
             }
             StatsRecord::Requests { service, count, .. } => {
                 sums.entry(service).or_default().requests += count;
@@ -185,7 +195,7 @@ fn services(records: &[StatsRecord], context: &Context) -> Table {
     }
     let mut sums: Vec<_> = sums.into_iter().collect();
     sums.sort_by_key(|(_, sum)| Reverse((sum.cpu_millis, sum.memory, sum.requests)));
-    let mut table = Table::new(["SERVICE", "CPU", "MEMORY", "NET", "REQUESTS"]);
+    let mut table = Table::new(["SERVICE", "CPU", "MEMORY", "NET", "REQUESTS", "VOLUMES"]);
     for (service, sum) in sums {
         table.row([
             Cell::from(context.display(service)),
@@ -193,9 +203,19 @@ fn services(records: &[StatsRecord], context: &Context) -> Table {
             Cell::from(size(sum.memory)),
             Cell::from(size(sum.network)),
             Cell::from(sum.requests.to_string()),
+            volumes(sum.disk_before, sum.disk),
         ]);
     }
     table
+}
+
+/// The size of volumes, and by how much they have grown.
+fn volumes(before: u64, now: u64) -> Cell {
+    match (now, now.saturating_sub(before)) {
+        (0, _) => Cell::toned("-", Tone::Dim),
+        (_, 0) => Cell::from(size(now)),
+        (_, grown) => Cell::from(format!("{} (+{})", size(now), size(grown))),
+    }
 }
 
 /// Draws values as a sparkline, scaled from zero to the largest.

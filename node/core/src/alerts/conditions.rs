@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::Now;
 use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{
-    Availability, Claim, Mode, NodeId, Outcome, Phase, ServiceKey, Slot, alert_text,
+    Availability, Claim, Mode, NodeId, NodeReport, Outcome, Phase, ServiceKey, Slot, alert_text,
 };
 
 use crate::cluster::ClusterView;
@@ -108,11 +108,7 @@ fn lost_nodes(view: &ClusterView, found: &mut Conditions) {
             continue;
         }
         let name = &register.report.name;
-        let replicas = match register.report.replicas() {
-            0 => String::new(),
-            1 => "; its replica is placed elsewhere".to_owned(),
-            n => format!("; its {n} replicas are placed elsewhere"),
-        };
+        let replicas = fate(view, &register.report);
         let condition = Condition {
             text: alert_text(&format!("node {name} does not answer{replicas}")),
             namespace: None,
@@ -120,6 +116,26 @@ fn lost_nodes(view: &ClusterView, found: &mut Conditions) {
             calm: CALM_MS,
         };
         found.insert(format!("{LOST}/{id}"), condition);
+    }
+}
+
+/// Says what happens to the replicas of a lost node.
+fn fate(view: &ClusterView, report: &NodeReport) -> String {
+    let has_data = |claim: &&Claim| {
+        let service = view.desired.services.get(&claim.slot.service);
+        let mounts = service
+            .into_iter()
+            .flat_map(|service| &service.spec.volumes);
+        let mut volumes = mounts.filter_map(|mount| mount.pinning(&claim.slot));
+        !claim.phase.has_ended() && volumes.any(|volume| !volume.is_anonymous())
+    };
+    let tied = report.claims.iter().filter(has_data);
+    let tied: BTreeSet<String> = tied.map(|claim| claim.slot.service.to_string()).collect();
+    match (report.replicas(), Vec::from_iter(tied).join(", ").as_str()) {
+        (0, _) => String::new(),
+        (1, "") => "; it ran 1 replica".to_owned(),
+        (count, "") => format!("; it ran {count} replicas"),
+        (_, tied) => format!("; it has the data of {tied}"),
     }
 }
 

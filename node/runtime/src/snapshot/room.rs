@@ -23,7 +23,7 @@ impl FreeSpace {
         let shares = shares(to)?;
         let found = fstatvfs(File::open(to)?)?;
         let free = found.f_bavail.saturating_mul(found.f_frsize);
-        if !shares && used(from).saturating_add(RESERVE) > free {
+        if !shares && disk_usage(from).saturating_add(RESERVE) > free {
             return Err(no_room());
         }
         Ok(Self { shares })
@@ -94,12 +94,16 @@ fn shares(directory: &Path) -> io::Result<bool> {
 
 /// The disk usage of a directory in bytes. Entries that are unreadable or disappear are skipped, and the copy reports
 /// any errors.
-fn used(directory: &Path) -> u64 {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(found) if found.is_dir() => used(&entry.path()),
-        Ok(found) => found.blocks().saturating_mul(512),
-        Err(_) => 0,
-    });
-    sizes.fold(0, u64::saturating_add)
+pub fn disk_usage(directory: &Path) -> u64 {
+    let (mut left, mut used) = (vec![directory.to_owned()], 0_u64);
+    while let Some(directory) = left.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(found) if found.is_dir() => left.push(entry.path()),
+                Ok(found) => used = used.saturating_add(found.blocks().saturating_mul(512)),
+                Err(_gone) => {}
+            }
+        }
+    }
+    used
 }

@@ -1,9 +1,11 @@
 //! Resource usage metrics of this node's replicas.
 
+use std::collections::BTreeMap;
+
 use dunlin_core::engine::Engine;
 use dunlin_core::io::WorkloadId;
 use dunlin_runtime::{RuntimesHandle, Usage};
-use dunlin_state::model::Phase;
+use dunlin_state::model::{Phase, SlotId};
 use futures::future::join_all;
 
 use super::super::{Caller, Context};
@@ -23,6 +25,8 @@ pub(super) struct Replica {
     limit: u64,
     id: Option<WorkloadId>,
     usage: Option<Usage>,
+    /// Bytes in its volumes.
+    disk: Option<u64>,
 }
 
 type Figure = (&'static str, Kind, &'static str, fn(&Usage) -> Option<u64>);
@@ -57,7 +61,8 @@ const FIGURES: [Figure; 4] = [
 /// This node's replicas with their current resource usage.
 pub(super) async fn read(context: &Context, caller: &Caller) -> Vec<Replica> {
     let chosen = context.info.metrics_labels.clone();
-    let find = move |engine: &Engine| replicas(engine, &chosen);
+    let sizes = context.events.history().volumes();
+    let find = move |engine: &Engine| replicas(engine, &chosen, &sizes);
     let mut replicas = context.engine.ask(find).await.unwrap_or_default();
     let may_see = |replica: &Replica| {
         let mut labels = replica.labels.iter();
@@ -80,7 +85,7 @@ async fn used(runtimes: &RuntimesHandle, id: Option<&WorkloadId>) -> Option<Usag
     runtimes.usage(id?).await.ok()
 }
 
-fn replicas(engine: &Engine, chosen: &[String]) -> Vec<Replica> {
+fn replicas(engine: &Engine, chosen: &[String], sizes: &BTreeMap<SlotId, u64>) -> Vec<Replica> {
     let report = engine.report();
     let claims = report
         .claims
@@ -107,6 +112,7 @@ fn replicas(engine: &Engine, chosen: &[String]) -> Vec<Replica> {
             limit: known.map_or(0, |known| known.spec.limit.memory),
             id: runs.then(|| engine.running(&claim.slot)).flatten(),
             usage: None,
+            disk: sizes.get(&claim.slot).copied(),
         }
     });
     replicas.collect()
@@ -149,6 +155,13 @@ pub(super) fn of_replicas(text: &mut Text, replicas: &[Replica]) {
     for (one, labels) in labelled().filter(|(one, _)| one.limit > 0) {
         text.value(&labels, one.limit);
     }
+    let help = "Size of a replica's volumes, measured once an hour.";
+    text.family("dunlin_replica_disk_bytes", Kind::Gauge, help);
+    for (one, labels) in labelled() {
+        if let Some(size) = one.disk {
+            text.value(&labels, size);
+        }
+    }
     text.family(
         "dunlin_replica_restarts_total",
         Kind::Counter,
@@ -187,6 +200,7 @@ mod tests {
             ready: true,
             limit: 1 << 20,
             id: None,
+            disk: None,
             usage: Some(Usage {
                 cpu_us: Some(1_500_000),
                 ..Usage::default()

@@ -181,12 +181,13 @@ pub(super) async fn volumes(reader: Reader) -> Answer<impl IntoResponse> {
         reader.api.get::<BackupTargetList>(routes::BACKUP_TARGETS),
         reader.api.get_kept::<BackupList>(routes::BACKUPS, patience),
     );
-    let backups = backups.unwrap_or_default();
+    let (is_reading, backups) = (backups.is_none(), backups.unwrap_or_default());
     let screen = Volumes {
         volumes: reader.or_trouble(volumes)?.volumes,
         targets: targets.map(|list| list.targets).unwrap_or_default(),
         backups: backups.backups,
         faults: backups.faults,
+        is_reading,
     };
     Ok(html(screen.page(&reader.frame)))
 }

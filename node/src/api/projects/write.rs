@@ -74,10 +74,8 @@ pub(super) async fn write(
     if !deployment.request.share_data {
         scaling::keep_apart(context, &units.concat()).await?;
     }
-    if !deployment.stops.is_empty() {
-        // Validate first, so that a refused deploy does not stop a running service.
-        plan::plan_of(context, caller, units.concat()).await?;
-    }
+    // Validate first, so that a refused deploy does not stop a running service.
+    plan::plan_of(context, caller, units.concat()).await?;
     let pause = Pause::begin(context, caller, &deployment.stops).await?;
     let handed_on = pause.hand_on(&deployment.copies).await;
     let written = match handed_on {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_core::services::backups::DueBackup;
 use dunlin_state::model::{KeepBackups, VolumeId};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use super::super::removed;
@@ -25,7 +25,8 @@ type Failed = BTreeMap<VolumeId, (Instant, Duration)>;
 
 /// Runs until `stop` is cancelled.
 pub(in crate::streams) async fn follow(server: StreamServer, stop: CancellationToken) {
-    let mut ticks = interval(LOOK);
+    // A node that has just started may not know yet that another copy of its data took over meanwhile.
+    let mut ticks = interval_at(Instant::now() + LOOK, LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut failed = Failed::new();
     let looking = async {

@@ -83,9 +83,18 @@ fn next(engine: &Engine, tried: &BTreeSet<VolumeId>) -> Option<(Together, NodeId
     used.find_map(|volume| {
         let service = engine.volume_users(volume).into_iter().next()?.service;
         let nodes = engine.explain(&service)?.nodes.into_iter();
-        let mut others = nodes.map(|node| node.node).filter(|node| *node != me);
-        others.find_map(|node| {
+        let mut others: Vec<NodeId> = nodes
+            .map(|node| node.node)
+            .filter(|node| *node != me)
+            .collect();
+        // Least travels to a node with a standby copy.
+        let one = BTreeSet::from([volume.clone()]);
+        others.sort_by_key(|node| !has_copies(engine, *node, &one));
+        others.into_iter().find_map(|node| {
             let plan = plan(engine, volume, node).ok()?;
+            if has_older_data(engine, node, &plan.volumes) {
+                return None;
+            }
             // A host that is shutting down only has time to update an existing standby copy.
             (!pauses || has_copies(engine, node, &plan.volumes)).then_some((plan, node))
         })
@@ -101,4 +110,14 @@ fn has_copies(engine: &Engine, node: NodeId, volumes: &BTreeSet<VolumeId>) -> bo
         copies.any(|copy| copy.volume == *volume && copy.from == engine.me().node)
     };
     volumes.iter().all(has)
+}
+
+/// Whether a node would refuse one of these volumes, since it has data of it that a move would overwrite.
+fn has_older_data(engine: &Engine, node: NodeId, volumes: &BTreeSet<VolumeId>) -> bool {
+    let there = engine
+        .volumes()
+        .into_iter()
+        .filter(|copy| copy.node == node);
+    let mut there = there.map(|copy| copy.held);
+    there.any(|held| volumes.contains(&held.volume) && held.used && held.given.is_none())
 }
