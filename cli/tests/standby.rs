@@ -57,7 +57,7 @@ fn a_service_goes_on_with_a_copy_of_its_data() {
     });
     until("the node is known to be lost", || {
         let promoted = two.ask(&["volume", "promote", VOLUME]);
-        promoted.code == Some(0) && promoted.text.contains("the copy on n2 counts")
+        promoted.code == Some(0) && promoted.text.contains("the copy on n2 is now in use")
     });
     until("the service on the other node", || {
         log(&two).starts_with("n1\n") && log(&two).ends_with("n2\n")

@@ -126,7 +126,7 @@ fn rotate(first: &Daemon, second: &Daemon, file: &Path) -> PathBuf {
         .expect(0, &[]);
     first
         .ask(&["secret", "update", "db_pw", &path])
-        .expect(0, &["as it was"]);
+        .expect(0, &["unchanged"]);
     until("the second version", || logged(&length(SECOND), second));
     first.ask(&["ps"]).expect(0, &["ready"]);
     first

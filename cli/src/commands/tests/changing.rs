@@ -341,10 +341,10 @@ async fn replicas_share_data_only_when_that_is_said() {
 #[tokio::test]
 async fn a_slip_among_several_names_changes_nothing() {
     for words in [
-        &["stop", "web", "B_D"][..],
-        &["start", "web", "B_D"],
-        &["rm", "web", "B_D"],
-        &["scale", "web=1", "B_D=2"],
+        &["stop", "web", "b!d"][..],
+        &["start", "web", "b!d"],
+        &["rm", "web", "b!d"],
+        &["scale", "web=1", "b!d=2"],
     ] {
         let daemon = growing(1);
         assert_eq!(dunlin(&daemon, words).await.exit, Exit::Usage);

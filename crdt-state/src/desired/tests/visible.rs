@@ -47,7 +47,7 @@ fn the_loser_of_two_concurrent_edits_stays_visible_until_it_is_settled() {
     assert_eq!(conflicts[0].lost[0].summary, "3 replicas");
     let text = conflicts[0].to_string();
     assert!(
-        text.contains("changed its scale unseen") && text.contains("'3 replicas' by"),
+        text.contains("changed its scale concurrently") && text.contains("'3 replicas' by"),
         "{text}"
     );
     assert!(conflicts[0].lost[0].lost && !conflicts[0].lost[0].current);
