@@ -91,8 +91,13 @@ const IDLE: Duration = Duration::from_secs(30);
 /// the throughput on loopback).
 const SOCKET_BUFFER: usize = 4 << 20;
 
-/// The largest packets that are tried: those of networks with jumbo frames.
-const MAX_MTU: u16 = 8_928;
+/// The largest packets that are tried, on networks with jumbo frames. quinn passes up to ten packets to the kernel as
+/// one datagram, and the kernel drops all ten if that is longer than 65,507 bytes.
+const MAX_MTU: u16 = 65_507 / 10;
+
+/// The initial congestion window, in bytes. It holds an MTU probe and another packet: quinn sends no acknowledgements
+/// while the window is full, so a probe whose acknowledgement was lost would stall the peer's transfer.
+const INITIAL_WINDOW: u64 = 3 * MAX_MTU as u64;
 
 /// After a failed dial, further dials to that node fail immediately for this long. Otherwise each would delay a client
 /// for its whole timeout.
@@ -538,7 +543,10 @@ fn transport() -> quinn::TransportConfig {
     let idle = quinn::IdleTimeout::try_from(IDLE).ok();
     let mut mtu = quinn::MtuDiscoveryConfig::default();
     mtu.upper_bound(MAX_MTU);
+    let mut congestion = quinn::congestion::CubicConfig::default();
+    congestion.initial_window(INITIAL_WINDOW);
     config
+        .congestion_controller_factory(Arc::new(congestion))
         .max_concurrent_bidi_streams(STREAMS.into())
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(STREAM_WINDOW.into())

@@ -183,6 +183,14 @@ async fn connections_reach_replicas_of_other_nodes_and_end_as_they_ended() {
     served.await.unwrap();
 }
 
+#[test]
+fn the_kernel_takes_a_full_batch_of_the_largest_packets() {
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let batch = vec![0; 10 * usize::from(MAX_MTU)];
+    let sent = socket.send_to(&batch, socket.local_addr().unwrap());
+    assert_eq!(sent.unwrap(), batch.len());
+}
+
 /// A full server sends an error and closes, before or after it has received the client's data.
 #[tokio::test]
 async fn the_last_words_of_a_server_reach_its_client() {
