@@ -13,7 +13,7 @@ use dunlin_tests::lab::{Figures, Lab, LabError, Workloads};
 struct Args {
     /// Scenarios: deploy, kill, partition, isolated, blackout, removed, hostile, moved, roaming, behind, rough, spread, names, certificates,
     /// docker-deploy, docker-kill, docker-names, docker-stack,
-    /// docker-clients, docker-images, load, https, idle, images, siege, torture, upgrade; `ci` for all but the last seven.
+    /// docker-clients, docker-images, load, https, idle, images, small-disk, siege, torture, upgrade; `ci` for all but the last eight.
     #[arg(required = true)]
     scenarios: Vec<String>,
     /// Hosts in the lab.

@@ -331,15 +331,21 @@ impl Host {
             .docker(words)
     }
 
-    /// Restarts the host with an empty engine on a disk of this size, and returns where that is mounted.
-    pub(super) async fn with_small_engine(&mut self, size: &str) -> Result<PathBuf, LabError> {
+    /// Restarts the host with an empty engine on a disk of this size, and returns a path that leads to that disk.
+    pub(super) async fn with_small_engine(
+        &mut self,
+        size: &'static str,
+    ) -> Result<String, LabError> {
         self.power_off();
-        let data = self.engine.as_ref().map(Engine::data).unwrap_or_default();
-        self.disk = Some(Disk::empty(&data, size)?);
+        if let Some(engine) = &mut self.engine {
+            engine.disk = Some(size);
+        }
         self.start(None)?;
         let answers = async || Ok(self.docker(&["version"]).is_ok() && self.alive().await? > 1);
         eventually("the host is back", 30, answers).await?;
-        Ok(data)
+        let data = self.engine.as_ref().map(Engine::data).unwrap_or_default();
+        let pid = self.engine_pid().unwrap_or_default();
+        Ok(format!("/proc/{pid}/root{}", data.display()))
     }
 
     pub fn engine_address(&self) -> Option<String> {

@@ -43,6 +43,8 @@ pub(super) struct Engine {
     folder: PathBuf,
     /// Whether containers keep running when the engine stops.
     keeps: bool,
+    /// The size of an empty disk that it gets at each power-on, if any.
+    pub(super) disk: Option<&'static str>,
     child: Option<Child>,
     stopped: bool,
     /// The mount namespace of a stopped engine. The next engine reuses it, because the containers need their mounts.
@@ -102,6 +104,7 @@ impl Engine {
             namespace,
             folder,
             keeps,
+            disk: None,
             child: None,
             stopped: false,
             mounts: None,
@@ -123,7 +126,13 @@ impl Engine {
         // Pid files that outlived an engine would keep the next one from starting.
         let _none_at_first = fs::remove_file(self.folder.join("pid"));
         self.forget_helper();
-        let prepare = "mkdir -p /run/docker && mount -t tmpfs lab /run/docker && exec \"$@\"";
+        let data = self.data().display().to_string();
+        let disk = self
+            .disk
+            .map(|size| format!("mount -t tmpfs -o size={size} lab '{data}' && "));
+        let disk = disk.unwrap_or_default();
+        let prepare =
+            format!("mkdir -p /run/docker && mount -t tmpfs lab /run/docker && {disk}exec \"$@\"");
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.namespace));
         match &self.mounts {
@@ -131,7 +140,7 @@ impl Engine {
                 let (lab, file) = (std::process::id(), mounts.as_raw_fd());
                 command.arg(format!("--mount=/proc/{lab}/fd/{file}"))
             }
-            None => command.args(["unshare", "--mount", "sh", "-c", prepare, "sh"]),
+            None => command.args(["unshare", "--mount", "sh", "-c", &prepare, "sh"]),
         };
         command
             .arg("dockerd")
@@ -289,7 +298,11 @@ impl Engine {
     /// data folder among their mounts, even after being reparented.
     pub(super) fn owns(&self, pid: u32) -> bool {
         let data = self.data().display().to_string();
-        fs::read_to_string(format!("/proc/{pid}/mountinfo")).is_ok_and(|m| m.contains(&data))
+        let has = |pid: &str| {
+            fs::read_to_string(format!("/proc/{pid}/mountinfo")).is_ok_and(|m| m.contains(&data))
+        };
+        // A mount that the lab itself sees says nothing: all processes of the machine have it.
+        has(&pid.to_string()) && !has("self")
     }
 
     fn was_killed(&mut self) {

@@ -27,24 +27,19 @@ impl Disk {
         let trouble = |e: std::io::Error| LabError::new("make a disk", e);
         fs::rename(folder, &aside).map_err(trouble)?;
         fs::create_dir(folder).map_err(trouble)?;
-        let disk = Self::empty(folder, DISK)?;
+        let size = format!("size={DISK},mode=0700");
+        run(Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
+            .arg(folder))?;
+        let disk = Self {
+            at: folder.to_owned(),
+        };
         run(Command::new("cp")
             .arg("-a")
             .arg(aside.join("."))
             .arg(folder))?;
         fs::remove_dir_all(aside).map_err(trouble)?;
         Ok(disk)
-    }
-
-    /// Mounts one that hides the content of the folder.
-    pub(super) fn empty(folder: &Path, size: &str) -> Result<Self, LabError> {
-        let size = format!("size={size},mode=0700");
-        run(Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
-            .arg(folder))?;
-        Ok(Self {
-            at: folder.to_owned(),
-        })
     }
 
     pub(super) fn fill(&self) -> Result<(), LabError> {

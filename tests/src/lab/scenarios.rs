@@ -107,6 +107,8 @@ pub enum Scenario {
     DockerImages,
     /// The same with large images and slow links, beside `docker pull`.
     Images,
+    /// Updates bring more images than a disk holds.
+    SmallDisk,
     /// An earlier release and this one in one cluster, and an upgrade host by host.
     Upgrade,
 }
@@ -165,6 +167,7 @@ impl Scenario {
             Self::DockerStack => "docker-stack",
             Self::DockerImages => "docker-images",
             Self::Images => "images",
+            Self::SmallDisk => "small-disk",
             Self::Upgrade => "upgrade",
         }
     }
@@ -178,6 +181,7 @@ impl Scenario {
             | Self::DockerStack
             | Self::DockerImages
             | Self::Images
+            | Self::SmallDisk
             | Self::Upgrade => Workloads::Containers,
             Self::Deploy
             | Self::Kill
@@ -205,7 +209,7 @@ impl Scenario {
         Self::CI
             .into_iter()
             .chain([Self::Idle, Self::Load, Self::Https, Self::Siege])
-            .chain([Self::Images, Self::Torture, Self::Upgrade])
+            .chain([Self::Images, Self::SmallDisk, Self::Torture, Self::Upgrade])
             .find(|s| s.name() == name)
     }
 
@@ -243,6 +247,7 @@ impl Scenario {
             Self::DockerStack => stack::run(lab, pace.rounds, figures).await,
             Self::DockerImages => images::check(lab, figures).await,
             Self::Images => images::measure(lab, figures).await,
+            Self::SmallDisk => images::small_disk(lab, times).await,
             Self::Upgrade => upgrade::run(lab, pace.former.as_deref(), figures).await,
         }
     }

@@ -51,8 +51,7 @@ pub(super) async fn measure(lab: &mut Lab, figures: &mut Figures) -> Result<(), 
     lab.network.limit(None)?;
     changed_layer(lab, &registry, &[495, 5], figures).await?;
     followed(lab, &registry, figures).await?;
-    without_registry(lab, registry, &[50], figures).await?;
-    small_disk(lab).await
+    without_registry(lab, registry, &[50], figures).await
 }
 
 /// Runs a command on the first host, in the folder of the Compose file.
@@ -252,13 +251,13 @@ async fn followed(lab: &Lab, registry: &Registry, figures: &mut Figures) -> Resu
     gone(lab, "web").await
 }
 
-/// 60 updates of 50 MB on an engine with 2 GB, then a rollback by two versions without the registry.
-async fn small_disk(lab: &mut Lab) -> Result<(), LabError> {
+/// So many updates of 50 MB on an engine with 2 GB, then a rollback by two versions without the registry.
+pub(super) async fn small_disk(lab: &mut Lab, times: usize) -> Result<(), LabError> {
     let disk = lab.hosts[1].with_small_engine("2g").await?;
     let (registry, mut fullest) = (Registry::start(lab).await?, 0);
     let placed = "deploy: {placement: {constraints: ['node.hostname == h1']}, update_config: {monitor: 1ms}}";
     let mut revisions = Vec::new();
-    for version in 0..60 {
+    for version in 0..times.max(3) {
         let image = registry.push(lab, &format!("small:{version}"), &[50])?;
         deploy(lab, &format!("image: '{image}', {placed}"))?;
         let space = rustix::fs::statvfs(&disk).map_err(|e| LabError::new("measure a disk", e))?;
@@ -270,9 +269,17 @@ async fn small_disk(lab: &mut Lab) -> Result<(), LabError> {
         );
     }
     drop(registry);
-    dunlin(lab, &["rollback", "default/web", "--to", &revisions[57]])?;
+    dunlin(
+        lab,
+        &[
+            "rollback",
+            "default/web",
+            "--to",
+            &revisions[revisions.len() - 3],
+        ],
+    )?;
     println!(
-        "lab: after 60 updates the disk was {fullest} % full at most; the version before the last two runs offline"
+        "lab: the disk was {fullest} % full at most; the version before the last two runs offline"
     );
     gone(lab, "web").await
 }
