@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dunlin_core::io::{RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
 use dunlin_runtime::{
     BorrowedImage, FoundImage, ImageDescription, ImagePeers, ImagePiles, LentImage, LookAtImage,
-    SecretVault,
+    RegistryAccess, SecretVault, SharedImage,
 };
 use dunlin_state::desired::{Item, Items};
 use dunlin_state::model::{
@@ -258,6 +258,62 @@ async fn an_image_comes_from_other_nodes_while_its_registry_is_down() {
     spec.environment.insert("A".into(), "b".into());
     lab.revision = "r2".to_owned();
     assert_eq!(start(&mut lab, "shop", 2, &spec).await, None);
+    lab.stop_all().await;
+    docker(&["rmi", "-f", &id]);
+}
+
+/// Nodes that have no image, but offer a shared pull from this reference.
+struct Sharing(String);
+
+impl ImagePeers for Sharing {
+    fn describe<'a>(&'a self, _: &'a str, _: &'a SlotId) -> BoxFuture<'a, Vec<ImageDescription>> {
+        async { Vec::new() }.boxed()
+    }
+
+    fn borrow<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a SlotId,
+        _: &'a ImagePiles,
+        _: &'a BTreeSet<NodeId>,
+    ) -> BoxFuture<'a, BorrowedImage> {
+        async { BorrowedImage::Nowhere(String::new()) }.boxed()
+    }
+
+    fn share<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a SlotId,
+        _: RegistryAccess,
+    ) -> BoxFuture<'a, Option<SharedImage>> {
+        let (reference, open) = (self.0.clone(), Box::new(()));
+        async { Some(SharedImage { reference, open }) }.boxed()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_registry_replaces_wrong_bytes_of_a_shared_pull() {
+    let Some(mut lab) = lab().await else { return };
+    let _clean = CleanUp(lab.config.node);
+    let container = docker(&["create", IMAGE, "true"]);
+    let id = docker(&["commit", "--change", "LABEL made=together", &container]);
+    docker(&["rm", &container]);
+    let registry = Registry::open().await;
+    let image = push(&registry, &id);
+    let by_digest = docker(&["inspect", "--format", "{{index .RepoDigests 0}}", &image]);
+    docker(&["rmi", "-f", &image, &id]);
+    let liar = registry.corrupted().await;
+    let shared = by_digest.replace(&registry.name, &liar.name);
+    lab.handle.ask_for_images_at(Arc::new(Sharing(shared)));
+
+    let mut spec = super::container("exec sleep 60");
+    spec.image = ImageRef::pinned(&image, ImageRef::new(&by_digest).digest.unwrap());
+    assert_eq!(start(&mut lab, "shop", 0, &spec).await, None);
+    assert!(
+        liar.asked("/blobs/") > 0,
+        "the wrong bytes were never offered"
+    );
+    assert_eq!(docker(&["inspect", "--format", "{{.Id}}", &by_digest]), id);
     lab.stop_all().await;
     docker(&["rmi", "-f", &id]);
 }

@@ -51,6 +51,20 @@ impl Registry {
         Self::serve(None).await
     }
 
+    /// Another registry with the same manifests, whose blobs each have a wrong byte.
+    pub(crate) async fn corrupted(&self) -> Self {
+        let other = Self::open().await;
+        let (own, mut store) = (self.store.lock().unwrap(), other.store.lock().unwrap());
+        store.manifests = own.manifests.clone();
+        for (digest, blob) in &own.blobs {
+            let mut wrong = blob.to_vec();
+            wrong[blob.len() / 2] ^= 1;
+            store.blobs.insert(digest.clone(), wrong.into());
+        }
+        drop(store);
+        other
+    }
+
     async fn serve(login: Option<String>) -> Self {
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await;
         let listener = listener.unwrap();
