@@ -124,6 +124,32 @@ fn a_backup_is_neither_overlooked_nor_taken_for_the_newest() {
     one.deploy(file, &[]).expect(0, &[]);
 }
 
+#[test]
+fn a_backup_of_a_project_names_the_folders_that_it_leaves_out() {
+    let (one, place) = (
+        Daemon::start("n1", &[]),
+        tempfile::tempdir().expect("a directory"),
+    );
+    let at = |name: &str| place.path().join(name).display().to_string();
+    let file = "name: shop\nservices: {db: {image: db, volumes: ['./photos:/photos']}, \
+                web: {command: [sleep, '1000'], volumes: ['data:/data'], x-dunlin: {runtime: process}}}\nvolumes: {data: {}}";
+    fs::write(at("compose.yaml"), file).expect("it is written");
+    one.ask(&["deploy", "--detach", "-f", &at("compose.yaml")])
+        .expect(0, &[]);
+    until("the volume", || one.ask(&["ls"]).text.contains("1/1"));
+    one.ask(&["backup", "target", "add", "attic", &at("attic")])
+        .expect(0, &[]);
+    one.ask(&["backup", "run", "shop"]).expect(
+        1,
+        &[
+            "shop/db keeps data in the folder",
+            "photos, which is not saved",
+            "is in attic",
+        ],
+    );
+    one.ask(&["backup", "run", "shop/data"]).expect(0, &[]);
+}
+
 /// A new cluster recovers the old one's state.
 fn recovered(one: &Daemon, address: &str, phrase: &str) {
     let sealed = one.directory.join("state").display().to_string();

@@ -1,6 +1,7 @@
 //! `dunlin volume`
 
 mod backup;
+pub(super) mod left_out;
 mod promote;
 mod prune;
 mod relocate;

@@ -1,16 +1,18 @@
 //! `dunlin volume promote`
 
 use clap::Args;
-use dunlin_api::{Exit, VolumeTarget};
+use dunlin_api::{Exit, VolumePromoted, VolumeQuery, VolumeTarget};
+use dunlin_state::model::VolumeId;
 
 use super::VolumeName;
+use crate::commands::backup;
 use crate::context::Context;
 use crate::failure::Failure;
 
 /// Arguments of `dunlin volume promote`.
 #[derive(Debug, Args)]
 pub struct PromoteArgs {
-    /// The volume
+    /// The volume, or a project for all of its volumes whose node is lost
     #[command(flatten)]
     pub name: VolumeName,
     /// The node with the copy to use from now on; by default the node with the newest copy
@@ -22,17 +24,40 @@ pub struct PromoteArgs {
 }
 
 pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let id = context.volume(&args.name.volume).await?;
+    let known = context.client.volumes(&VolumeQuery::default()).await?;
+    let names = known.iter().map(|known| known.volume.clone()).collect();
+    let mut volumes = backup::named(&args.name.volume, &names, context).await?;
+    let answers = |volume: &VolumeId| {
+        let copies = known.iter().filter(|known| known.volume == *volume);
+        copies
+            .flat_map(|known| &known.copies)
+            .any(|copy| copy.counts && copy.reachable)
+    };
+    // Of a project only the lost volumes are meant. If none is lost, the daemon says so.
+    if !args.force && !volumes.iter().all(answers) {
+        volumes.retain(|volume| !answers(volume));
+    }
     let target = VolumeTarget {
         node: args.node.clone(),
         force: args.force,
         ..VolumeTarget::default()
     };
-    let promoted = context.client.promote_volume(&id, &target).await?;
-    if context.json {
-        context.out.json(&promoted)?;
-        return Ok(Exit::Ok);
+    let mut all: Vec<VolumePromoted> = Vec::new();
+    for volume in &volumes {
+        if all.iter().any(|promoted| promoted.volumes.contains(volume)) {
+            continue;
+        }
+        let promoted = context.client.promote_volume(volume, &target).await?;
+        if !context.json {
+            report(&promoted, context)?;
+        }
+        all.push(promoted);
     }
+    backup::show_json(&all, context)?;
+    Ok(Exit::Ok)
+}
+
+fn report(promoted: &VolumePromoted, context: &mut Context) -> Result<(), Failure> {
     let volumes: Vec<String> = promoted.volumes.iter().map(ToString::to_string).collect();
     let (volumes, node) = (volumes.join(", "), &promoted.node_name);
     let text = match promoted.at {
@@ -48,5 +73,5 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
         promoted.lost
     );
     context.out.note(text)?;
-    Ok(Exit::Ok)
+    Ok(())
 }

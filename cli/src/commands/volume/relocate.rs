@@ -28,6 +28,7 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
     let known = context.client.volumes(&VolumeQuery::default()).await?;
     let names = known.iter().map(|known| known.volume.clone()).collect();
     let volumes = backup::named(&args.volume, &names, context).await?;
+    let is_partial = super::left_out::report(&args.volume, "moved", context).await?;
     let is_there = |volume: &VolumeId| {
         let copies = known.iter().filter(|known| known.volume == *volume);
         let mut copies = copies.flat_map(|known| &known.copies);
@@ -46,12 +47,13 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
         }
         all.push(moved);
     }
-    if all.is_empty() && !context.json {
+    if all.is_empty() && !context.json && !is_partial {
         let text = format!("all data of {} is on {}", args.volume, args.node);
         context.out.line(text)?;
     }
     backup::show_json(&all, context)?;
     Ok(match all.iter().all(|moved| moved.is_ready) {
+        true if is_partial => Exit::Failed,
         true => Exit::Ok,
         false => Exit::TimedOut,
     })
@@ -101,7 +103,12 @@ fn report(moved: &VolumeMoved, context: &mut Context) -> Result<(), Failure> {
         (true, _) => {}
         (false, true) => {
             let seconds = f64::from(u32::try_from(moved.paused_ms).unwrap_or(u32::MAX)) / 1_000.0;
-            let text = format!("{names} runs on {node}; the pause was {seconds:.1} s");
+            let verb = if moved.services.len() == 1 {
+                "runs"
+            } else {
+                "run"
+            };
+            let text = format!("{names} {verb} on {node}; the pause was {seconds:.1} s");
             context.out.line(text)?;
         }
         (false, false) => {
