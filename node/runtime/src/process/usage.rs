@@ -2,8 +2,11 @@
 //! processes of the supervisor's session. In the sum, exited processes count only if their parents have waited for
 //! them.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use dunlin_core::io::WorkloadId;
 
@@ -11,6 +14,11 @@ use super::super::usage::Usage;
 use super::{Inner, blocking, is_held};
 use crate::supervisor::cgroup::Group;
 use crate::supervisor::{LaunchSpec, Paths, RunRecord, proc, read_json};
+
+/// How long one scan of `/proc` serves all replicas. A scan for each would cost replicas times processes.
+const SCAN_LASTS: Duration = Duration::from_millis(500);
+
+type Sessions = BTreeMap<i32, Vec<i32>>;
 
 impl Inner {
     pub(super) async fn usage(&self, id: &WorkloadId) -> Option<Result<Usage, String>> {
@@ -88,11 +96,24 @@ fn line(file: &Path, name: &str) -> Option<u64> {
     })
 }
 
+/// The processes of a session, by a scan that may be a moment old.
+fn members(session: i32) -> Vec<i32> {
+    static SCAN: Mutex<Option<(Instant, Sessions)>> = Mutex::new(None);
+    let mut scan = SCAN.lock().unwrap_or_else(PoisonError::into_inner);
+    scan.take_if(|(at, all)| at.elapsed() > SCAN_LASTS || !all.contains_key(&session));
+    let (_, all) = scan.get_or_insert_with(|| {
+        let all = proc::sessions();
+        (Instant::now(), all)
+    });
+    all.get(&session).cloned().unwrap_or_default()
+}
+
 fn of_session(record: &RunRecord) -> Usage {
     let page = u64::try_from(rustix::param::page_size()).unwrap_or(4_096);
     let ticks = rustix::param::clock_ticks_per_second().max(1);
-    let members = proc::session_members(record.supervisor);
-    let stats: Vec<_> = members.into_iter().filter_map(proc::stat).collect();
+    let session = record.supervisor.pid;
+    let stats = members(session).into_iter().filter_map(proc::stat);
+    let stats: Vec<_> = stats.filter(|stat| stat.session == session).collect();
     let ticks_of = |stat: &proc::Stat| stat.cpu_ticks.saturating_add(stat.children_ticks);
     let cpu: u64 = stats.iter().map(ticks_of).sum();
     let pages: u64 = stats.iter().map(|stat| stat.resident_pages).sum();

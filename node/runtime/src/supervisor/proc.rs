@@ -90,6 +90,15 @@ pub(crate) fn children() -> BTreeMap<i32, Vec<i32>> {
     children
 }
 
+/// The living processes of the host by session, without the leaders.
+pub(crate) fn sessions() -> BTreeMap<i32, Vec<i32>> {
+    let mut sessions: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for (pid, stat) in all().filter(|(pid, stat)| stat.session != *pid && stat.state != b'Z') {
+        sessions.entry(stat.session).or_default().push(pid);
+    }
+    sessions
+}
+
 fn all() -> impl Iterator<Item = (i32, Stat)> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten();
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
