@@ -131,12 +131,14 @@ fn a_backup_of_a_project_names_the_folders_that_it_leaves_out() {
         tempfile::tempdir().expect("a directory"),
     );
     let at = |name: &str| place.path().join(name).display().to_string();
-    let file = "name: shop\nservices: {db: {image: db, volumes: ['./photos:/photos']}, \
+    let file = "name: shop\nservices: {db: {command: [sleep, '1000'], volumes: ['./photos:/photos'], x-dunlin: {runtime: process}}, \
                 web: {command: [sleep, '1000'], volumes: ['data:/data'], x-dunlin: {runtime: process}}}\nvolumes: {data: {}}";
     fs::write(at("compose.yaml"), file).expect("it is written");
     one.ask(&["deploy", "--detach", "-f", &at("compose.yaml")])
         .expect(0, &[]);
-    until("the volume", || one.ask(&["ls"]).text.contains("1/1"));
+    until("the volume", || {
+        one.ask(&["ls"]).text.matches("1/1").count() == 2
+    });
     one.ask(&["backup", "target", "add", "attic", &at("attic")])
         .expect(0, &[]);
     one.ask(&["backup", "run", "shop"]).expect(

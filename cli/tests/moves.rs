@@ -70,7 +70,7 @@ fn a_service_moves_with_its_data_and_back() {
     assert_eq!(copies(&one), [("n2".into(), true), ("n1".into(), false)]);
 
     // The old copy does not block the move, and only the differences are sent.
-    to("n1").expect(0, &["moved to n1", "runs on n1"]);
+    to("n1").expect(0, &["moved to n1", "run on n1"]);
     until("all words", || {
         log(&one).contains("n2") && log(&one).ends_with("n1\n")
     });
