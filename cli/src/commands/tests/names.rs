@@ -174,9 +174,10 @@ async fn data_of_a_project_that_is_on_the_node_does_not_move() {
             copies: vec![copy("n1", true), copy("n2", false)],
             standbys: Vec::new(),
         });
-        match line.split('?').next() == Some("GET /v1/volumes") {
-            true => Answer::json(&serde_json::json!({ "volumes": volumes })),
-            false => missing(),
+        match line.split('?').next() {
+            Some("GET /v1/volumes") => Answer::json(&serde_json::json!({ "volumes": volumes })),
+            Some("GET /v1/snapshot") => Answer::json(&dunlin_api::Snapshot::default()),
+            _ => missing(),
         }
     });
     let ran = dunlin(&daemon, &["volume", "move", "shop", "--node", "n1"]).await;
