@@ -176,7 +176,7 @@ async fn data_of_a_project_that_is_on_the_node_does_not_move() {
         });
         match line.split('?').next() {
             Some("GET /v1/volumes") => Answer::json(&serde_json::json!({ "volumes": volumes })),
-            Some("GET /v1/snapshot") => Answer::json(&dunlin_api::Snapshot::default()),
+            Some("GET /v1/snapshot") => Answer::json(&Snapshot::default()),
             _ => missing(),
         }
     });
