@@ -87,9 +87,34 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// Parses a rate in bits a second, such as `100mbit`, into bytes a second.
+pub(crate) fn bit_rate(text: &str) -> Result<u64, String> {
+    let lower = text.to_ascii_lowercase();
+    let units = [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)];
+    let bits = units.iter().find_map(|(unit, bits)| {
+        let number = lower.trim_end_matches("/s").strip_suffix(unit)?;
+        Some(number.trim().parse::<f64>().ok()? * bits)
+    });
+    match bits {
+        _ if text == "0" => Ok(0),
+        Some(bits) if bits == 0.0 || (1e5..=1e12).contains(&bits) => Ok((bits / 8.0) as u64),
+        _ => Err("write 0, or a rate from 100kbit to 1000gbit, such as 50mbit".to_owned()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rates_are_bits_with_a_unit() {
+        assert_eq!(bit_rate("0"), Ok(0));
+        assert_eq!(bit_rate("100mbit"), Ok(12_500_000));
+        assert_eq!(bit_rate("1.5 Gbit/s"), Ok(187_500_000));
+        for bad in ["", "100", "10mb", "1kbit", "-1mbit", "NaNmbit", "infgbit"] {
+            assert!(bit_rate(bad).is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn durations() {

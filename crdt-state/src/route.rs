@@ -6,8 +6,8 @@ mod numbers;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use dunlin_model::route::{
-    Backend, MAX_LEARNED_PORTS, MAX_WEIGHT, NodeRoute, RouteTable, ServiceRoute, WEIGHT_LABEL,
-    ZONE_LABEL,
+    Backend, MAX_LEARNED_PORTS, MAX_WEIGHT, METERED_LABEL, NodeRoute, RouteTable, ServiceRoute,
+    WEIGHT_LABEL, ZONE_DETECTED_LABEL, ZONE_LABEL,
 };
 
 pub use self::lasting::{LastingPorts, SavedPorts, saved_ports};

@@ -177,6 +177,7 @@ fn start(n: u16) -> Result<(Net, SocketAddr), Box<dyn Error>> {
             gatekeeper: member(seed),
             membership,
             mdns: false,
+            tunnel: Default::default(),
         };
         // The next port may be taken: try another pair.
         if let Ok(net) = Net::start(config) {

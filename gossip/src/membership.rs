@@ -17,6 +17,7 @@
 //! - **Overload** must not amplify itself: when hardly any answer is on time, timeouts and periods grow and gossip is
 //!   rate-limited, and a node that gets no answers at all waits before it suspects others. Only a few nodes verify a
 //!   report about a member, and the member can refute "down", so a slow member is not flooded with pings.
+//! - **Distance**: a member gets time for the round trip of its path, and members at other sites are probed less.
 //! - **Views are compared** by digest in every datagram, and repaired over the reliable path.
 //! - **Graceful departures** are distinguished from crashes.
 //! - **Healing**: down members, forgotten members and seeds are contacted periodically.
@@ -32,6 +33,7 @@
 
 mod codec;
 mod contacts;
+mod distance;
 mod health;
 mod identity;
 mod io;
@@ -51,6 +53,7 @@ mod tasks;
 mod tests;
 mod views;
 
-pub use codec::sender;
+pub use codec::{Ends, ends, sender};
+pub use distance::{Distance, Distances};
 pub use io::{Effect, Input, MemberEvent, MemberId, MemberState, MemberView, Profile};
 pub use machine::Membership;

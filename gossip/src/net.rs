@@ -1,4 +1,5 @@
 //! The I/O layer for the pure state machines: membership over sealed UDP datagrams, everything else over libp2p.
+//! The [`Tunnel`] carries both to members that are not reachable at their addresses.
 //!
 //! It holds no policy. It seals and opens datagrams, dials and accepts connections, enforces limits and counts.
 //! Non-members are rejected: an unsealed datagram is dropped, and a connection without proof of membership is closed
@@ -15,6 +16,7 @@ mod shares;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod tunnel;
 
 use std::fmt;
 use std::io;
@@ -37,9 +39,14 @@ pub use self::control::{
 pub use self::counters::{CounterValues, Counters};
 pub use self::datagram::{Datagram, DatagramSender};
 pub use self::trust::{Trust, TrustEvent};
+pub use self::tunnel::{
+    Dialer, Duplex, Needs, RELAY_LIMIT, Reaches, TUNNEL_IDLE, TUNNEL_KEEP_ALIVE, TUNNEL_MTU,
+    Tunnel, TunnelConfig,
+};
 
 use self::control::{ControlTask, Listen};
 use self::datagram::DatagramTask;
+use self::tunnel::{Carriers, Udp};
 
 /// Time for all network tasks to end before they are aborted.
 const SHUTDOWN: Duration = Duration::from_secs(4);
@@ -55,6 +62,7 @@ pub struct NetConfig {
     pub membership: UdpSocket,
     /// Whether to discover other nodes on the local network and to advertise this node there.
     pub mdns: bool,
+    pub tunnel: TunnelConfig,
 }
 
 /// Secret: never log it.
@@ -91,6 +99,9 @@ pub struct Net {
     pub events: mpsc::Receiver<ControlEvent>,
     pub trust: Trust,
     pub gate: mpsc::Receiver<TrustEvent>,
+    pub tunnel: Tunnel,
+    /// The tunnel's socket for connections to replicas.
+    pub services: Arc<dyn quinn::AsyncUdpSocket>,
     pub counters: Arc<Counters>,
     /// The caller supervises these tasks and shuts them down.
     pub tasks: NetTasks,
@@ -105,23 +116,29 @@ impl Net {
     fn start_on(config: NetConfig, listen: Listen) -> Result<Self, NetError> {
         let socket = config.membership;
         let address = socket.local_addr().map_err(NetError::Socket)?;
-        socket.set_nonblocking(true).map_err(NetError::Socket)?;
-        let socket = tokio::net::UdpSocket::from_std(socket).map_err(NetError::Socket)?;
+        let udp = Arc::new(Udp::new(socket).map_err(NetError::Socket)?);
         let counters = Arc::new(Counters::default());
         let key = SecretKey::from_seed(config.seed.0);
         let (trust, gate) = Trust::new(config.gatekeeper);
+        let TunnelConfig {
+            relay_limit,
+            dialer,
+            endpoint,
+        } = config.tunnel;
+        let (tunnel, sockets, orders) =
+            Tunnel::new(key.clone(), &udp, relay_limit, Arc::clone(&counters));
         let (control_task, node, control, events) = ControlTask::new(
             config.seed.0,
             trust.clone(),
-            address,
-            listen,
+            (address, listen),
+            (tunnel.clone(), sockets.control, endpoint),
             config.mdns,
             Arc::clone(&counters),
         )?;
-        let sealer = seal::Sealer::new(key.clone(), config.boot);
-        let pairs = seal::Pairs::new(key);
+        let carriers = Carriers::new(tunnel.clone(), dialer, orders);
+        let (wires, own) = ((udp, tunnel.clone(), carriers), (key, config.boot));
         let (datagram_task, datagrams, received) =
-            DatagramTask::new(socket, sealer, pairs, trust.keys(), Arc::clone(&counters));
+            DatagramTask::new(wires, own, trust.keys(), Arc::clone(&counters));
         Ok(Self {
             node,
             datagrams,
@@ -130,6 +147,8 @@ impl Net {
             events,
             trust,
             gate,
+            tunnel,
+            services: sockets.services,
             counters,
             tasks: NetTasks::spawn(control_task, datagram_task),
         })

@@ -42,7 +42,7 @@ pub use limits::{MAX_DOCUMENT_BYTES, MAX_NODES, MAX_PUSH_BYTES};
 pub use metrics::Metrics;
 pub use pushed::Pushed;
 
-use crate::membership::Profile;
+use crate::membership::{Distance, Profile};
 use disk::Disk;
 use documents::Inbox;
 use peers::{Misbehaviour, Peer, Topic, Warnings};
@@ -65,6 +65,11 @@ const MANY_PEERS: usize = 16;
 
 /// Beyond [`MANY_PEERS`], the number of peers that get this node's own register at once.
 const OWN_FANOUT: usize = 12;
+
+/// Milliseconds between rounds of anti-entropy with peers at other sites, and with those behind metered links. Pushes
+/// reach them as fast as others.
+const FAR_INTERVAL_MS: u64 = 20_000;
+const METERED_INTERVAL_MS: u64 = 600_000;
 
 /// How long a due compaction is left to the peer that ranks first, in milliseconds; after that,
 /// any node compacts.
@@ -103,6 +108,7 @@ pub struct Replication {
     registers: Registers,
     timers: RegisterTimers,
     peers: BTreeMap<NodeId, Peer>,
+    distances: BTreeMap<NodeId, Distance>,
     seen: Seen,
     inbox: Inbox,
     misbehaviour: Misbehaviour,
@@ -143,6 +149,7 @@ impl Replication {
             registers: Registers::new(me, boot, seal),
             timers: RegisterTimers::default(),
             peers: BTreeMap::new(),
+            distances: BTreeMap::new(),
             seen: Seen::default(),
             inbox: Inbox::default(),
             misbehaviour: Misbehaviour::default(),
@@ -191,6 +198,7 @@ impl Replication {
             Input::PersistFailed { id, reason } => self.persist_failed(id, &reason, now.mono),
             Input::Forget(node) => self.forget(node, now.mono),
             Input::Heard(node) => self.registers.hear(node),
+            Input::Distances(distances) => self.distances = distances,
             Input::Rules(rules) => self.document.set_rules(*rules),
             Input::Expel(node) => {
                 self.expelled.insert(node);
@@ -374,11 +382,23 @@ impl Replication {
         self.schedule_round(mono);
         if !self.peers.is_empty() {
             let index = self.rng.random_range(0..self.peers.len());
-            if let Some(peer) = self.peers.keys().nth(index).copied() {
+            if let Some(peer) = self.peers.keys().nth(index).copied()
+                && !self.spares(peer)
+            {
                 self.send_summary(peer, true);
             }
         }
         self.consider_compaction(mono);
+    }
+
+    /// Whether to leave out a round, because it would cross a link between sites.
+    fn spares(&mut self, peer: NodeId) -> bool {
+        let interval = match self.distances.get(&peer) {
+            None => return false,
+            Some(Distance::Far) => FAR_INTERVAL_MS,
+            Some(Distance::Metered) => METERED_INTERVAL_MS,
+        };
+        self.rng.random_range(0..interval) >= self.tuning.interval_ms
     }
 
     /// Schedules the next round with a jitter of a quarter of the interval, so that nodes started together drift apart.

@@ -176,7 +176,12 @@ fn open(
     routes: watch::Receiver<Arc<RouteTable>>,
 ) -> Result<(Arc<NodeLink>, NodeLinkTask), Failure> {
     let (node, seed) = node(n)?;
-    let config = NodeLinkConfig { node, seed, socket };
+    let config = NodeLinkConfig {
+        node,
+        seed,
+        socket,
+        tunnel: None,
+    };
     Ok(NodeLink::new(config, routes, room())?)
 }
 

@@ -13,6 +13,7 @@ use dunlin_backup::{
     Access, Address, Backup as Saved, Connect, Connection, Fault, Network, Repository, Stop,
 };
 use dunlin_core::engine::Engine;
+use dunlin_gossip::membership::Distance;
 use dunlin_state::model::{BACKUP_TARGETS, ItemKey, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -151,6 +152,19 @@ impl Backups {
         })?;
         let name = name.to_owned();
         Ok(Target { name, ..read })
+    }
+
+    /// Whether a metered link leads to a target. Any server counts as outside of this site.
+    pub(crate) async fn is_metered(&self, name: &str) -> bool {
+        let Ok(target) = self.target(name) else {
+            return false;
+        };
+        let (member, is_folder) = (target.node, target.address.starts_with('/'));
+        let is_metered = self.engine.ask(move |engine| match member {
+            Some(node) => engine.distance(node) == Some(Distance::Metered),
+            None => !is_folder && engine.is_metered(),
+        });
+        is_metered.await.unwrap_or(false)
     }
 
     /// The target that is named, or the only one.

@@ -44,6 +44,10 @@ pub struct UpConfig {
     /// Failure-detection timing preset.
     pub profile: Profile,
     pub mdns: bool,
+    /// Bytes a second that this node passes on for other members; a default when absent.
+    pub relay_limit: Option<u64>,
+    /// Whether the router may be asked to forward the membership port.
+    pub port_mapping: bool,
     /// The IPv4 range of virtual addresses, the same on all nodes; chosen when absent.
     pub vip_cidr: Option<Cidr>,
     /// How long a stopped daemon's listening sockets are held for the next one; not at all when

@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 mod devices;
 pub(crate) mod listen;
+pub(crate) mod night;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,7 +1,7 @@
 //! This node's HTTP proxy: its HTTP and HTTPS listeners and its certificates.
 //!
 //! [`dunlin_lb::http`] routes requests to services. This module manages the sockets, which are opened only when the
-//! first service names a host, and are released if a service publishes the same port. It also manages the certificates
+//! first service names a host or a member may need TCP ([`crate::carriers`]), and are released if a service publishes the same port. It also manages the certificates
 //! ([`certificates`]), which every node has, no matter which node obtained them.
 
 mod announced;
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::EventRecord;
+use dunlin_gossip::paths::is_private;
 use dunlin_lb::Publisher;
 use dunlin_lb::http::{HttpProxy, Router};
 use dunlin_lb::publish::Sockets;
@@ -23,6 +24,7 @@ use dunlin_state::model::{HttpCertificate, NodeId, Protocol, PublishMode};
 use dunlin_state::route::RouteTable;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::certificates::CertificateManager;
@@ -34,6 +36,7 @@ pub(crate) use self::listener::Succession;
 use self::listener::{Listener, Outcome};
 pub(crate) use self::view::HttpProxyView;
 use crate::api::EventLog;
+use crate::carriers::Carriers;
 use crate::daemon::clock::wall_millis;
 use crate::handover::Handover;
 
@@ -78,6 +81,9 @@ pub(crate) struct PortState {
 pub(crate) struct HttpProxyTask {
     proxy: Arc<HttpProxy>,
     certificates: Arc<Certificates>,
+    carriers: Arc<Carriers>,
+    /// Whether the user has given the daemon its HTTPS port.
+    owns_https: bool,
     places: Vec<((Kind, SocketAddr), Succession)>,
     routes: watch::Receiver<Arc<RouteTable>>,
     events: EventLog,
@@ -90,7 +96,7 @@ impl HttpProxyTask {
     pub(crate) fn new(
         (config, publish_ip): (&HttpProxyConfig, IpAddr),
         (publisher, successions): (&Publisher, [Succession; 2]),
-        certificates: Arc<Certificates>,
+        (certificates, carriers): (Arc<Certificates>, Arc<Carriers>),
         routes: watch::Receiver<Arc<RouteTable>>,
         (node, events): (NodeId, EventLog),
     ) -> (Self, HttpProxyView) {
@@ -113,6 +119,8 @@ impl HttpProxyTask {
         let http_proxy = Self {
             proxy,
             certificates,
+            carriers,
+            owns_https: config.https != ListenOn::Usual,
             places: places
                 .filter_map(|((kind, at), succession)| Some(((kind, at?), succession)))
                 .collect(),
@@ -129,7 +137,13 @@ impl HttpProxyTask {
             certificates: Arc::clone(&self.certificates),
             events: self.events.clone(),
         };
-        tokio::join!(manager.run(stop.clone()), self.listen(stop));
+        let carriers = Arc::clone(&self.carriers);
+        let members = stop.run_until_cancelled(carriers.remember_members());
+        tokio::join!(
+            manager.run(stop.clone()),
+            members,
+            self.listen(stop.clone())
+        );
     }
 
     /// Opens and closes the ports as routes change.
@@ -137,24 +151,35 @@ impl HttpProxyTask {
         let mut listeners: Vec<Listener> = std::mem::take(&mut self.places)
             .into_iter()
             .map(|(place, succession)| {
-                Listener::new(place, Arc::clone(&self.certificates), succession)
+                let tls = (Arc::clone(&self.certificates), Arc::clone(&self.carriers));
+                Listener::new(place, tls, succession)
             })
             .collect();
         let (mut tasks, mut alive) = (JoinSet::new(), true);
+        let mut members = self.carriers.wanted();
         loop {
             let table = self.routes.borrow_and_update().clone();
             self.proxy.follow(&table);
             let router = Router::new(&table);
+            let until = *members.borrow_and_update();
+            let for_members = Instant::now() < until && self.may_serve_members(&table);
             for listener in &mut listeners {
-                let wanted = wants(&router, listener.kind);
+                let is_needed = wants(&router, listener.kind);
+                let wanted = is_needed || (for_members && listener.kind == Kind::Https);
                 let holder = holder(&table, (listener.address, Protocol::Tcp));
                 let outcome = listener.follow(wanted, holder, &self.proxy, &mut tasks);
-                self.report(listener, outcome);
+                match outcome {
+                    // Most members never need the port, so it is no fault if another program has it.
+                    Outcome::Failed(_) | Outcome::Left(_) if !is_needed => listener.give_up(),
+                    outcome => self.report(listener, outcome),
+                }
             }
             self.show(&listeners);
             tokio::select! {
                 () = stop.cancelled() => break,
                 changed = self.routes.changed(), if alive => alive = changed.is_ok(),
+                Ok(()) = members.changed() => {}
+                () = sleep_until(until), if for_members => {}
                 () = tokio::time::sleep(TICK), if !router.is_empty() => self.proxy.reap(),
                 Some(ended) = tasks.join_next() => if let Err(error) = ended {
                     tracing::error!(%error, "a port of the HTTP proxy failed");
@@ -166,6 +191,12 @@ impl HttpProxyTask {
         }
         while tasks.join_next().await.is_some() {}
         self.proxy.end().await;
+    }
+
+    /// On a private network the port would only be in the way of other programs.
+    fn may_serve_members(&self, table: &RouteTable) -> bool {
+        let own = table.nodes.get(&self.node).and_then(|own| own.address);
+        self.owns_https || own.is_some_and(|own| !is_private(own.ip()))
     }
 
     fn show(&self, listeners: &[Listener]) {

@@ -7,6 +7,7 @@
 mod alerts;
 pub mod api;
 mod backups;
+mod carriers;
 mod cluster;
 mod config;
 pub mod daemon;

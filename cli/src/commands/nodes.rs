@@ -1,7 +1,7 @@
 //! `dunlin nodes`
 
 use clap::{Args, Subcommand, ValueEnum};
-use dunlin_api::{ErrorBody, ErrorCode, Exit, Node, RoleRequest};
+use dunlin_api::{ErrorBody, ErrorCode, Exit, Node, PathKind, RoleRequest};
 use dunlin_state::model::Resources;
 use dunlin_state::model::devices::GpuVendor;
 
@@ -213,6 +213,13 @@ async fn list(quiet: bool, context: &mut Context) -> Result<Exit, Failure> {
     } else {
         let table = table(&nodes);
         context.out.table(&table)?;
+        for node in &nodes {
+            if let Some(why) = node.path.as_ref().and_then(|path| path.why.as_ref()) {
+                context
+                    .out
+                    .note(format!("No direct path to {}: {why}.", node.name))?;
+            }
+        }
         if context.client.node().await.is_ok_and(|node| node.removed) {
             let note = "This node was removed from its cluster by an admin: this is the last state that it knew.";
             context.out.note(note)?;
@@ -309,7 +316,7 @@ fn in_use(node: &Node, read: impl Fn(&Resources) -> String) -> Cell {
     }
 }
 
-/// How the connected node reaches this node: `direct` or behind another address, and the round-trip time.
+/// How the connected node reaches this node, and the round-trip time.
 fn path(node: &Node) -> Cell {
     let Some(path) = &node.path else {
         return Cell::from("");
@@ -318,7 +325,12 @@ fn path(node: &Node) -> Cell {
         return Cell::toned("no answer", Tone::Bad);
     };
     let behind = path.from.filter(|from| node.address != Some(*from));
-    let way = behind.map_or("direct".to_owned(), |from| format!("behind {}", from.ip()));
+    let way = match (path.kind, behind) {
+        (PathKind::Relay, _) => format!("via {}", path.relay.as_deref().unwrap_or("a relay")),
+        (PathKind::Tcp, _) => "TCP 443".to_owned(),
+        (PathKind::Direct, Some(from)) => format!("behind {}", from.ip()),
+        (PathKind::Direct, None) => "direct".to_owned(),
+    };
     let (whole, part) = (round_trip / 1_000, round_trip % 1_000 / 100);
     Cell::from(format!("{way}, {whole}.{part} ms"))
 }

@@ -14,6 +14,7 @@ use dunlin_node::handover::{HOLD, MAX_HOLD};
 use dunlin_node::runtime::KEEP_LOGS;
 use dunlin_node::{ClusterError, DnsChoice, Profile, UpConfig, UpError};
 use dunlin_state::model::{Cidr, RuntimeKind};
+use dunlin_state::route::METERED_LABEL;
 use tracing_subscriber::EnvFilter;
 
 use super::context::io_ticket;
@@ -90,6 +91,17 @@ pub struct UpArgs {
     /// Do not look for peers on the local network
     #[arg(long)]
     pub no_mdns: bool,
+    /// This host pays for its traffic to other sites: probe less, relay nothing, and leave scheduled backups and standby
+    /// copies for the night. Sets the label metered=true
+    #[arg(long)]
+    pub metered: bool,
+    /// The most that this node passes on for members that cannot reach each other, such as 100mbit; 0 relays nothing
+    /// [default: 1gbit]
+    #[arg(long, value_name = "RATE", value_parser = words::bit_rate)]
+    pub relay_limit: Option<u64>,
+    /// Do not ask the router to forward a port when a member is reached only through a relay
+    #[arg(long)]
+    pub no_port_mapping: bool,
     /// The network of 65,536 addresses for the virtual addresses of services; must be the same on all nodes [default:
     /// 10.93.0.0/16; without CAP_NET_ADMIN, a part of 127.0.0.0/8]
     #[arg(long, value_name = "CIDR")]
@@ -261,12 +273,6 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
         Some(dash) if dash == "-" => Some(read_ticket()?),
         join => join.filter(|ticket| !ticket.is_empty()),
     };
-    let mut labels = BTreeMap::new();
-    for (key, value) in args.label {
-        if labels.insert(key.clone(), value).is_some() {
-            return Err(Failure::usage(format!("--label {key} is given twice")));
-        }
-    }
     Ok(UpConfig {
         dns: args.dns.unwrap_or_default(),
         upstream_dns: args.upstream_dns,
@@ -292,16 +298,34 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
             RuntimeChoice::Docker => RuntimeKind::Docker,
             RuntimeChoice::Auto => RuntimeKind::Auto,
         },
-        labels,
+        labels: labels(args.label, args.metered)?,
         profile: match args.profile {
             ProfileChoice::Lan => Profile::Lan,
             ProfileChoice::Wan => Profile::Wan,
             ProfileChoice::Local => Profile::Local,
         },
         mdns: !args.no_mdns,
+        relay_limit: args.relay_limit,
+        port_mapping: !args.no_port_mapping,
         http_proxy: args.http_proxy.config()?,
         recover: args.recover,
     })
+}
+
+fn labels(
+    given: Vec<(String, String)>,
+    metered: bool,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let mut labels = BTreeMap::new();
+    for (key, value) in given {
+        if labels.insert(key.clone(), value).is_some() {
+            return Err(Failure::usage(format!("--label {key} is given twice")));
+        }
+    }
+    if metered {
+        labels.insert(METERED_LABEL.to_owned(), "true".to_owned());
+    }
+    Ok(labels)
 }
 
 /// Reads the ticket from standard input. Empty input is an error, since the daemon would otherwise create a new

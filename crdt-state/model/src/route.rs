@@ -90,6 +90,12 @@ pub const MAX_WEIGHT: u16 = 1_000;
 /// The node label that names its zone.
 pub const ZONE_LABEL: &str = "zone";
 
+/// The label of a node that has detected its zone, because no user has set one.
+pub const ZONE_DETECTED_LABEL: &str = "zone-detected";
+
+/// The node label that says, with the value `true`, that traffic to other sites is paid by the byte.
+pub const METERED_LABEL: &str = "metered";
+
 impl RouteTable {
     pub fn share_network(&self, one: &ServiceKey, other: &ServiceKey) -> bool {
         let of = |key| self.services.get(key).map(|route| &route.networks);

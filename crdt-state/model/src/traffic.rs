@@ -22,6 +22,9 @@ pub struct TrafficPolicy {
     pub balance: Balance,
     /// Which replicas are preferred.
     pub prefer: Locality,
+    /// With `prefer` at `any`: whether replicas in other zones get their share although this zone has some.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub all_zones: bool,
     /// Maximum number of connections from one node's proxy to one replica; further ones wait.
     pub max_connections: Option<u32>,
     /// Maximum number of connections that wait for a replica on one node; further ones are refused.
@@ -56,6 +59,16 @@ pub struct TrafficPolicy {
 }
 
 impl TrafficPolicy {
+    /// The preference in effect on a node that has a zone, or has none. Traffic stays in its zone, unless the service
+    /// says otherwise or its policy needs the same choice of replicas everywhere.
+    pub fn locality(&self, has_zone: bool) -> Locality {
+        let needs_all = matches!(self.balance, Balance::SourceHash | Balance::Weighted);
+        match self.prefer {
+            Locality::Any if has_zone && !self.all_zones && !needs_all => Locality::Zone,
+            set => set,
+        }
+    }
+
     /// Default milliseconds for which connections to a departing replica stay open: as long as Docker waits before it
     /// kills a container that was asked to stop.
     pub const DEFAULT_DRAIN_MS: u64 = 10_000;
@@ -89,7 +102,7 @@ pub enum Balance {
 #[serde(rename_all = "kebab-case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Locality {
-    /// No preference.
+    /// No preference within a zone.
     #[default]
     Any,
     /// Replicas on this node, then those in its zone, then the others.

@@ -130,6 +130,26 @@ pub fn sender(message: &[u8]) -> Option<NodeId> {
     Some(NodeId::from_bytes(key.try_into().ok()?))
 }
 
+/// The sender and the receiver that a message names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ends {
+    pub from: MemberId,
+    /// `None` if it is for whichever node is at an address.
+    pub to: Option<MemberId>,
+    /// Whether the receiver will answer.
+    pub asks: bool,
+}
+
+/// Reads the header of a message without validating the rest.
+pub fn ends(message: &[u8]) -> Option<Ends> {
+    let header = WireCodec.decode_header(message.get(ENVELOPE..)?).ok()?;
+    Some(Ends {
+        from: header.src.member,
+        to: (!header.dst.is_anyone()).then_some(header.dst.member),
+        asks: matches!(header.message, Message::Ping(_) | Message::Announce),
+    })
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Packet {
     pub(super) header: Header<WireId>,

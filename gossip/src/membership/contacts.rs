@@ -7,6 +7,7 @@ use dunlin_state::model::NodeId;
 use rand::{Rng, RngExt};
 
 use super::codec::Packet;
+use super::distance::{Distance, RoundTrips};
 use super::identity::{WireId, plain};
 use super::machine::{Membership, Turn, note};
 use super::peers::Peer;
@@ -29,6 +30,10 @@ const CALLERS: usize = 8;
 const HEAL_CALLS: usize = 8;
 /// A node without members calls this many times more often.
 const LONELY_HASTE: u64 = 4;
+/// A node with a metered link calls this many times less often.
+const METERED_THRIFT: u64 = 20;
+/// A node that is alone at its site calls addresses without a known member in one of so many periods.
+const FAR_THRIFT: u32 = 30;
 /// How long a down member that this node never heard from stays listed when the list is very long, in ms. Such members
 /// are probably fabricated.
 const UNHEARD_LISTED: u64 = 60_000;
@@ -81,17 +86,23 @@ impl Membership {
     pub(super) fn contact(&mut self, turn: &mut Turn) {
         self.forget_old(turn);
         let active = self.peers.active();
+        let period = match self.distances.metered {
+            true => self.timing.contact_period * METERED_THRIFT,
+            false => self.timing.contact_period,
+        };
         if active == 0 {
-            let due = turn.now + self.timing.contact_period / LONELY_HASTE;
+            let due = turn.now + period / LONELY_HASTE;
             self.queue.push(due, Task::Contact);
             let all = self.missing(true);
             self.call_some(all, LONELY_CALLS, turn);
             return;
         }
-        self.queue
-            .push(turn.now + self.timing.contact_period, Task::Contact);
+        self.queue.push(turn.now + period, Task::Contact);
         if self.rng.random_range(0..=active) < CALLERS {
-            let all = self.missing(true);
+            let has_neighbour = self.ring().any(|peer| self.distance(peer).is_none());
+            let is_alone = !has_neighbour && !self.distances.of.is_empty();
+            let with_unknown = !is_alone || self.rng.random_ratio(1, FAR_THRIFT);
+            let all = self.missing(with_unknown);
             self.call_some(all, CALLS, turn);
         }
     }
@@ -129,6 +140,9 @@ impl Membership {
             ..mine.member
         };
         self.me = member;
+        for peer in self.peers.by_node.values_mut() {
+            peer.round_trips = RoundTrips::default();
+        }
         let next = WireId {
             member,
             bump,
@@ -164,8 +178,9 @@ impl Membership {
         let due = turn.now + self.timing.exchange_period;
         self.queue.push(due, Task::Exchange);
         let from = self.rng.next_u32();
-        let someone = self.peers.active_from(from).next().map(|peer| peer.id);
-        if let Some(someone) = someone {
+        let someone = self.peers.active_from(from).next();
+        let someone = someone.filter(|peer| self.distance(peer) != Some(Distance::Metered));
+        if let Some(someone) = someone.map(|peer| peer.id) {
             self.call(someone, turn);
         }
     }

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use dunlin_state::model::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::Distances;
+
 /// A member as SWIM knows it. `node` identifies it, and a higher `boot` supersedes earlier boot epochs of the same
 /// node. `address` receives its membership datagrams; the control plane listens on the next port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -68,6 +70,7 @@ pub enum Input {
     Heard {
         node: NodeId,
     },
+    Distances(Distances),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,6 +89,11 @@ pub enum Effect {
     Event(MemberEvent),
     /// The node has sent a message under its current identity. Until then it is known only second-hand.
     Heard(NodeId),
+    /// The round trips to the node show that it is at this site, or that it is not.
+    Measured {
+        node: NodeId,
+        is_near: bool,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,6 +15,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::codec::WireCodec;
 use super::contacts::Contacts;
+use super::distance::Distances;
 use super::health::LocalHealth;
 use super::identity::{WireId, plain};
 use super::pace::Pace;
@@ -43,6 +44,7 @@ pub struct Membership {
     pub(super) foca: Foca<WireId, WireCodec, ChaCha8Rng, NoCustomBroadcast>,
     pub(super) rng: ChaCha8Rng,
     pub(super) peers: Peers,
+    pub(super) distances: Distances,
     pub(super) overall: Overall,
     pub(super) health: LocalHealth,
     pub(super) queue: Queue,
@@ -123,6 +125,7 @@ impl Membership {
             foca: Foca::new(id, timing.foca_config(1), foca_rng, WireCodec),
             rng,
             peers: Peers::default(),
+            distances: Distances::default(),
             overall: Overall::default(),
             health: LocalHealth::new(Pace::new(timing.prompt)),
             queue,
@@ -187,6 +190,7 @@ impl Membership {
             Input::Leave => self.leave(&mut turn),
             Input::Expel { node } => self.expel(node, &mut turn),
             Input::Heard { node } => self.vouched_for(node, turn.now),
+            Input::Distances(distances) => self.distances = distances,
         }
         self.settle(&mut turn);
         turn.out
@@ -423,7 +427,7 @@ impl Membership {
     pub(super) fn suspicion_of(&self, member: &WireId) -> u64 {
         let peer = self.peers.get(&member.member.node);
         let stall = peer.map_or(0, |peer| peer.stall);
-        self.health.stretch(self.timing.suspicion_of(stall))
+        self.health.stretch(self.timing.suspicion_of(stall)) + 2 * self.lag(member)
     }
 
     /// Randomly decides whether this node is one of about `wanted` nodes that act. Each node decides independently, so

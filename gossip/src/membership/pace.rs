@@ -52,13 +52,14 @@ impl Pace {
         self.asked.push_back((number, now));
     }
 
-    pub(super) fn answered(&mut self, number: u8, now: u64) {
+    /// Returns the time that the answer took. `path` ms of that are no sign of load.
+    pub(super) fn answered(&mut self, number: u8, path: u64, now: u64) -> Option<u64> {
         let at = self.asked.iter().position(|(asked, _)| *asked == number);
-        let Some((_, since)) = at.and_then(|at| self.asked.remove(at)) else {
-            return;
-        };
+        let (_, since) = self.asked.remove(at?)?;
         self.answered = self.answered.max(since);
-        self.note(now.saturating_sub(since));
+        let took = now.saturating_sub(since);
+        self.note(took.saturating_sub(path));
+        Some(took)
     }
 
     /// Whether a probe sent after `then` was answered. If not, this node may be failing to read its answers.
@@ -105,7 +106,7 @@ mod tests {
         let mut pace = Pace::new(50);
         for (number, ms) in (0..).zip(answers) {
             pace.asked(number, 1_000);
-            pace.answered(number, 1_000 + ms);
+            pace.answered(number, 0, 1_000 + ms);
         }
         pace.stretch(100)
     }
@@ -122,18 +123,18 @@ mod tests {
         let mut pace = Pace::new(50);
         for number in 20..24 {
             pace.asked(number, 0);
-            pace.answered(number, 900);
+            pace.answered(number, 0, 900);
         }
         assert_eq!((pace.spread(100), pace.stretch(100)), (800, 800));
         for number in 0..2 {
             pace.asked(number, 1_000);
-            pace.answered(number, 1_010);
+            pace.answered(number, 0, 1_010);
         }
         assert_eq!(pace.spread(100), 100);
         assert!(pace.stretch(100) > 400);
         for number in 2..12 {
             pace.asked(number, 1_000);
-            pace.answered(number, 1_010);
+            pace.answered(number, 0, 1_010);
         }
         assert_eq!(pace.stretch(100), 100);
     }
@@ -142,7 +143,7 @@ mod tests {
     fn an_answer_counts_once() {
         let mut pace = Pace::new(50);
         pace.asked(7, 0);
-        (0..9).for_each(|_| pace.answered(7, 900));
+        (0..9).for_each(|_| pace.answered(7, 0, 900));
         assert!(!pace.is_slow());
     }
 }

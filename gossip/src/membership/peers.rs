@@ -8,6 +8,7 @@ use foca::{Incarnation, Member, State};
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};
 
+use super::distance::RoundTrips;
 use super::identity::WireId;
 use super::path::Path;
 use super::views::part;
@@ -45,6 +46,7 @@ pub(super) struct Peer {
     /// Source address and time of its last datagram, if the source differs from its address because of NAT.
     pub(super) seen_at: Option<(SocketAddr, u64)>,
     pub(super) path: Path,
+    pub(super) round_trips: RoundTrips,
 }
 
 impl Peer {
@@ -241,6 +243,7 @@ impl Peers {
                 since: now,
                 seen_at: None,
                 path: path(),
+                round_trips: RoundTrips::default(),
             };
             let active = peer.is_active().then_some(id);
             self.count(None, active, now);
@@ -253,6 +256,9 @@ impl Peers {
         if before.0.boot != id.member.boot {
             peer.path.restart();
             peer.stall = 0;
+        }
+        if before.0.address != id.member.address {
+            peer.round_trips = RoundTrips::default();
         }
         if peer.id != id {
             peer.first_hand = false;

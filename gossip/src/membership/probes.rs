@@ -5,6 +5,7 @@
 //! several periods: with period `P` the wait exceeds `4 P` once in a hundred times. So the second target is the
 //! neighbour, the next healthy member in key order. Every member is some node's neighbour, so the wait never exceeds
 //! `P`. The first kind still covers a neighbour that is unhealthy itself, and suspects that have lost their accuser.
+//! Members at other sites get fewer probes of both kinds (see `distance`).
 //!
 //! foca could probe too, but it scans all members to find the sender of each answer.
 
@@ -26,7 +27,7 @@ const PUT_OFF: u8 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
-    /// The next live member in key order, wrapping around.
+    /// The next live member of this site in key order, wrapping around.
     Neighbour,
     /// The next member in turn, suspects included.
     Anyone,
@@ -59,10 +60,21 @@ impl Membership {
     pub(super) fn probe(&mut self, target: Target, turn: &mut Turn) {
         let period = self.health.spread(self.timing.probe_period);
         self.queue.push(turn.now + period, Task::Probe(target));
-        let chosen = match target {
-            Target::Neighbour => self.neighbour(),
-            Target::Anyone => self.anyone(turn.now),
+        let node = |peer: &Peer| peer.id.member.node;
+        let (chosen, far_away) = match target {
+            Target::Neighbour => (self.neighbour().map(node), self.silent_far_away(turn.now)),
+            Target::Anyone => {
+                let next = self.anyone(turn.now).map(node);
+                (next.filter(|next| !self.spares(next)), Vec::new())
+            }
         };
+        for node in chosen.into_iter().chain(far_away) {
+            self.begin_probe(node, turn);
+        }
+    }
+
+    fn begin_probe(&mut self, node: NodeId, turn: &mut Turn) {
+        let chosen = self.peers.get(&node);
         let Some((member, incarnation)) = chosen.map(|peer| (peer.id, peer.incarnation)) else {
             return;
         };
@@ -84,11 +96,13 @@ impl Membership {
         if let Some(body) = self.ping(&member, questions) {
             self.send(&member, &body, 1, turn);
         }
-        self.go_on(number, Step::Fallback, self.timing.fallback_after, turn);
+        let after = (self.timing.fallback_after, self.lag(&member) * 5 / 4);
+        self.go_on(number, Step::Fallback, after, turn);
     }
 
-    fn go_on(&mut self, number: u8, step: Step, after: u64, turn: &Turn) {
-        let due = turn.now + self.health.stretch(after);
+    /// Load stretches the timeout, but not the time that the path takes.
+    fn go_on(&mut self, number: u8, step: Step, (after, lag): (u64, u64), turn: &Turn) {
+        let due = turn.now + self.health.stretch(after) + lag;
         self.queue.push(due, Task::Probing { number, step });
     }
 
@@ -110,17 +124,22 @@ impl Membership {
                     self.send_reliably(&probe.member, &body, turn);
                 }
                 let rest = rtt - self.timing.fallback_after;
-                self.go_on(number, Step::Indirect, rest, turn);
+                self.go_on(number, Step::Indirect, (rest, 0), turn);
             }
             Step::Indirect => {
                 self.ask_others(&probe.member, number, turn);
                 self.ask_control(&probe.member, turn);
-                self.go_on(number, Step::Accuse, rtt, turn);
+                self.go_on(
+                    number,
+                    Step::Accuse,
+                    (rtt, 2 * self.lag(&probe.member)),
+                    turn,
+                );
             }
             Step::Accuse if self.may_be_deaf(&probe) => {
                 self.probes[at].put_off += 1;
                 self.ask_control(&probe.member, turn);
-                self.go_on(number, Step::Accuse, rtt, turn);
+                self.go_on(number, Step::Accuse, (rtt, 0), turn);
             }
             Step::Accuse => {
                 self.probes.remove(at);
@@ -167,10 +186,15 @@ impl Membership {
     }
 
     fn neighbour(&self) -> Option<&Peer> {
+        self.ring().find(|peer| self.distance(peer).is_none())
+    }
+
+    /// The live members in key order, starting after this node.
+    pub(super) fn ring(&self) -> impl Iterator<Item = &Peer> {
         let after = self.peers.by_node.range(self.me.node..);
         let before = self.peers.by_node.range(..self.me.node);
-        let mut ring = after.chain(before).map(|(_, peer)| peer);
-        ring.find(|peer| peer.state == MemberState::Alive)
+        let ring = after.chain(before).map(|(_, peer)| peer);
+        ring.filter(|peer| peer.state == MemberState::Alive)
     }
 
     fn ask_others(&mut self, target: &WireId, number: u8, turn: &mut Turn) {

@@ -90,7 +90,7 @@ impl Membership {
     fn pass_on(&mut self, mut packet: Packet, corrections: Vec<Member<WireId>>, turn: &mut Turn) {
         self.sift(&mut packet, turn);
         let Header { src, message, .. } = &packet.header;
-        self.note_answer(&packet.header, turn.now);
+        self.note_answer(&packet.header, turn);
         if *message == Message::Feed {
             self.note_feed(&packet, turn.now);
         }
@@ -206,7 +206,8 @@ impl Membership {
     }
 
     /// An answer to the last ping confirms a round trip.
-    fn note_answer(&mut self, header: &Header<WireId>, now: u64) {
+    fn note_answer(&mut self, header: &Header<WireId>, turn: &mut Turn) {
+        let now = turn.now;
         let (who, number) = match header.message {
             Message::Ack(number) => (header.src, number),
             Message::ForwardedAck {
@@ -216,7 +217,11 @@ impl Membership {
             _ => return,
         };
         let was_slow = self.health.pace.is_slow();
-        self.health.pace.answered(number, now);
+        let path = self.path_time(&who);
+        let took = self.health.pace.answered(number, path, now);
+        if let Some(took) = took.filter(|_| who == header.src) {
+            self.measured(&who, took, turn);
+        }
         if was_slow && !self.health.pace.is_slow() {
             self.forgive_gaps();
         }

@@ -103,7 +103,7 @@ impl Membership {
             since: now,
             timer,
         };
-        let mut due = now + self.health.stretch(self.timing.probe_rtt);
+        let mut due = now + self.health.stretch(self.timing.probe_rtt) + 2 * self.lag(&member);
         if self.is_chosen(WITNESSES) {
             self.queue.push(now, Task::NotifySuspect(member));
         } else {

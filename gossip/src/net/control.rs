@@ -1,6 +1,7 @@
 //! The control plane: libp2p connections between members, and the protocols on them.
 //!
-//! QUIC is dialed first and TCP (noise, yamux) a moment later, both on the port after the membership port. Each
+//! QUIC is dialed first and TCP (noise, yamux) a moment later, both on the port after the membership port;
+//! a member that is not reachable there is dialed through the tunnel ([`tunnelled`]). Each
 //! connection passes the [`gate`] before any protocol sees it. It then carries one-way [`messages`], [`rpc`] requests
 //! and probes, and bidirectional [`streams`].
 //!
@@ -19,6 +20,7 @@ mod task;
 #[cfg(test)]
 pub(super) mod testing;
 mod transport;
+mod tunnelled;
 mod warnings;
 
 use std::io;
@@ -111,6 +113,8 @@ pub enum StartError {
     },
     #[error("cannot derive a noise key from the node key: {0}")]
     Noise(#[source] libp2p::noise::Error),
+    #[error("cannot set up connections through the tunnel: {0}")]
+    Tunnel(#[source] io::Error),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

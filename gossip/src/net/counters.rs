@@ -44,6 +44,12 @@ counters! {
     datagrams_unsent,
     /// Datagrams received while the node's queue was full.
     datagrams_overrun,
+    /// Packets of the tunnel that were dropped for lack of a path or of room in a queue.
+    packets_dropped,
+    /// Bytes passed on for other members.
+    bytes_relayed,
+    /// Bytes not passed on because of this node's limit.
+    bytes_over_relay_limit,
     /// Connections refused because the other side is no member of this cluster.
     outsiders_refused,
     /// Connections that failed to be set up, for any reason.

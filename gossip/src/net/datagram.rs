@@ -1,33 +1,40 @@
-//! The task that owns the membership socket. It seals outgoing datagrams and opens incoming ones.
+//! The task that owns the membership socket and the carriers. It seals outgoing datagrams, opens incoming ones, and
+//! runs the tunnel's paths.
 //!
 //! The task never blocks. A full queue drops the datagram and counts it: SWIM retransmits updates, and a late probe
 //! answer is worthless.
 
-use std::io;
-use std::net::{IpAddr, SocketAddr};
+mod packets;
+mod sending;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_state::model::NodeId;
+use dunlin_trust::SecretKey;
+use futures::future::OptionFuture;
 use thiserror::Error;
-use tokio::net::UdpSocket;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::counters::Counters;
 use super::seal::{OpenError, Opened, Opener, Pairs, Sealer};
 use super::shares::Shares;
-use super::trust::DatagramKeys;
+use super::trust::{DatagramKeys, public};
+use super::tunnel::{Came, Carriers, Tunnel, Udp};
+use crate::membership;
+use crate::paths::{self, Path, Wire};
 
 /// Queue capacity in each direction. A node in a 1,000-node cluster sees about ten datagrams a second; this holds a
 /// burst of joins, or the full bursts of two members (`shares.rs`). At 1,200 bytes each, it is just over two megabytes.
 const QUEUE: usize = 2_048;
 
-/// Receive buffer size: one byte more than the largest valid datagram, so that oversized ones are detected.
-const READ_BUFFER: usize = super::seal::MAX_SEALED + 1;
+/// Receive buffer size: the most that the kernel joins for one read.
+const READ_BUFFER: usize = 1 << 16;
 
 /// After this many consecutive read errors the socket counts as broken and the task ends, so that the node stops with
 /// an error instead of spinning.
@@ -39,8 +46,10 @@ const STALE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Datagram {
-    /// Source address, which can be forged.
+    /// Source address, which can be forged. Through a relay or a carrier, the address that the sender announces.
     pub from: SocketAddr,
+    /// Whether the sender is reached through the tunnel.
+    pub tunnelled: bool,
     /// The member that signed it.
     pub sender: NodeId,
     pub bytes: Bytes,
@@ -81,9 +90,12 @@ impl DatagramSender {
 }
 
 pub(super) struct DatagramTask {
-    socket: UdpSocket,
-    /// Whether this is an IPv6 socket, which reaches IPv4 through mapped addresses.
-    is_v6: bool,
+    me: NodeId,
+    udp: Arc<Udp>,
+    tunnel: Tunnel,
+    carriers: Carriers,
+    /// The address that this node announces, and when its other addresses were looked up.
+    looked: Option<(SocketAddr, u64)>,
     sealer: Sealer,
     opener: Opener,
     pairs: Pairs,
@@ -96,9 +108,8 @@ pub(super) struct DatagramTask {
 
 impl DatagramTask {
     pub(super) fn new(
-        socket: UdpSocket,
-        sealer: Sealer,
-        pairs: Pairs,
+        (udp, tunnel, carriers): (Arc<Udp>, Tunnel, Carriers),
+        (key, boot): (SecretKey, u64),
         keys: watch::Receiver<DatagramKeys>,
         counters: Arc<Counters>,
     ) -> (Self, DatagramSender, mpsc::Receiver<Datagram>) {
@@ -109,11 +120,14 @@ impl DatagramTask {
             counters: Arc::clone(&counters),
         };
         let task = Self {
-            is_v6: socket.local_addr().is_ok_and(|own| own.is_ipv6()),
-            socket,
-            sealer,
+            me: NodeId::from_bytes(key.public().0),
+            udp,
+            tunnel,
+            carriers,
+            looked: None,
+            sealer: Sealer::new(key.clone(), boot),
             opener: Opener::default(),
-            pairs,
+            pairs: Pairs::new(key),
             shares: Shares::new(Instant::now()),
             keys,
             outgoing,
@@ -126,28 +140,29 @@ impl DatagramTask {
     /// Runs until `stop` or until the receiver is dropped. Datagrams already queued are still sent, since the last one
     /// is the goodbye.
     pub(super) async fn run(mut self, stop: CancellationToken) {
-        let mut buffer = [0; READ_BUFFER];
-        let mut failures = 0;
-        // The runtime refuses to try a send until it has seen the socket writable once.
-        let _ = self.socket.writable().await;
-        while failures < MAX_FAILURES {
+        let mut buffer = vec![0; READ_BUFFER];
+        let (mut failures, mut is_heard) = (0, true);
+        while failures < MAX_FAILURES && is_heard {
+            let is_used = !self.tunnel.0.reaches.borrow().is_empty();
+            let alarm = self.settle(is_used);
             tokio::select! {
                 () = stop.cancelled() => break,
                 Some((to, bytes)) = self.outgoing.recv() => self.send(to, &bytes),
-                received = self.socket.recv_from(&mut buffer) => match received {
-                    Ok((len, from)) => {
+                received = self.udp.receive(&mut buffer) => match received {
+                    Ok((from, len, stride)) => {
                         failures = 0;
-                        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-                        if !self.receive(from, &buffer[..len], Instant::now()) {
-                            break;
-                        }
+                        is_heard = self.take(Wire::Udp(from), &buffer[..len], stride);
                     }
                     // Usually an ICMP error for an earlier datagram. The peer's silence gives the same information.
                     Err(error) => {
                         failures += 1;
                         tracing::debug!(%error, "membership socket");
                     }
-                }
+                },
+                came = self.carriers.next() => is_heard = self.on_carrier(came),
+                Ok(()) = self.keys.changed() => self.forget_removed(),
+                () = self.tunnel.0.wake.notified() => {}
+                Some(()) = OptionFuture::from(alarm.map(sleep_until)) => {}
             }
         }
         while let Ok((to, bytes)) = self.outgoing.try_recv() {
@@ -155,56 +170,49 @@ impl DatagramTask {
         }
     }
 
-    fn send(&mut self, to: SocketAddr, plain: &[u8]) {
-        let sent = self.try_send(to, plain);
-        match sent {
-            Ok(()) => self.counters.datagrams_sent.add_one(),
-            Err(error) => {
-                self.counters.datagrams_unsent.add_one();
-                tracing::debug!(%to, %error, "membership datagram not sent");
+    fn on_carrier(&mut self, came: Came) -> bool {
+        let shared = &self.tunnel.0;
+        match came {
+            Came::Packet(carrier, packet) => {
+                return self.take(Wire::Tcp(carrier), &packet, packet.len().max(1));
             }
+            Came::Up(host, carrier) => shared.lock().paths.carrier_up(host, carrier),
+            Came::Down(carrier) => shared.lock().paths.carrier_down(carrier, shared.now()),
         }
+        true
     }
 
-    fn try_send(&mut self, to: SocketAddr, plain: &[u8]) -> io::Result<()> {
-        let keys = self.keys.borrow();
-        let Some(key) = &keys.current else {
-            return Err(io::Error::other("this node has not been let in yet"));
-        };
-        let sealed = match self.pairs.at(to, Instant::now()) {
-            Some(pair) => self.sealer.seal_to(key, &pair, plain),
-            None => self.sealer.seal(key, plain),
-        };
-        let sealed = sealed.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let to = match to.ip() {
-            IpAddr::V4(ip) if self.is_v6 => SocketAddr::new(ip.to_ipv6_mapped().into(), to.port()),
-            IpAddr::V4(_) | IpAddr::V6(_) => to,
-        };
-        let sent = self.socket.try_send_to(&sealed, to);
-        // Linux reports an earlier datagram's ICMP error on the next call, even for another destination.
-        match sent {
-            Err(error) if is_icmp(&error) => self.socket.try_send_to(&sealed, to).map(drop),
-            other => other.map(drop),
+    fn forget_removed(&mut self) {
+        let revoked = Arc::clone(&self.keys.borrow_and_update().revoked);
+        let mut state = self.tunnel.0.lock();
+        for key in revoked.iter() {
+            state.paths.forget(NodeId::from_bytes(key.0));
         }
     }
 
     /// Opens and delivers a datagram. Returns false if the receiver is gone.
-    fn receive(&mut self, from: SocketAddr, sealed: &[u8], now: Instant) -> bool {
-        let error = match self.open(from, sealed, now) {
-            Ok(datagram) => return self.hand_over(datagram),
+    fn receive(&mut self, by: Path, sealed: &[u8], now: Instant) -> bool {
+        let error = match self.open(by, sealed, now) {
+            Ok((sender, text)) => return self.deliver(sender, by, text, now),
             Err(error) => error,
         };
         match error {
             Dropped::Limited => self.counters.datagrams_limited.add_one(),
             Dropped::Removed | Dropped::Unopened(_) => self.counters.datagrams_refused.add_one(),
         }
-        tracing::trace!(%from, %error, "datagram dropped");
+        tracing::trace!(?by, %error, "datagram dropped");
         true
     }
 
     /// The cheapest checks come first, so that a flood does not cost a signature check per datagram.
-    fn open(&mut self, from: SocketAddr, sealed: &[u8], now: Instant) -> Result<Datagram, Dropped> {
-        if !self.shares.may_open(from.ip(), now) {
+    fn open(&mut self, by: Path, sealed: &[u8], now: Instant) -> Result<(NodeId, Bytes), Dropped> {
+        let from = match by {
+            Path::Direct(Wire::Udp(from)) => Some(from.ip()),
+            Path::Direct(Wire::Tcp(carrier)) => self.tunnel.host(carrier),
+            Path::Relay(_) => None,
+        };
+        let from = from.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        if !self.shares.may_open(from, now) {
             return Err(Dropped::Limited);
         }
         let keys = self.keys.borrow();
@@ -218,7 +226,7 @@ impl DatagramTask {
         if keys.revoked.contains(&unsealed.sender) {
             return Err(Dropped::Removed);
         }
-        if !self.shares.may_verify(from.ip(), &unsealed.sender, now) {
+        if !self.shares.may_verify(from, &unsealed.sender, now) {
             return Err(Dropped::Limited);
         }
         let Opened {
@@ -227,12 +235,37 @@ impl DatagramTask {
             knows_pairs,
         } = self.opener.verify(unsealed, &mut self.pairs)?;
         self.shares.heard(sender, now);
-        self.pairs.heard(from, sender, knows_pairs, now);
-        Ok(Datagram {
+        match by {
+            Path::Direct(Wire::Udp(from)) => self.pairs.heard(from, sender, knows_pairs, now),
+            Path::Direct(Wire::Tcp(carrier)) => self.carriers.proven(carrier),
+            Path::Relay(_) => {}
+        }
+        Ok((NodeId::from_bytes(sender.0), text))
+    }
+
+    /// Gives a datagram to the paths and, unless it is theirs alone, to membership.
+    fn deliver(&mut self, sender: NodeId, by: Path, bytes: Bytes, came: Instant) -> bool {
+        let (mut state, now) = (self.tunnel.0.lock(), self.tunnel.0.now());
+        if paths::is_message(&bytes) {
+            state.paths.on_message(sender, by, &bytes, now);
+            return true;
+        }
+        let announced = membership::ends(&bytes).map(|ends| ends.from.address);
+        if let Some(announced) = announced {
+            state.paths.on_datagram((sender, announced), by, now);
+        }
+        let (from, tunnelled) = match (by, announced) {
+            (Path::Direct(Wire::Udp(from)), _) => (from, state.paths.view(sender).is_some()),
+            (_, Some(announced)) => (announced, true),
+            (_, None) => return true,
+        };
+        drop(state);
+        self.hand_over(Datagram {
             from,
-            sender: NodeId::from_bytes(sender.0),
-            bytes: text,
-            came: now,
+            tunnelled,
+            sender,
+            bytes,
+            came,
         })
     }
 
@@ -246,36 +279,35 @@ impl DatagramTask {
     }
 }
 
-fn is_icmp(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset
-    )
-}
-
 #[cfg(test)]
 mod tests {
-    use dunlin_trust::SecretKey;
-
     use super::super::seal::SealKey;
     use super::super::shares::{ADDRESS, SENDER};
     use super::*;
 
-    const HERE: ([u8; 4], u16) = ([10, 0, 0, 1], 7_946);
+    const HERE: Path = Path::Direct(Wire::Udp(SocketAddr::new(
+        IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)),
+        7_946,
+    )));
 
     fn key() -> SealKey {
         SealKey::new(&[1; 32])
     }
 
-    async fn task() -> (DatagramTask, mpsc::Receiver<Datagram>) {
-        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    fn task() -> (DatagramTask, mpsc::Receiver<Datagram>) {
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let (_, keys) = watch::channel(DatagramKeys {
             current: Some(key()),
             previous: None,
             revoked: Arc::default(),
         });
-        let pairs = Pairs::new(SecretKey::from_seed([1; 32]));
-        let (task, _, received) = DatagramTask::new(socket, sealer(1), pairs, keys, Arc::default());
+        let (udp, key) = (
+            Arc::new(Udp::new(socket).unwrap()),
+            SecretKey::from_seed([1; 32]),
+        );
+        let (tunnel, _, orders) = Tunnel::new(key.clone(), &udp, 0, Arc::default());
+        let wires = (udp, tunnel.clone(), Carriers::new(tunnel, None, orders));
+        let (task, _, received) = DatagramTask::new(wires, (key, 1), keys, Arc::default());
         (task, received)
     }
 
@@ -292,15 +324,15 @@ mod tests {
     // docs/security.md: Nothing grows without end
     #[tokio::test]
     async fn a_member_that_floods_is_held_to_its_share_and_the_others_are_heard() {
-        let (mut task, mut received) = task().await;
+        let (mut task, mut received) = task();
         let (mut flooder, mut friend) = (sealer(2), sealer(3));
         let now = Instant::now();
         for _ in 0..SENDER.burst * 2 {
             let sealed = flooder.seal(&key(), b"flood").unwrap();
-            assert!(task.receive(HERE.into(), &sealed, now));
+            assert!(task.receive(HERE, &sealed, now));
         }
         let sealed = friend.seal(&key(), b"hello").unwrap();
-        assert!(task.receive(HERE.into(), &sealed, now));
+        assert!(task.receive(HERE, &sealed, now));
         let mut heard = Vec::new();
         while let Ok(datagram) = received.try_recv() {
             heard.push(datagram.sender);
@@ -316,18 +348,18 @@ mod tests {
     /// Unsealed datagrams can carry a forged source address.
     #[tokio::test]
     async fn outsiders_use_up_no_members_share() {
-        let (mut task, mut received) = task().await;
+        let (mut task, mut received) = task();
         let now = Instant::now();
         let foreign = sealer(4).seal(&SealKey::new(&[9; 32]), b"x").unwrap();
         let mut forged = sealer(2).seal(&key(), b"x").unwrap();
         *forged.last_mut().unwrap() ^= 1;
         for _ in 0..ADDRESS.burst {
             for sealed in [&foreign, &forged] {
-                assert!(task.receive(HERE.into(), sealed, now));
+                assert!(task.receive(HERE, sealed, now));
             }
         }
         let sealed = sealer(3).seal(&key(), b"hello").unwrap();
-        assert!(task.receive(HERE.into(), &sealed, now));
+        assert!(task.receive(HERE, &sealed, now));
         assert_eq!(received.try_recv().unwrap().sender, node(3));
         assert_eq!(task.counters.read().datagrams_limited, 0);
     }

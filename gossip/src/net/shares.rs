@@ -58,6 +58,11 @@ impl Shares {
         self.senders.has_room(sender, now) && self.addresses.admit(network(from), now)
     }
 
+    /// Whether a member may pass on another's datagram. If so, charges that member.
+    pub(super) fn may_relay(&mut self, relay: &PublicKey, now: Instant) -> bool {
+        self.senders.admit(*relay, self.since(now))
+    }
+
     /// Counts a verified datagram towards the member's rate limit.
     pub(super) fn heard(&mut self, sender: PublicKey, now: Instant) {
         let _had_room = self.senders.admit(sender, self.since(now));

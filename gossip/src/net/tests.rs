@@ -45,6 +45,7 @@ fn config(seed: u8, gatekeeper: Gatekeeper, membership: UdpSocket) -> NetConfig 
         gatekeeper,
         membership,
         mdns: false,
+        tunnel: TunnelConfig::default(),
     }
 }
 

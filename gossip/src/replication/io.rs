@@ -1,5 +1,6 @@
 //! Inputs and effects of the replication state machine.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limits;
 use super::pushed::Pushed;
+use crate::membership::Distance;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId(pub u64);
@@ -48,6 +50,8 @@ pub enum Input {
     Heard(NodeId),
     /// A node was removed from the cluster: forget it and ignore its data from now on.
     Expel(NodeId),
+    /// The peers at other sites.
+    Distances(BTreeMap<NodeId, Distance>),
     /// Trust rules that replace the current ones.
     Rules(Box<Rules>),
 }

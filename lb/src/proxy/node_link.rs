@@ -13,6 +13,7 @@ mod restart;
 mod serve;
 mod session;
 mod tls;
+mod tunnel;
 mod used;
 mod wire;
 
@@ -40,9 +41,12 @@ use self::acceptor::Acceptor;
 pub(crate) use self::link::Inbox;
 pub(crate) use self::link::Link;
 use self::places::Places;
+pub use self::restart::endpoint as lasting_endpoint;
 use self::serve::Server;
 pub(crate) use self::session::{FarSink, FarStream, far};
 use self::tls::Credentials;
+use self::tunnel::Tunnel;
+pub use self::tunnel::{Addresses, TunnelConfig};
 use self::used::Used;
 pub(crate) use self::wire::Answer;
 use self::wire::Request;
@@ -146,12 +150,14 @@ pub struct NodeLinkConfig {
     pub seed: [u8; 32],
     /// Bound to the node's own address, [`PORT_OFFSET`] after the membership port.
     pub socket: UdpSocket,
+    pub tunnel: Option<TunnelConfig>,
 }
 
 /// Connects to replicas on other nodes.
 pub struct NodeLink {
     node: NodeId,
     endpoint: Endpoint,
+    tunnel: Option<Tunnel>,
     credentials: Credentials,
     routes: watch::Receiver<Arc<RouteTable>>,
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
@@ -208,7 +214,12 @@ impl NodeLink {
         routes: watch::Receiver<Arc<RouteTable>>,
         places: Arc<Semaphore>,
     ) -> Result<(Arc<Self>, NodeLinkTask), NodeLinkSetupError> {
-        let NodeLinkConfig { node, seed, socket } = config;
+        let NodeLinkConfig {
+            node,
+            seed,
+            socket,
+            tunnel,
+        } = config;
         let credentials = Credentials::new(node, &seed, routes.clone())
             .map_err(|error| NodeLinkSetupError::Key(error.to_string()))?;
         enlarge(&socket);
@@ -217,16 +228,18 @@ impl NodeLink {
         let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
         server.transport_config(Arc::new(transport()));
         let endpoint = Endpoint::new(
-            restart::endpoint(&seed),
+            restart::endpoint(restart::PLAIN, &seed),
             Some(server),
             socket,
             Arc::new(TokioRuntime),
         )?;
+        let tunnel = tunnel.map(|config| Tunnel::new(config, &seed, &credentials));
         let (opened, links) = mpsc::channel(NEW_LINKS);
         let (unreached, asked) = mpsc::channel(NEW_LINKS);
         let node_link = Arc::new(Self {
             node,
             endpoint,
+            tunnel: tunnel.transpose()?,
             credentials,
             routes: routes.clone(),
             peers: Mutex::default(),
@@ -303,8 +316,13 @@ impl NodeLink {
     /// Returns the connection to a node, and opens one if needed.
     async fn link(&self, node: NodeId) -> Result<Arc<Link>, NodeLinkError> {
         let peer = Arc::clone(self.lock().entry(node).or_default());
-        if let Some(link) = peer.live() {
-            return Ok(link);
+        match peer.live() {
+            // A plain connection does not survive a change of the path, and the tunnel is slower on one network.
+            Some(link) if !self.fits(&link) && (link.dialed || !link.is_tunnelled()) => {
+                link.retire()
+            }
+            Some(link) => return Ok(link),
+            None => {}
         }
         let _only_one = peer.dialing.lock().await;
         if let Some(link) = peer.live() {
@@ -345,8 +363,10 @@ impl NodeLink {
             Ok(Err(error)) => Some(error),
             Err(_elapsed) => None,
         };
-        // If the queue is full, the node was asked just now.
-        let _asked = self.unreached.try_send(node);
+        if self.tunnelled(node).is_none() {
+            // If the queue is full, the node was asked just now.
+            let _asked = self.unreached.try_send(node);
+        }
         let called = async {
             loop {
                 if let Some(link) = peer.live() {
@@ -380,6 +400,16 @@ impl NodeLink {
         }
     }
 
+    /// The node's address in the tunnel, if connections to it must use the tunnel.
+    fn tunnelled(&self, node: NodeId) -> Option<SocketAddr> {
+        self.tunnel.as_ref()?.addresses.of(node)
+    }
+
+    fn fits(&self, link: &Link) -> bool {
+        link.is_tunnelled() == self.tunnelled(link.node).is_some()
+    }
+
+    /// Connects at the node's address, or through the tunnel as soon as the node turns out to need it.
     async fn connect(&self, node: NodeId) -> Result<quinn::Connection, NodeLinkError> {
         let address = {
             let table = self.routes.borrow();
@@ -387,14 +417,34 @@ impl NodeLink {
         };
         let mut address = address.ok_or(NodeLinkError::UnknownNode)?;
         address.set_port(address.port().saturating_add(PORT_OFFSET));
+        let plain = self.dial(&self.endpoint, Arc::new(transport()), (node, address));
+        let Some(tunnel) = &self.tunnel else {
+            return plain.await;
+        };
+        let address = tokio::select! {
+            biased;
+            address = tunnel.addresses.found(node) => address,
+            dialed = plain => return dialed,
+        };
+        let transport = Arc::clone(&tunnel.transport);
+        self.dial(&tunnel.endpoint, transport, (node, address))
+            .await
+    }
+
+    async fn dial(
+        &self,
+        endpoint: &Endpoint,
+        transport: Arc<quinn::TransportConfig>,
+        (node, address): (NodeId, SocketAddr),
+    ) -> Result<quinn::Connection, NodeLinkError> {
         let crypto = self
             .credentials
             .client(node)
             .map_err(NodeLinkError::Connect)?;
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-        config.transport_config(Arc::new(transport()));
+        config.transport_config(transport);
         // The name goes unused: the peer is identified by its key.
-        let connecting = self.endpoint.connect_with(config, address, "node");
+        let connecting = endpoint.connect_with(config, address, "node");
         let connecting = connecting.map_err(|error| NodeLinkError::Connect(error.to_string()))?;
         debug!(node = %node.short(), %address, "connecting to a node");
         Ok(connecting.await?)
@@ -404,9 +454,9 @@ impl NodeLink {
     fn register(&self, link: &Arc<Link>) {
         let peer = Arc::clone(self.lock().entry(link.node).or_default());
         let mut state = peer.lock();
-        let by_smaller = |link: &Link| link.dialed == (self.node < link.node);
+        let rank = |link: &Link| (self.fits(link), link.dialed == (self.node < link.node));
         match &state.link {
-            Some(known) if known.is_live() && by_smaller(known) && !by_smaller(link) => {
+            Some(known) if known.is_live() && rank(known) > rank(link) => {
                 link.retire();
             }
             Some(known) => {
@@ -415,6 +465,20 @@ impl NodeLink {
             }
             None => state.link = Some(Arc::clone(link)),
         }
+    }
+
+    /// The next handshake on either endpoint.
+    async fn accept(&self) -> Option<quinn::Incoming> {
+        let tunnelled = async { self.tunnel.as_ref()?.endpoint.accept().await };
+        tokio::select! {
+            incoming = self.endpoint.accept() => incoming,
+            Some(incoming) = tunnelled => Some(incoming),
+        }
+    }
+
+    fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        let tunnelled = self.tunnel.iter().map(|tunnel| &tunnel.endpoint);
+        tunnelled.chain([&self.endpoint])
     }
 
     /// Forgets nodes that are no longer members. The tasks that serve their connections close them.
@@ -482,7 +546,7 @@ impl NodeLinkTask {
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                Some(incoming) = self.node_link.endpoint.accept() => {
+                Some(incoming) = self.node_link.accept() => {
                     acceptor.meet(incoming, &self.node_link.routes.borrow());
                 }
                 Some(link) = acceptor.next() => {
@@ -519,13 +583,13 @@ impl NodeLinkTask {
         if timeout(drain, all).await.is_err() {
             tasks.shutdown().await;
         }
-        self.node_link.endpoint.close(CLOSED, b"stopping");
-        // Peers that are not notified now detect the close by timeout.
-        let _idle = timeout(
-            Duration::from_millis(100),
-            self.node_link.endpoint.wait_idle(),
-        )
-        .await;
+        for endpoint in self.node_link.endpoints() {
+            endpoint.close(CLOSED, b"stopping");
+        }
+        for endpoint in self.node_link.endpoints() {
+            // Peers that are not notified now detect the close by timeout.
+            let _idle = timeout(Duration::from_millis(100), endpoint.wait_idle()).await;
+        }
     }
 }
 

@@ -160,9 +160,10 @@ impl Pool {
         };
         let route = table.services.get(&self.key.service).unwrap_or(&gone);
         let traffic = &route.traffic;
+        let own = me.and_then(|me| table.nodes.get(&me));
         inner.balancer.set_rules(Rules {
             policy: traffic.balance,
-            prefer: traffic.prefer,
+            prefer: traffic.locality(own.is_some_and(|own| own.zone.is_some())),
             max_connections: traffic.max_connections,
             max_pending: traffic.max_pending.or(route.wakes.then_some(MAX_WAKING)),
         });

@@ -133,10 +133,36 @@ pub struct NodeQuery {
     pub usage: bool,
 }
 
+/// The kind of path between two nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum PathKind {
+    /// Over UDP, through routers if there are any.
+    #[default]
+    Direct,
+    /// Over TCP on port 443.
+    Tcp,
+    /// Through another member.
+    Relay,
+}
+
 /// How the answering node reaches another one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodePath {
+    #[serde(default)]
+    pub kind: PathKind,
+    /// The address that a direct path leads to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub address: Option<SocketAddr>,
+    /// The name of the member that relays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<String>,
+    /// Why the path is not direct.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
     /// The source address of that node's datagrams. Behind NAT it differs from the node's own address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]

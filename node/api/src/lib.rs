@@ -67,8 +67,8 @@ pub use backup::{
 };
 pub use cluster::{
     AuditEntry, AuditList, AvailabilityRequest, Counts, DnsStatus, DocumentStatus, LabelsRequest,
-    Membership, Node, NodeList, NodePath, NodeQuery, NodeState, NodeStatus, RedeemRequest,
-    RemovalResponse, RemoveQuery, Ticket, TicketRequest, VersionInfo,
+    Membership, Node, NodeList, NodePath, NodeQuery, NodeState, NodeStatus, PathKind,
+    RedeemRequest, RemovalResponse, RemoveQuery, Ticket, TicketRequest, VersionInfo,
 };
 pub use difference::{Difference, differences};
 pub use error::{ErrorBody, ErrorCode, Exit};

@@ -42,7 +42,10 @@ pub(super) fn read(
 ) -> bool {
     match name {
         "balance" => traffic.balance = report.choice(field, &BALANCES).unwrap_or_default(),
-        "prefer" => traffic.prefer = report.choice(field, &LOCALITIES).unwrap_or_default(),
+        "prefer" => {
+            traffic.prefer = report.choice(field, &LOCALITIES).unwrap_or_default();
+            traffic.all_zones = traffic.prefer == Locality::Any;
+        }
         "max_connections" => traffic.max_connections = report.number(field, 1, MAX_COUNT),
         "max_pending" => traffic.max_pending = report.number(field, 0, MAX_COUNT),
         "rate_limit" => traffic.rate_limit = report.parsed(field, rate),

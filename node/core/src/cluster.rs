@@ -11,6 +11,7 @@ pub(crate) mod isolation;
 pub mod liveness;
 mod needs;
 mod ranks;
+pub(crate) mod sites;
 mod startup;
 #[cfg(test)]
 mod tests;

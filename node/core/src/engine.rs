@@ -11,6 +11,7 @@ mod holders;
 mod inputs;
 mod recall;
 mod routing;
+mod sites;
 #[cfg(test)]
 mod tests;
 mod views;
@@ -27,6 +28,7 @@ use dunlin_state::desired::{Actor, Document, Rules};
 use dunlin_state::model::NodeId;
 use dunlin_state::observed::Seal;
 
+use crate::cluster::sites::Sites;
 use crate::io::{Changed, Effect, Event, NodeConfig, Recovered, Write};
 pub use controller::{Controller, Start, VolumeCopy};
 use holders::Holders;
@@ -85,6 +87,7 @@ pub struct Engine {
     /// The pending write of this node's grants as a voter.
     parts_request: Option<PersistId>,
     holders: Holders,
+    sites: Sites,
     /// Set while this node asks its peers for the state that it has lost.
     recall: Option<Recall>,
     seal: Arc<dyn Seal>,
@@ -154,17 +157,14 @@ impl Engine {
             replication,
             controller,
             now,
-            changed: Changed {
-                desired: true,
-                observed: true,
-                members: true,
-            },
+            changed: Changed::ALL,
             next_persist: OWN_PERSIST + 1,
             next_proposal: OWN_PROPOSAL,
             claims_request: None,
             volumes_request: None,
             parts_request: None,
             holders: Holders::default(),
+            sites: Sites::default(),
             recall: forgot.then(Recall::default),
             seal,
             peers: KnownPeers::default(),
@@ -209,6 +209,9 @@ impl Engine {
 
     /// Notifies readers of changes, once per input.
     fn finish(&mut self, out: &mut Vec<Effect>) {
+        if self.changed != Changed::default() {
+            self.review_sites(out);
+        }
         let changed = std::mem::take(&mut self.changed);
         if changed != Changed::default() {
             out.push(Effect::Changed(changed));

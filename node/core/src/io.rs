@@ -111,6 +111,8 @@ pub enum Input {
     Seen(SocketAddr),
     /// This node's new membership address. Repeating the current address signals that the network is back.
     Moved(SocketAddr),
+    /// The members that are behind a router that translates addresses, or behind a relay.
+    Remote(BTreeSet<NodeId>),
     /// Trust rules that replace the current ones.
     Rules(Box<Rules>),
     /// A user's operation on a volume's data on this node.
@@ -228,6 +230,14 @@ pub struct Changed {
     /// The registers of nodes.
     pub observed: bool,
     pub members: bool,
+}
+
+impl Changed {
+    pub(crate) const ALL: Self = Self {
+        desired: true,
+        observed: true,
+        members: true,
+    };
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -24,6 +24,7 @@ use crate::host as system;
 mod copies;
 mod host;
 mod http_proxy;
+mod relay;
 mod replicas;
 #[cfg(test)]
 mod tests;
@@ -71,6 +72,7 @@ pub(crate) async fn metrics_text(context: &Context, caller: &Caller) -> Result<S
     of_replication(&mut text, &node);
     of_proxies(&mut text, &ports);
     of_node_link(&mut text, &context.traffic.node_link.view());
+    relay::write(&mut text, context);
     if let Some(names) = &context.traffic.names {
         of_names(&mut text, &names.tally());
     }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Json;
@@ -12,10 +13,12 @@ use dunlin_api::{
 };
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
+use dunlin_gossip::net::{Counters, Tunnel};
 use dunlin_trust::{ClusterId, Credential, Role, SKEW_SECONDS, Seconds, Verified};
 
 use super::failure::Answer;
 use super::{Context, ports, roles, views};
+use crate::carriers::Carriers;
 use crate::daemon::KnownSources;
 use crate::daemon::clock::wall_millis;
 use crate::host;
@@ -49,6 +52,11 @@ pub(crate) struct NodeInfo {
     pub(crate) dns: Option<DnsStatus>,
     /// The source addresses of other nodes' datagrams.
     pub(crate) sources: KnownSources,
+    pub(crate) tunnel: Tunnel,
+    pub(crate) carriers: Arc<Carriers>,
+    pub(crate) net: Arc<Counters>,
+    /// Bytes a second that this node passes on for other members.
+    pub(crate) relay_limit: u64,
     /// Service labels that are added to metrics.
     pub(crate) metrics_labels: Vec<String>,
 }
@@ -141,6 +149,7 @@ pub(super) async fn doctor(State(context): State<Context>) -> Answer<DoctorRepor
         })
         .await?;
     checks.insert(0, joined(&context.info, alone));
+    checks.extend(super::paths::checks(&context).await?);
     checks.extend(host_checks(&context.info, &node));
     checks.push(routing(&context.info.runtimes.routing_rules().await));
     let http_proxy = context.traffic.http_proxy.as_ref();

@@ -54,6 +54,7 @@ pub(super) async fn ticket(
     };
     let commands = vec![Command::Trust(command)];
     context.engine.propose(commands, caller.author()).await?;
+    context.info.carriers.invite(ttl);
     let ticket = Ticket {
         cluster: context.info.cluster,
         secret,

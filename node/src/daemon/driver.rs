@@ -19,7 +19,8 @@ use dunlin_core::engine::Engine;
 use dunlin_core::handover;
 use dunlin_core::io::{Effect, Event, Input, RuntimeCommand, RuntimeEvent};
 use dunlin_gossip::membership;
-use dunlin_gossip::net::{Control, ControlEvent, Datagram, DatagramSender, TrustEvent};
+use dunlin_gossip::net::{Control, ControlEvent, Datagram, DatagramSender, Reaches, TrustEvent};
+use dunlin_gossip::paths::Reach;
 use dunlin_gossip::replication::{PersistId, ProposalId};
 use dunlin_state::desired::Rejection;
 use dunlin_state::model::{ContainerOptions, NodeId, SlotId};
@@ -83,6 +84,7 @@ pub(crate) struct Inbox {
     pub(crate) runtime: mpsc::Receiver<RuntimeEvent>,
     pub(crate) written: mpsc::Receiver<Written>,
     pub(crate) offer: watch::Receiver<Offer>,
+    pub(crate) reaches: watch::Receiver<Reaches>,
     pub(crate) connections: Connections,
     pub(crate) closed_ports: ClosedPorts,
 }
@@ -122,6 +124,8 @@ pub(crate) struct Driver {
     next_proposal: u64,
     probes: JoinSet<(NodeId, bool)>,
     sources: Sources,
+    /// The members at other sites, as reported last.
+    remote: BTreeSet<NodeId>,
     disk_ok: bool,
     /// The host's devices, as reported last.
     devices: BTreeMap<String, u32>,
@@ -158,6 +162,7 @@ impl Driver {
             next_proposal: 0,
             probes: JoinSet::new(),
             sources,
+            remote: BTreeSet::new(),
             disk_ok: true,
             devices: BTreeMap::new(),
             has_room: true,
@@ -237,15 +242,9 @@ impl Driver {
                     self.request(request.ok_or(DriverError::Ended("the API"))?)?;
                 }
                 datagram = self.inbox.datagrams.recv() => {
-                    let datagram = datagram.ok_or(DriverError::Ended("the membership socket"))?;
-                    let is_stale = datagram.is_stale();
-                    let Datagram { from, sender, bytes, .. } = datagram;
-                    // Accept a datagram only if it names its authenticated sender.
-                    if !is_stale && membership::sender(&bytes) == Some(sender) {
-                        self.sources.note(sender, from, &self.outbox.control);
-                        self.input(Input::Datagram { from, bytes })?;
-                    }
+                    self.datagram(datagram.ok_or(DriverError::Ended("the membership socket"))?)?;
                 }
+                Ok(()) = self.inbox.reaches.changed() => self.paths_changed()?,
                 event = self.inbox.control.recv() => {
                     self.control(event.ok_or(DriverError::Ended("the control plane"))?)?;
                 }
@@ -282,6 +281,33 @@ impl Driver {
                 () = tokio::time::sleep_until(due) => self.time_has_passed()?,
             }
         }
+    }
+
+    fn datagram(&mut self, datagram: Datagram) -> Result<(), DriverError> {
+        // Accept a datagram only if it names its authenticated sender.
+        if datagram.is_stale() || membership::sender(&datagram.bytes) != Some(datagram.sender) {
+            return Ok(());
+        }
+        let Datagram { from, bytes, .. } = datagram;
+        if !datagram.tunnelled {
+            self.sources
+                .note(datagram.sender, from, &self.outbox.control);
+        }
+        self.input(Input::Datagram { from, bytes })
+    }
+
+    fn paths_changed(&mut self) -> Result<(), DriverError> {
+        let reaches = self.inbox.reaches.borrow_and_update().clone();
+        // A member without a path stays at its site.
+        self.remote = (reaches.into_iter())
+            .filter(|(node, reach)| match reach {
+                Reach::Remote => true,
+                Reach::Lost => self.remote.contains(node),
+                Reach::Plain | Reach::Local => false,
+            })
+            .map(|(node, _)| node)
+            .collect();
+        self.input(Input::Remote(self.remote.clone()))
     }
 
     fn due(&self) -> Instant {

@@ -5,12 +5,14 @@
 //! missed a keyring rotation, or was removed while it was away, finds that out only at the control plane's gate.
 
 mod address;
+mod mapping;
 
 use std::net::SocketAddr;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use dunlin_core::io::Event;
-use dunlin_gossip::net::{Control, Trust};
+use dunlin_gossip::net::{Control, Trust, Tunnel};
 use dunlin_state::model::NodeId;
 use dunlin_trust::Admission;
 use tokio::sync::mpsc;
@@ -45,6 +47,8 @@ pub(super) struct Joining {
     asked: Vec<SocketAddr>,
     /// Nodes to which the node link cannot connect although it has traffic for their replicas.
     unreached: Option<mpsc::Receiver<NodeId>>,
+    /// The port that the router may be asked to forward.
+    mapping: Option<(Tunnel, NonZeroU16)>,
 }
 
 impl Joining {
@@ -63,6 +67,7 @@ impl Joining {
             follows,
             asked,
             unreached: None,
+            mapping: None,
         }
     }
 
@@ -70,6 +75,12 @@ impl Joining {
     #[must_use]
     pub(super) fn asking(mut self, unreached: Option<mpsc::Receiver<NodeId>>) -> Self {
         self.unreached = unreached;
+        self
+    }
+
+    #[must_use]
+    pub(super) fn mapping(mut self, tunnel: &Tunnel, port: Option<NonZeroU16>) -> Self {
+        self.mapping = port.map(|port| (tunnel.clone(), port));
         self
     }
 
@@ -85,7 +96,12 @@ impl Joining {
                 ask_for_calls(&self.engine, &self.control, unreached, stop.clone()).await;
             }
         };
-        tokio::join!(follow, calls, self.look_for_members(stop.clone()));
+        let mapping = async {
+            if let Some((tunnel, port)) = &self.mapping {
+                stop.run_until_cancelled(mapping::keep(tunnel, *port)).await;
+            }
+        };
+        tokio::join!(follow, calls, mapping, self.look_for_members(stop.clone()));
     }
 
     async fn look_for_members(&self, stop: CancellationToken) {

@@ -1,8 +1,10 @@
 //! Builds the parts of a node in dependency order.
 
 mod servers;
+mod tunnel;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,9 +14,11 @@ use dunlin_clients::Transparent;
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Effect, RuntimeCommand, RuntimeEvent};
 use dunlin_dns::{DnsServer, Suffix};
-use dunlin_gossip::net::{ControlEvent, Datagram, Net, NetConfig, NetTasks, NodeSeed, TrustEvent};
+use dunlin_gossip::net::{
+    ControlEvent, Datagram, Net, NetConfig, NetTasks, NodeSeed, TrustEvent, Tunnel,
+};
 use dunlin_lb::Publisher;
-use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig, NodeLinkTask};
+use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig, NodeLinkTask, TunnelConfig};
 use dunlin_lb::publish::Sockets;
 use dunlin_state::model::NodeId;
 use dunlin_state::route::RouteTable;
@@ -39,6 +43,7 @@ use super::rejoin;
 use super::trust::{CertificateWriter, TrustManager};
 use crate::api::{ApiServer, Context, EventLog, GateAuthority, LogSource, NodeInfo, Traffic};
 use crate::backups::Backups;
+use crate::carriers::Carriers;
 use crate::config::UpConfig;
 use crate::handover::{self, Handover};
 use crate::http_proxy::{
@@ -137,7 +142,7 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
         notes,
         dns: naming.as_ref().map(dns_status),
         asked: asked(&engine, invitation.as_ref(), me.member.address),
-        ..info(&config, &me, api_path, started, &runtimes_handle)
+        ..info(&config, &me, api_path, started, (&runtimes_handle, &net))
     };
     let built = Built {
         me,
@@ -154,9 +159,8 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
         authority,
         succession,
         transparent,
-        http_proxy: config.http_proxy.clone(),
     };
-    assemble(built, info, invitation.as_ref())
+    assemble(built, &config, info, invitation.as_ref())
 }
 
 fn start_net(config: &UpConfig, me: &Own, membership: UdpSocket) -> Result<Net, UpError> {
@@ -167,6 +171,7 @@ fn start_net(config: &UpConfig, me: &Own, membership: UdpSocket) -> Result<Net, 
         gatekeeper: gatekeeper.ok_or(UpError::NoIdentity)?,
         membership,
         mdns: config.mdns && !of_this_host_only(config),
+        tunnel: tunnel::for_net(config, &me.seed),
     })?)
 }
 
@@ -185,7 +190,6 @@ struct Built {
     authority: Arc<GateAuthority>,
     succession: Succession,
     transparent: Transparent,
-    http_proxy: HttpProxyConfig,
 }
 
 /// The sockets inherited from the previous daemon, and the handover to the next one.
@@ -226,6 +230,7 @@ fn context(
 )]
 fn assemble(
     built: Built,
+    config: &UpConfig,
     info: NodeInfo,
     invitation: Option<&Ticket>,
 ) -> Result<BuiltNode, UpError> {
@@ -243,9 +248,10 @@ fn assemble(
     let own = (node, me.seed, me.publish_ip);
     let seen = (&event_log, &runtimes_handle, built.naming.as_ref());
     let cluster = me.belonging.name();
-    let kept = (&built.http_proxy, cluster, dir.as_path(), &vault);
-    let places = (me.data_plane, &routes, built.transparent);
-    let listeners = listeners(own, places, seen, kept, &mut succession)?;
+    let kept = (&config.http_proxy, cluster, dir.as_path(), &vault);
+    let sockets = (me.data_plane, tunnel::for_node_link(&net));
+    let places = (sockets, &routes, built.transparent);
+    let listeners = listeners(own, places, seen, kept, &info.carriers, &mut succession)?;
     let (mut node_link, traffic) = (listeners.node_link, listeners.traffic);
     let (place, gate) = ((me.belonging, dir.clone()), net.trust.clone());
     let (trust_manager, belonging) = TrustManager::new(place, gate, ends.0.clone(), barred);
@@ -257,7 +263,13 @@ fn assemble(
     let servers = Servers::new(own_side, held, &event_log, links, (&vault, &dir));
     let heard = (net.received, net.events, net.gate);
     let inputs = (requests, events, built.written);
-    let inbox = inbox(node, heard, inputs, &runtimes_handle, &traffic);
+    let inbox = inbox(
+        node,
+        heard,
+        inputs,
+        &runtimes_handle,
+        (&traffic, &net.tunnel),
+    );
     let outbox = Outbox {
         datagrams: net.datagrams,
         control: net.control.clone(),
@@ -275,6 +287,8 @@ fn assemble(
     };
     let (handles, asked) = ((&handle, &event_log), info.asked.clone());
     let joining = Joining::new(handles, &net.control, net.trust, me.follows, asked);
+    let maps = config.port_mapping && !of_this_host_only(config);
+    let joining = joining.mapping(&net.tunnel, NonZeroU16::new(config.port).filter(|_| maps));
     let dns = (built.naming).map(|n| n.serving(routes.clone(), runtimes_handle.clone()));
     let observed = (event_log, traffic);
     let context = context(handle, info, servers.reach, observed, ends, vault);
@@ -318,7 +332,7 @@ fn inbox(
         mpsc::Receiver<Written>,
     ),
     runtimes: &RuntimesHandle,
-    traffic: &Traffic,
+    (traffic, tunnel): (&Traffic, &Tunnel),
 ) -> Inbox {
     Inbox {
         requests,
@@ -328,6 +342,7 @@ fn inbox(
         runtime,
         written,
         offer: runtimes.watch(),
+        reaches: tunnel.reaches(),
         connections: Connections::new(node, &traffic.proxies, &traffic.node_link),
         closed_ports: ClosedPorts::new(&traffic.proxies),
     }
@@ -344,17 +359,23 @@ struct Listeners {
 
 fn listeners(
     own: (NodeId, [u8; 32], IpAddr),
-    (socket, routes, transparent): (UdpSocket, &watch::Receiver<Arc<RouteTable>>, Transparent),
+    (sockets, routes, transparent): (
+        (UdpSocket, TunnelConfig),
+        &watch::Receiver<Arc<RouteTable>>,
+        Transparent,
+    ),
     seen: (&EventLog, &RuntimesHandle, Option<&Naming>),
     (config, cluster, dir, vault): (&HttpProxyConfig, String, &Path, &Arc<SecretVault>),
+    carriers: &Arc<Carriers>,
     succession: &mut Succession,
 ) -> Result<Listeners, UpError> {
     let left = http_proxy::succeed(&mut succession.inherited, &succession.handover);
-    let (publisher, node_link, mut traffic) = proxies(own, socket, routes, seen, succession)?;
+    let (publisher, node_link, mut traffic) = proxies(own, sockets, routes, seen, succession)?;
     let publisher = publisher.transparent(transparent.clone());
     let kept = (config, cluster, dir);
     let shown = (seen.0, &mut traffic);
-    let (http_proxy, certificates) = start_http_proxy(own, kept, (&publisher, left), vault, shown)?;
+    let (http_proxy, certificates) =
+        start_http_proxy(own, kept, (&publisher, left), (vault, carriers), shown)?;
     Ok(Listeners {
         publisher,
         node_link: node_link.transparent(transparent),
@@ -369,7 +390,7 @@ fn start_http_proxy(
     (node, seed, publish_ip): (NodeId, [u8; 32], IpAddr),
     (config, cluster, dir): (&HttpProxyConfig, String, &Path),
     publisher: (&Publisher, [http_proxy::Succession; 2]),
-    vault: &Arc<SecretVault>,
+    (vault, carriers): (&Arc<SecretVault>, &Arc<Carriers>),
     (events, traffic): (&EventLog, &mut Traffic),
 ) -> Result<(HttpProxyTask, Arc<Certificates>), UpError> {
     let routes = traffic.routes.clone();
@@ -383,8 +404,8 @@ fn start_http_proxy(
     });
     let certificates = certificates.map_err(UpError::Certificates)?;
     let (place, shown) = ((config, publish_ip), (node, events.clone()));
-    let (http_proxy, view) =
-        HttpProxyTask::new(place, publisher, Arc::clone(&certificates), routes, shown);
+    let tls = (Arc::clone(&certificates), Arc::clone(carriers));
+    let (http_proxy, view) = HttpProxyTask::new(place, publisher, tls, routes, shown);
     traffic.http_proxy = Some(view);
     Ok((http_proxy, certificates))
 }
@@ -401,13 +422,18 @@ fn dns_status(naming: &Naming) -> DnsStatus {
 /// Creates this node's proxies and its node link.
 fn proxies(
     (node, seed, publish_ip): (NodeId, [u8; 32], IpAddr),
-    socket: UdpSocket,
+    (socket, tunnel): (UdpSocket, TunnelConfig),
     routes: &watch::Receiver<Arc<RouteTable>>,
     (events, runtimes, names): (&EventLog, &RuntimesHandle, Option<&Naming>),
     succession: &mut Succession,
 ) -> Result<(Publisher, NodeLinkTask, Traffic), UpError> {
     let places = dunlin_lb::publish::room();
-    let config = NodeLinkConfig { node, seed, socket };
+    let config = NodeLinkConfig {
+        node,
+        seed,
+        socket,
+        tunnel: Some(tunnel),
+    };
     let (node_link, task) = NodeLink::new(config, routes.clone(), Arc::clone(&places))?;
     let publisher = publishing::publisher(publish_ip, node, events.clone());
     let publisher = publisher.node_link(node, Arc::clone(&node_link), places);
@@ -469,7 +495,7 @@ fn info(
     me: &Own,
     api: PathBuf,
     started: Instant,
-    runtimes: &RuntimesHandle,
+    (runtimes, net): (&RuntimesHandle, &Net),
 ) -> NodeInfo {
     NodeInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -483,6 +509,10 @@ fn info(
         dns: None,
         runtimes: runtimes.clone(),
         sources: KnownSources::default(),
+        tunnel: net.tunnel.clone(),
+        carriers: Carriers::new(net.tunnel.clone(), &config.data_dir),
+        net: Arc::clone(&net.counters),
+        relay_limit: tunnel::relay_limit(config),
         metrics_labels: config.metrics_labels.clone(),
     }
 }

@@ -219,6 +219,18 @@ fn ways_out(v4: &str, v6: &str) -> BTreeSet<String> {
     v4.chain(v6).collect()
 }
 
+/// The router of this host's private IPv4 network, and this host's address there.
+pub(crate) fn gateway() -> Option<(Ipv4Addr, IpAddr)> {
+    let routes = fs::read_to_string("/proc/net/route").ok()?;
+    let router = routes.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let is_default = fields.get(1) == Some(&"00000000") && fields.get(7) == Some(&"00000000");
+        let router = u32::from_str_radix(fields.get(2).filter(|_| is_default)?, 16).ok()?;
+        Some(Ipv4Addr::from(router.to_ne_bytes())).filter(Ipv4Addr::is_private)
+    })?;
+    Some((router, source(router.into())?))
+}
+
 /// The source address for outside traffic in the family of `any`. The documentation addresses of RFC 5737 and RFC 3849
 /// stand in for an outside host.
 fn usual(any: IpAddr) -> Option<IpAddr> {

@@ -58,6 +58,7 @@ use self::store::Bundles;
 pub(crate) use self::store::forget;
 use self::wanted::Needs;
 use super::AcmeConfig;
+use crate::carriers::Carriers;
 use crate::daemon::clock::wall_millis;
 use crate::streams::Streams;
 use dunlin_runtime::secrets::SecretVault;
@@ -251,10 +252,18 @@ impl Certificates {
         self.port.load(Ordering::Relaxed) != 0 && !self.http.load(Ordering::Relaxed)
     }
 
-    /// Performs the TLS handshake. Returns `None` if it fails or was only an ACME validation.
-    pub(super) async fn accept(&self, stream: TcpStream) -> Option<TlsStream<TcpStream>> {
+    /// Performs the TLS handshake. Returns `None` if it fails or was only an ACME validation, or if the client is a
+    /// member.
+    pub(super) async fn accept(
+        &self,
+        stream: TcpStream,
+        carriers: &Carriers,
+    ) -> Option<TlsStream<TcpStream>> {
         let accepting = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+            if Carriers::is_asked(&start.client_hello()) {
+                return carriers.accept(start).await.map(|()| None);
+            }
             let Some(host) = alpn::asked(&start.client_hello()) else {
                 let stream = start.into_stream(Arc::clone(&self.config)).await?;
                 return Ok(Some(stream));

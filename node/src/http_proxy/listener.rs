@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Certificates, Kind, PortState, announced, quic};
+use crate::carriers::Carriers;
 use crate::handover::Handover;
 
 /// Delay before retrying a port that another program has.
@@ -45,6 +46,7 @@ pub(super) struct Listener {
     pub(super) kind: Kind,
     pub(super) address: SocketAddr,
     certificates: Arc<Certificates>,
+    carriers: Arc<Carriers>,
     /// Cancelling it closes the port; `None` while the port is closed.
     open: Option<CancellationToken>,
     failure: Option<(String, Instant)>,
@@ -94,7 +96,7 @@ impl Succession {
 impl Listener {
     pub(super) fn new(
         (kind, address): (Kind, SocketAddr),
-        certificates: Arc<Certificates>,
+        (certificates, carriers): (Arc<Certificates>, Arc<Carriers>),
         succession: Succession,
     ) -> Self {
         Self {
@@ -102,6 +104,7 @@ impl Listener {
             kind,
             address,
             certificates,
+            carriers,
             open: None,
             failure: None,
             left: false,
@@ -161,6 +164,7 @@ impl Listener {
                     kind: self.kind,
                     proxy: Arc::clone(proxy),
                     certificates: Arc::clone(&self.certificates),
+                    carriers: Arc::clone(&self.carriers),
                     stop: stop.clone(),
                 };
                 tasks.spawn(serving.run(listener));
@@ -176,6 +180,11 @@ impl Listener {
                 }
             }
         }
+    }
+
+    /// Forgets why the port is not open.
+    pub(super) fn give_up(&mut self) {
+        (self.failure, self.left) = (None, false);
     }
 
     /// Records why the port is not open. Returns `false` if the reason is unchanged.
@@ -258,6 +267,7 @@ struct Serving {
     kind: Kind,
     proxy: Arc<HttpProxy>,
     certificates: Arc<Certificates>,
+    carriers: Arc<Carriers>,
     stop: CancellationToken,
 }
 
@@ -308,6 +318,7 @@ impl Serving {
     fn serve(&self, stream: TcpStream, from: SocketAddr) -> impl Future<Output = ()> + use<> {
         let (proxy, certificates) = (Arc::clone(&self.proxy), Arc::clone(&self.certificates));
         let (kind, stop) = (self.kind, self.stop.clone());
+        let carriers = Arc::clone(&self.carriers);
         async move {
             // Small responses must not wait for the acknowledgement of earlier ones.
             let _gone = stream.set_nodelay(true);
@@ -319,7 +330,7 @@ impl Serving {
             match kind {
                 Kind::Http => proxy.serve(Box::new(stream), arrival, stop).await,
                 Kind::Https => {
-                    if let Some(stream) = certificates.accept(stream).await {
+                    if let Some(stream) = certificates.accept(stream, &carriers).await {
                         proxy.serve(Box::new(stream), arrival, stop).await;
                     }
                 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame};
 use dunlin_core::engine::Engine;
+use dunlin_gossip::membership::Distance;
 use dunlin_runtime::{RegistryAccess, SharedImage};
 use dunlin_state::model::route::ZONE_LABEL;
 use dunlin_state::model::{Mode, NodeId, NodeRegister, Phase, SlotId};
@@ -145,7 +146,10 @@ fn neighbours(engine: &Engine) -> impl Iterator<Item = &Arc<NodeRegister>> {
     };
     let own = engine.register(engine.me().node).and_then(|own| zone(own));
     let is_alike = alike(engine);
-    lenders(engine).filter(move |other| is_alike(other) && zone(other) == own)
+    lenders(engine).filter(move |other| {
+        let is_metered = engine.distance(other.node) == Some(Distance::Metered);
+        is_alike(other) && zone(other) == own && !is_metered
+    })
 }
 
 /// Whether another node may pull the image of a slot now, or within a rollout.

@@ -523,7 +523,8 @@ impl Peers {
 /// A node, an image, the slot that needs it, and the layers that are here.
 type Asked = (Destination, String, SlotId, String);
 
-/// The nodes that may have an image, likely ones first: those that hold slots of the same service.
+/// The nodes that may have an image, likely ones first: those that hold slots of the same service. Nodes behind a
+/// metered link come last, after those of other sites.
 fn candidates(
     engine: &Engine,
     slot: &SlotId,
@@ -533,9 +534,9 @@ fn candidates(
     let ranked = asked.map(|register| {
         let mut claims = register.report.claims.iter();
         let runs_it = claims.any(|claim| claim.slot.service == slot.service);
-        (!runs_it, register.node)
+        ((engine.distance(register.node), !runs_it), register.node)
     });
-    let ranked: BTreeSet<(bool, NodeId)> = ranked.collect();
+    let ranked: BTreeSet<(_, NodeId)> = ranked.collect();
     let nodes = ranked
         .into_iter()
         .filter_map(|(_, node)| engine.register(node));

@@ -66,7 +66,7 @@ pub struct Watch {
     /// Crashed nodes that some node still considers alive, with the time of the crash.
     crashed: BTreeMap<NodeId, u64>,
     /// Slots lost in a crash, with the time of the crash or the last time that no node had capacity for them.
-    lost: BTreeMap<SlotId, u64>,
+    pub(crate) lost: BTreeMap<SlotId, u64>,
     /// Routes to unresponsive replicas, keyed by the routing host, with the time they became stale.
     stale: BTreeMap<(usize, SlotId, NodeId), u64>,
     /// Pairs of live hosts where the first has marked the second down.

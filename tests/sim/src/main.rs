@@ -35,10 +35,10 @@ struct Args {
     seed: Option<u64>,
     /// Only this scenario: calm, crash, partition, lossy, disk, runtime, clock, drain, full, health,
     /// rollout, liar, depend, jobs, ranks, strict, standby, projects, churn, volumes, autoscale, rebalance, quota, forget,
-    /// scale, placement.
+    /// far, site, scale, placement.
     #[arg(long)]
     scenario: Option<String>,
-    /// Simulated hours of faults in each run of 'lossy', instead of a minute.
+    /// Simulated hours of faults in each run of 'lossy', 'far' and 'site', instead of a minute.
     #[arg(long)]
     hours: Option<f64>,
     /// Parallel runs; one per core by default. The results do not depend on it.

@@ -1,6 +1,6 @@
 //! The virtual network: delay, loss and duplication of packets between nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
@@ -38,6 +38,8 @@ pub struct Network {
     weather: Weather,
     /// Directed links that carry nothing.
     cut: BTreeSet<(usize, usize)>,
+    /// Where hosts are along a line, in microseconds that packets take from the start of it.
+    pub places: BTreeMap<usize, u64>,
 }
 
 impl Network {
@@ -45,6 +47,7 @@ impl Network {
         Self {
             weather,
             cut: BTreeSet::new(),
+            places: BTreeMap::new(),
         }
     }
 
@@ -77,23 +80,30 @@ impl Network {
         let lost = rng.random_bool(self.weather.loss);
         let twice = rng.random_bool(self.weather.duplicated);
         let (first, second) = (self.delay(rng), self.delay(rng));
+        let far = self.distance(from, to);
         match (self.carries(from, to) && !lost, twice) {
             (false, _) => Vec::new(),
-            (true, false) => vec![first],
-            (true, true) => vec![first, second],
+            (true, false) => vec![first + far],
+            (true, true) => vec![first + far, second + far],
         }
     }
 
     /// Delay of a message on a live connection: a lost packet is sent again after a round trip or
     /// so. `None` while the link is cut.
     pub fn message(&self, from: usize, to: usize, rng: &mut ChaCha8Rng) -> Option<u64> {
-        let mut delay = self.delay(rng);
+        let far = self.distance(from, to);
+        let mut delay = self.delay(rng) + far;
         let mut again = 0;
         while again < 8 && rng.random_bool(self.weather.loss) {
-            delay += 3 * self.weather.delay_max + 25_000;
+            delay += 3 * (self.weather.delay_max + far) + 25_000;
             again += 1;
         }
         self.connects(from, to).then_some(delay)
+    }
+
+    fn distance(&self, from: usize, to: usize) -> u64 {
+        let place = |host| self.places.get(&host).copied().unwrap_or(0);
+        place(from).abs_diff(place(to))
     }
 
     fn delay(&self, rng: &mut ChaCha8Rng) -> u64 {

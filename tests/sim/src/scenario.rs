@@ -1,6 +1,7 @@
 //! The scenarios, and the course of a run from the first start to the final check.
 
 mod people;
+mod sites;
 mod trouble;
 
 use std::time::Instant;
@@ -72,6 +73,10 @@ pub enum Scenario {
     Churn,
     /// Several projects with volumes are deployed at a time. Each project's data must end up on one node.
     Projects,
+    /// Hosts are 5 to 300 ms apart, and 2 % of the packets are lost. Nothing may move until a far host loses power.
+    Far,
+    /// A far site is cut off and loses power meanwhile. Its replicas must run again before the link is back.
+    Site,
     /// One large deploy on many nodes, to measure speed.
     Scale,
     /// Like `Scale`, on more nodes, with only the placement state machines.
@@ -80,7 +85,7 @@ pub enum Scenario {
 
 impl Scenario {
     /// The scenarios that run without `--scenario`.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 26] = [
         Self::Calm,
         Self::Crash,
         Self::Partition,
@@ -105,6 +110,8 @@ impl Scenario {
         Self::Forget,
         Self::Projects,
         Self::Standby,
+        Self::Far,
+        Self::Site,
     ];
 
     /// Its name on the command line.
@@ -134,6 +141,8 @@ impl Scenario {
             Self::Forget => "forget",
             Self::Autoscale => "autoscale",
             Self::Churn => "churn",
+            Self::Far => "far",
+            Self::Site => "site",
             Self::Scale => "scale",
             Self::Placement => "placement",
         }
@@ -149,6 +158,10 @@ impl Scenario {
     fn weather(self) -> Weather {
         match self {
             Self::Lossy => Weather::FOUL,
+            Self::Far | Self::Site => Weather {
+                loss: 0.02,
+                ..Weather::FAIR
+            },
             Self::Churn => Weather {
                 loss: 0.05,
                 duplicated: 0.02,
@@ -207,13 +220,21 @@ impl Scenario {
             | Self::Autoscale
             | Self::Liar
             | Self::Scale
+            | Self::Far
+            | Self::Site
             | Self::Placement => Temper::CALM,
         }
     }
 
     fn variety(self) -> Variety {
         match self {
-            Self::Calm | Self::Lossy | Self::Liar | Self::Scale | Self::Placement => Variety::Plain,
+            Self::Calm
+            | Self::Lossy
+            | Self::Liar
+            | Self::Far
+            | Self::Site
+            | Self::Scale
+            | Self::Placement => Variety::Plain,
             Self::Crash
             | Self::Partition
             | Self::Clock
@@ -241,63 +262,22 @@ impl Scenario {
     /// Sets the checks that apply only in this scenario.
     fn set_rules(self, world: &mut Simulation) {
         let watch = &mut world.watch;
-        watch.nothing_may_move = matches!(self, Self::Lossy | Self::Liar);
-        watch.fair = match self {
+        watch.nothing_may_move = matches!(self, Self::Lossy | Self::Liar | Self::Far);
+        watch.no_gaps = matches!(
+            self,
             Self::Calm
-            | Self::Crash
-            | Self::Disk
-            | Self::Runtime
-            | Self::Clock
-            | Self::Drain
-            | Self::Full
-            | Self::Health
-            | Self::Liar
-            | Self::Scale
-            | Self::Placement => true,
-            Self::Partition
-            | Self::Lossy
-            | Self::Rollout
-            | Self::Depend
-            | Self::Jobs
-            | Self::Ranks
-            | Self::Rebalance
-            | Self::Quota
-            | Self::Projects
-            | Self::Strict
-            | Self::Standby
-            | Self::Volumes
-            | Self::Forget
-            | Self::Autoscale
-            | Self::Churn => false,
-        };
-        watch.no_gaps = match self {
-            Self::Calm
-            | Self::Clock
-            | Self::Drain
-            | Self::Full
-            | Self::Liar
-            | Self::Scale
-            | Self::Placement => true,
-            Self::Crash
-            | Self::Partition
-            | Self::Lossy
-            | Self::Disk
-            | Self::Runtime
-            | Self::Health
-            | Self::Rollout
-            | Self::Depend
-            | Self::Jobs
-            | Self::Ranks
-            | Self::Rebalance
-            | Self::Quota
-            | Self::Projects
-            | Self::Strict
-            | Self::Standby
-            | Self::Volumes
-            | Self::Forget
-            | Self::Autoscale
-            | Self::Churn => false,
-        };
+                | Self::Clock
+                | Self::Drain
+                | Self::Full
+                | Self::Liar
+                | Self::Scale
+                | Self::Placement
+        );
+        watch.fair = watch.no_gaps
+            || matches!(
+                self,
+                Self::Crash | Self::Disk | Self::Runtime | Self::Health
+            );
         watch.spreads = self == Self::Calm;
         // After a total power loss, no node remembers the claims of the nodes that stay down. A node that has lost its
         // own claims has given them up.
@@ -360,7 +340,7 @@ const MAX_DRIFT: i64 = 40;
 /// Microseconds between updates of standby copies.
 const COPY_EVERY: u64 = 5 * SECOND;
 
-/// Runs a scenario from a seed. `hours` extends the fault phase of [`Scenario::Lossy`], which has no natural end.
+/// Runs a scenario from a seed. `hours` extends the fault phase of the scenarios that have no natural end.
 pub fn run(
     scenario: Scenario,
     nodes: usize,
@@ -371,30 +351,7 @@ pub fn run(
     match scenario {
         Scenario::Scale => return run_scale(nodes, services, seed),
         Scenario::Placement => return test_cluster::run(nodes, services, REPLICAS, STACK, seed),
-        Scenario::Calm
-        | Scenario::Crash
-        | Scenario::Partition
-        | Scenario::Lossy
-        | Scenario::Disk
-        | Scenario::Runtime
-        | Scenario::Clock
-        | Scenario::Drain
-        | Scenario::Full
-        | Scenario::Health
-        | Scenario::Rollout
-        | Scenario::Liar
-        | Scenario::Depend
-        | Scenario::Jobs
-        | Scenario::Ranks
-        | Scenario::Rebalance
-        | Scenario::Quota
-        | Scenario::Projects
-        | Scenario::Strict
-        | Scenario::Standby
-        | Scenario::Volumes
-        | Scenario::Forget
-        | Scenario::Autoscale
-        | Scenario::Churn => {}
+        _ => {}
     }
     let mut world = Simulation::new(nodes, seed, scenario.weather(), scenario.temper());
     scenario.set_rules(&mut world);
@@ -404,8 +361,12 @@ pub fn run(
             world.hosts[host].set_drift(drift);
         }
     }
+    let has_sites = matches!(scenario, Scenario::Far | Scenario::Site);
+    if has_sites {
+        sites::spread(&mut world, scenario);
+    }
     form(&mut world);
-    let stretched = hours.filter(|_| scenario == Scenario::Lossy);
+    let stretched = hours.filter(|_| has_sites || scenario == Scenario::Lossy);
     let usual = match scenario {
         Scenario::Rebalance if world.watch.gentle => SLOWLY_ENDS,
         Scenario::Standby => TAKEOVERS_END,
@@ -426,9 +387,18 @@ pub fn run(
     while at < ends && world.outcome.violations.is_empty() {
         world.run_until(at);
         look(&mut world, at);
-        at += OBSERVE_EVERY;
+        at += if has_sites && at > TROUBLE_ENDS {
+            SECOND
+        } else {
+            OBSERVE_EVERY
+        };
     }
     world.run_until(ends);
+    match scenario {
+        Scenario::Far => sites::lose_far_host(&mut world),
+        Scenario::Site => sites::check_cut_off_site(&mut world),
+        _ => {}
+    }
     world.ops.crash_on_accept = false;
     mend(&mut world);
     rest(&mut world);

@@ -80,6 +80,10 @@ fn membership(bytes: &[u8]) {
     let node = seeds::member(2).node;
     let now = Now { mono: 10, wall: 10 };
     let _sender = dunlin_gossip::membership::sender(&bytes);
+    let _ends = dunlin_gossip::membership::ends(&bytes);
+    if let Some(ping) = dunlin_gossip::paths::reread(&bytes) {
+        assert_eq!(dunlin_gossip::paths::reread(&ping), Some(ping));
+    }
     for input in [
         Input::Datagram {
             from,

@@ -15,14 +15,24 @@ async fn nodes() {
     third.path = Some(NodePath {
         from: third.address,
         round_trip_us: Some(420),
+        ..NodePath::default()
     });
     let mut fourth = node("n4", 4);
     fourth.path = Some(NodePath {
         from: Some(([198, 51, 100, 7], 61_234).into()),
         round_trip_us: Some(12_345),
+        ..NodePath::default()
+    });
+    let mut fifth = node("n5", 5);
+    fifth.path = Some(NodePath {
+        kind: dunlin_api::PathKind::Relay,
+        relay: Some("n3".to_owned()),
+        why: Some("UDP does not pass from n5".to_owned()),
+        round_trip_us: Some(30_000),
+        ..NodePath::default()
     });
     let list = NodeList {
-        nodes: vec![first, second, third, fourth],
+        nodes: vec![first, second, third, fourth, fifth],
     };
     let ran = answered(&list, &["nodes"]).await;
     assert_eq!(ran.exit, Exit::Ok, "{}", ran.err);
@@ -34,7 +44,12 @@ n1*   aeaqcaibae  alive  node  active        10.0.0.1:7400  -                   
 n2    aibaeaqcai  down   node  drained       -              -                             3         0.5/4  512MiB/8GiB  -           0.1.0
 n3    ambqgaydam  alive  node  active        10.0.0.3:7400  direct, 0.4 ms                3         0.5/4  512MiB/8GiB  zone=north  0.1.0
 n4    aqcaibaeaq  alive  node  active        10.0.0.4:7400  behind 198.51.100.7, 12.3 ms  3         0.5/4  512MiB/8GiB  zone=north  0.1.0
+n5    aucqkbifau  alive  node  active        10.0.0.5:7400  via n3, 30.0 ms               3         0.5/4  512MiB/8GiB  zone=north  0.1.0
 "
+    );
+    assert!(
+        ran.err
+            .contains("No direct path to n5: UDP does not pass from n5.")
     );
     let ran = answered(&list, &["nodes", "--json"]).await;
     let json: Vec<Node> = serde_json::from_str(&ran.out).unwrap();

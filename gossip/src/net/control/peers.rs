@@ -196,6 +196,16 @@ impl Peers {
         peer.ours().map(|(id, _)| id).collect()
     }
 
+    pub(super) fn connections(&self, node: NodeId) -> impl Iterator<Item = ConnectionId> {
+        let peer = self.peers.get(&node).into_iter();
+        peer.flat_map(|peer| peer.connections.keys().copied())
+    }
+
+    pub(super) fn may_dial(&self, node: NodeId, now: Instant) -> bool {
+        let peer = self.peers.get(&node);
+        peer.is_none_or(|peer| peer.dialing.is_none() && !peer.pauses(now))
+    }
+
     pub(super) fn dialing(&mut self, node: NodeId, id: ConnectionId, now: Instant) {
         self.peer(node, now).dialing = Some(id);
     }

@@ -1,20 +1,23 @@
 //! The task that owns the swarm: one select, one short method per branch, no policy, no waiting.
 
+mod moving;
 mod requests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dunlin_state::model::NodeId;
 use futures::StreamExt;
-use libp2p::PeerId;
 use libp2p::core::ConnectedPoint;
 use libp2p::core::transport::ListenerId;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, Swarm, SwarmEvent};
-use tokio::sync::mpsc;
+use libp2p::{Multiaddr, PeerId};
+use quinn::{AsyncUdpSocket, EndpointConfig};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -25,9 +28,12 @@ use super::messages::MessagesEvent;
 use super::peers::{Opener, Peers, Route, Waiting};
 use super::transport::{self, Behaviour, BehaviourEvent, Listen};
 use super::warnings::WarningLimiter;
-use super::{COMMANDS, Command, Control, ControlEvent, EVENTS, RpcError, StartError, identity};
+use super::{
+    COMMANDS, Command, Control, ControlEvent, EVENTS, RpcError, StartError, identity, tunnelled,
+};
 use crate::net::counters::Counters;
 use crate::net::trust::Trust;
+use crate::net::tunnel::{Reaches, Tunnel};
 
 pub(super) use self::requests::Request;
 
@@ -56,6 +62,11 @@ pub(in crate::net) struct ControlTask {
     events: mpsc::Sender<ControlEvent>,
     outbox: VecDeque<ControlEvent>,
     peers: Peers,
+    tunnel: Tunnel,
+    reaches: watch::Receiver<Reaches>,
+    /// The connections with members through the tunnel.
+    tunnelled: BTreeSet<ConnectionId>,
+    is_connected: Arc<AtomicBool>,
     requests: Requests,
     counters: Arc<Counters>,
     warnings: WarningLimiter,
@@ -66,8 +77,8 @@ impl ControlTask {
     pub(in crate::net) fn new(
         seed: [u8; 32],
         trust: Trust,
-        membership: SocketAddr,
-        transports: Listen,
+        (membership, transports): (SocketAddr, Listen),
+        (tunnel, socket, endpoint): (Tunnel, Arc<dyn AsyncUdpSocket>, EndpointConfig),
         mdns: bool,
         counters: Arc<Counters>,
     ) -> Result<(Self, NodeId, Control, mpsc::Receiver<ControlEvent>), StartError> {
@@ -78,7 +89,10 @@ impl ControlTask {
         let gate = Gate::new(trust, Arc::clone(&counters));
         let tasks = TaskTracker::new();
         let behaviour = Behaviour::new(node, mdns, Arc::clone(&counters));
-        let mut swarm = transport::swarm(&keypair, gate, behaviour, tasks.clone())?;
+        let (lane, is_connected) = ((tunnel.clone(), socket), Arc::default());
+        let inside = tunnelled::Transport::new(&keypair, lane, endpoint, Arc::clone(&is_connected));
+        let inside = inside.map_err(StartError::Tunnel)?;
+        let mut swarm = transport::swarm(&keypair, (gate, inside), behaviour, tasks.clone())?;
         let listeners = transports.bind(&mut swarm, listen)?;
         let (command_sender, commands) = mpsc::channel(COMMANDS);
         let (events, event_receiver) = mpsc::channel(EVENTS);
@@ -95,6 +109,10 @@ impl ControlTask {
             events,
             outbox: VecDeque::new(),
             peers: Peers::new(node),
+            reaches: tunnel.reaches(),
+            tunnel,
+            tunnelled: BTreeSet::new(),
+            is_connected,
             requests: Requests::default(),
             counters,
             warnings: WarningLimiter::default(),
@@ -122,6 +140,7 @@ impl ControlTask {
                 event = self.swarm.select_next_some(), if self.outbox.len() < OUTBOX => {
                     self.on_swarm_event(event);
                 }
+                Ok(()) = self.reaches.changed() => self.follow_paths(),
                 now = sweep.tick() => self.on_sweep(now),
             }
         }
@@ -208,18 +227,24 @@ impl ControlTask {
         }
     }
 
+    /// The dial through the tunnel waits until the member needs it, which may turn out while the others are under way.
     fn dial(&mut self, node: NodeId, membership: SocketAddr) {
+        let control = identity::control_address(membership);
+        let control = control.filter(|_| self.tunnel.address(node).is_none());
+        let plain = control.map(|at| [identity::quic_address(at), identity::tcp_address(at)]);
+        let addresses = plain
+            .into_iter()
+            .flatten()
+            .chain([tunnelled::address(&node)]);
+        self.dial_at(node, addresses.collect());
+    }
+
+    fn dial_at(&mut self, node: NodeId, addresses: Vec<Multiaddr>) {
         let now = Instant::now();
-        let addresses = identity::control_address(membership).map(|control| {
-            vec![
-                identity::quic_address(control),
-                identity::tcp_address(control),
-            ]
-        });
         let dial = DialOpts::peer_id(identity::peer_id(&node))
             // The caller has already decided to dial.
             .condition(PeerCondition::Always)
-            .addresses(addresses.unwrap_or_default())
+            .addresses(addresses)
             .build();
         let id = dial.connection_id();
         self.peers.dialing(node, id, now);
@@ -228,7 +253,8 @@ impl ControlTask {
         }
     }
 
-    /// Dials an address without knowing the node there: over QUIC, and over TCP in case QUIC is blocked.
+    /// Dials an address without knowing the node there: over QUIC, over TCP in case QUIC is blocked, and through a
+    /// carrier in case both are.
     fn knock(&mut self, membership: SocketAddr) {
         let Some(control) = identity::control_address(membership) else {
             return;
@@ -236,6 +262,7 @@ impl ControlTask {
         for address in [
             identity::quic_address(control),
             identity::tcp_address(control),
+            tunnelled::knock_address(control),
         ] {
             let dial = DialOpts::unknown_peer_id().address(address).build();
             if let Err(error) = self.swarm.dial(dial) {
@@ -244,11 +271,13 @@ impl ControlTask {
         }
     }
 
+    /// Connections in the tunnel do not depend on this host's address.
     fn renew(&mut self) {
-        let peers: Vec<PeerId> = self.swarm.connected_peers().copied().collect();
-        for peer in peers {
-            // Fails if the peer has just disconnected.
-            let _ = self.swarm.disconnect_peer_id(peer);
+        let peers = self.swarm.connected_peers().filter_map(identity::node_id);
+        let all = peers.flat_map(|node| self.peers.connections(node));
+        let plain: Vec<ConnectionId> = all.filter(|id| !self.tunnelled.contains(id)).collect();
+        for id in plain {
+            self.swarm.close_connection(id);
         }
     }
 
@@ -287,6 +316,8 @@ impl ControlTask {
                 if let Some(node) = identity::node_id(&peer_id) {
                     self.on_disconnected(node, connection_id);
                 }
+                let any = self.swarm.connected_peers().next().is_some();
+                self.is_connected.store(any, Ordering::Relaxed);
             }
             SwarmEvent::OutgoingConnectionError {
                 connection_id,
@@ -328,6 +359,10 @@ impl ControlTask {
             Opener::Them
         };
         tracing::debug!(%node, address = %endpoint.get_remote_address(), "control connection up");
+        self.is_connected.store(true, Ordering::Relaxed);
+        if tunnelled::is_member(endpoint.get_remote_address()) {
+            self.tunnelled.insert(id);
+        }
         let up = self.peers.connected(node, id, opener, Instant::now());
         for old in &up.replaced {
             tracing::debug!(%node, "its older connection is dead: it has opened another");
@@ -344,11 +379,18 @@ impl ControlTask {
         for what in up.waited {
             self.deliver(node, what);
         }
+        if self.tunnel.address(node).is_some() {
+            self.follow_paths();
+        }
     }
 
     fn on_disconnected(&mut self, node: NodeId, id: ConnectionId) {
+        let was_used = self.peers.connections(node).any(|open| open == id);
+        let was_plain = !self.tunnelled.remove(&id);
         if self.peers.disconnected(node, id) {
             self.outbox.push_back(ControlEvent::Disconnected(node));
+        } else if was_used && was_plain {
+            self.on_replaced(node);
         }
     }
 
@@ -377,7 +419,7 @@ impl ControlTask {
         }
     }
 
-    fn on_discovered(&mut self, found: &[(PeerId, libp2p::Multiaddr)]) {
+    fn on_discovered(&mut self, found: &[(PeerId, Multiaddr)]) {
         for (peer, address) in found {
             let node = identity::node_id(peer).filter(|_| peer != self.swarm.local_peer_id());
             // Both transports use the same port number, so one address is enough.
@@ -397,6 +439,7 @@ impl ControlTask {
     fn on_sweep(&mut self, now: Instant) {
         let ids = self.peers.sweep(now);
         self.close_unless_busy(ids);
+        self.follow_paths();
     }
 
     /// Connections that carry streams stay open until a later sweep.
@@ -471,11 +514,11 @@ fn dial_reason(error: &DialError) -> String {
             return format!("another node, {found}, answers at {address}");
         }
         DialError::LocalPeerId { address } => return format!("{address} is this node itself"),
-        DialError::NoAddresses => return "its membership address has no next port".to_owned(),
         other => return other.to_string(),
     };
     let mut reasons: Vec<String> = Vec::new();
-    for (address, error) in attempts {
+    let is_told = |address: &Multiaddr| attempts.len() == 1 || !tunnelled::is_member(address);
+    for (address, error) in attempts.iter().filter(|(address, _)| is_told(address)) {
         let mut root: &dyn std::error::Error = error;
         while let Some(source) = root.source() {
             root = source;

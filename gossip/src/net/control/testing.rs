@@ -27,7 +27,7 @@ impl Bare {
     /// Connects as the node of `seed` and sends nothing.
     pub(in crate::net) async fn dial(seed: [u8; 32], membership: SocketAddr) -> Self {
         let keypair = identity::keypair(seed);
-        let mut transport = transport::carriers(&keypair).unwrap();
+        let mut transport = transport::plain(&keypair).unwrap();
         let address = identity::quic_address(identity::control_address(membership).unwrap());
         let (role, port_use) = (Endpoint::Dialer, PortUse::New);
         let dial = transport.dial(address.clone(), DialOpts { role, port_use });

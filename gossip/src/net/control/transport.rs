@@ -21,26 +21,26 @@ use tokio_util::task::TaskTracker;
 use super::gate::Gate;
 use super::rpc::{self, RpcBehaviour};
 use super::{StartError, identity};
-use super::{admission, messages, streams};
+use super::{admission, messages, streams, tunnelled};
 use crate::net::counters::Counters;
 
 /// Time limit for the handshake and the admission of a connection together.
 const SETUP_TIME: Duration = Duration::from_secs(5);
 
 /// Milliseconds of silence after which a QUIC connection is closed: three keep-alives.
-const QUIC_IDLE_MS: u32 = 9_000;
+pub(super) const QUIC_IDLE_MS: u32 = 9_000;
 
-const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(3);
+pub(super) const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(3);
 
 /// Bytes in flight on one QUIC stream: 1 MB fills 100 Mbit/s at 80 ms.
-const QUIC_STREAM_WINDOW: u32 = 1_000_000;
+pub(super) const QUIC_STREAM_WINDOW: u32 = 1_000_000;
 
 /// Bytes in flight on one QUIC connection. With libp2p's default, a peer could make this node buffer 15 MB.
-const QUIC_CONNECTION_WINDOW: u32 = 2_000_000;
+pub(super) const QUIC_CONNECTION_WINDOW: u32 = 2_000_000;
 
 /// Streams that a peer may have open: 64 requests, 16 probes, 32 streams, those of messages, and
 /// slack.
-const MAX_STREAMS: usize = 128;
+pub(super) const MAX_STREAMS: usize = 128;
 
 const MAX_PENDING_OUTGOING: u32 = 64;
 
@@ -103,11 +103,12 @@ impl Listen {
         // one gets its error here.
         let quic = places.iter().copied().map(identity::quic_address);
         let tcp = places.iter().copied().map(identity::tcp_address);
-        let addresses: Vec<Multiaddr> = match self {
+        let mut addresses: Vec<Multiaddr> = match self {
             Self::Both => quic.chain(tcp).collect(),
             #[cfg(test)]
             Self::TcpOnly => tcp.collect(),
         };
+        addresses.push(tunnelled::address(&NodeId::from_bytes([0; 32])));
         let listen = |address: Multiaddr| {
             let listening = swarm.listen_on(address.clone());
             listening.map_err(|source| StartError::Listen {
@@ -122,11 +123,11 @@ impl Listen {
 /// `tasks` holds every task that the swarm spawns.
 pub(super) fn swarm(
     keypair: &Keypair,
-    gate: Gate,
+    (gate, tunnel): (Gate, tunnelled::Transport),
     behaviour: Behaviour,
     tasks: TaskTracker,
 ) -> Result<Swarm<Behaviour>, StartError> {
-    let transport = transport(keypair, gate).map_err(StartError::Noise)?;
+    let transport = transport(keypair, gate, tunnel).map_err(StartError::Noise)?;
     let spawn = move |task| drop(tasks.spawn(task));
     let config = swarm::Config::with_executor(spawn)
         // The dialer knows that the listener supports the protocol, so negotiation needs no round trip.
@@ -141,14 +142,17 @@ pub(super) fn swarm(
 fn transport(
     keypair: &Keypair,
     gate: Gate,
+    tunnel: tunnelled::Transport,
 ) -> Result<Boxed<(PeerId, StreamMuxerBox)>, noise::Error> {
-    let gated = carriers(keypair)?
+    let gated = tunnel
+        .or_transport(plain(keypair)?)
+        .map(|connection, _| connection.into_inner())
         .and_then(move |(peer, connection), point| Box::pin(gate.admit(peer, connection, point)));
     Ok(TransportTimeout::new(gated, SETUP_TIME).boxed())
 }
 
 /// QUIC and TCP transports without admission checks: any node can connect.
-pub(super) fn carriers(keypair: &Keypair) -> Result<Boxed<(PeerId, StreamMuxerBox)>, noise::Error> {
+pub(super) fn plain(keypair: &Keypair) -> Result<Boxed<(PeerId, StreamMuxerBox)>, noise::Error> {
     let mut quic = quic::Config::new(keypair);
     quic.handshake_timeout = SETUP_TIME;
     quic.max_idle_timeout = QUIC_IDLE_MS;

@@ -37,6 +37,11 @@ impl Link {
         })
     }
 
+    /// Whether it uses the tunnel, whose addresses have ports that no node link has.
+    pub(super) fn is_tunnelled(&self) -> bool {
+        self.connection.remote_address().port() < super::PORT_OFFSET
+    }
+
     /// Whether new streams may be opened on it.
     pub(super) fn is_live(&self) -> bool {
         !self.is_retired() && self.connection.close_reason().is_none()

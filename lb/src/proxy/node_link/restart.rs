@@ -13,15 +13,17 @@ use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
 
 use super::MAX_MTU;
 
-/// Separates this use of the node's key from all others.
-const CONTEXT: &str = "dunlin 2026 hop stateless reset";
+/// Contexts that separate these uses of the node's key from all others. With a shared key, one endpoint would give
+/// away the tokens of another.
+pub(super) const PLAIN: &str = "dunlin 2026 hop stateless reset";
+pub(super) const TUNNEL: &str = "dunlin 2026 tunnelled hop stateless reset";
 
 /// Length of a connection id. As with quinn's default, collisions are unlikely enough.
 const ID_BYTES: usize = 8;
 
 /// The settings of an endpoint of the node with this seed: the same at each start.
-pub(super) fn endpoint(seed: &[u8; 32]) -> EndpointConfig {
-    let key = ResetKey(blake3::derive_key(CONTEXT, seed));
+pub fn endpoint(context: &str, seed: &[u8; 32]) -> EndpointConfig {
+    let key = ResetKey(blake3::derive_key(context, seed));
     let mut config = EndpointConfig::new(Arc::new(key));
     // quinn's default ids carry a mark of the process that made them, and quinn ignores ids with another mark.
     config.cid_generator(|| Box::new(RandomIds));
@@ -73,7 +75,7 @@ mod tests {
 
     #[test]
     fn packets_are_taken_that_are_as_large_as_those_that_are_tried() {
-        let config = endpoint(&[1; 32]);
+        let config = endpoint(PLAIN, &[1; 32]);
         assert_eq!(config.get_max_udp_payload_size(), u64::from(MAX_MTU));
     }
 }

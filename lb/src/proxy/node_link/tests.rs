@@ -57,6 +57,7 @@ fn node_with(n: usize, places: Arc<Semaphore>) -> Node {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = socket.local_addr().unwrap();
     let config = NodeLinkConfig {
+        tunnel: None,
         node: id(n),
         seed: bytes(KEYS[n].0),
         socket,

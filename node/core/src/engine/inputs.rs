@@ -58,6 +58,7 @@ impl Engine {
             | Input::Join(_)
             | Input::Seen(_)
             | Input::Moved(_)
+            | Input::Remote(_)
             | Input::Rules(_)
             | Input::Volume(_)
             | Input::Handover(_)
@@ -115,17 +116,14 @@ impl Engine {
             Input::Join(address) => self.membership_input(membership::Input::Join { address }, out),
             Input::Seen(address) => self.membership_input(membership::Input::Call { address }, out),
             Input::Moved(address) => self.on_moved(address, out),
+            Input::Remote(nodes) => self.on_remote(nodes, out),
             Input::Rules(rules) => self.on_rules(rules, out),
             Input::Volume(of_volume) => self.on_volume(of_volume, out),
             Input::Copies(copies) => self.on_copies(copies, out),
             Input::Handover(change) => self.on_handover(change, out),
             Input::Secret(answer) => self.on_secret(answer, out),
             Input::Pause => self.on_pause(out),
-            Input::Leave | Input::Removed => {
-                let requests = self.controller.leave(now);
-                self.carry_out(requests, out);
-                self.membership_input(membership::Input::Leave, out);
-            }
+            Input::Leave | Input::Removed => self.on_leave(out),
             Input::Host {
                 runtimes,
                 disk_ok,
@@ -234,6 +232,12 @@ impl Engine {
     fn on_copies(&mut self, copies: Vec<StandbyCopy>, out: &mut Vec<Effect>) {
         let requests = self.controller.copies_changed(copies, self.now);
         self.carry_out(requests, out);
+    }
+
+    fn on_leave(&mut self, out: &mut Vec<Effect>) {
+        let requests = self.controller.leave(self.now);
+        self.carry_out(requests, out);
+        self.membership_input(membership::Input::Leave, out);
     }
 
     fn on_pause(&mut self, out: &mut Vec<Effect>) {
@@ -454,6 +458,7 @@ impl Engine {
         for node in due {
             self.forget.remove(&node);
             self.addresses.remove(&node);
+            self.sites.forget(node);
             // Its volume report may fit now even if it did not before.
             self.note_holders(&[node], out);
             self.replication_input(replication::Input::Forget(node), out);

@@ -55,6 +55,10 @@ impl Engine {
                     }
                 }
                 membership::Effect::Event(event) => self.on_member_event(event, out),
+                membership::Effect::Measured { node, is_near } => {
+                    self.sites.measured(node, is_near);
+                    self.review_sites(out);
+                }
                 membership::Effect::Heard(node) => {
                     self.replication_input(replication::Input::Heard(node), out);
                 }

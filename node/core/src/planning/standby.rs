@@ -9,6 +9,7 @@ use dunlin_state::model::{Availability, HeldVolume, NodeId, ServiceKey, Standby,
 
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::sites::is_metered;
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::placement::{NodeView, matches_constraints};
 
@@ -62,7 +63,8 @@ fn setting(desired: &Desired, volume: &VolumeId) -> Option<(ServiceKey, Standby)
     said.min_by_key(|(key, standby)| (standby.every_ms, key.clone()))
 }
 
-/// The nodes that can keep a copy, best first: nodes that already have one, then nodes in another zone, then by a hash.
+/// The nodes that can keep a copy, best first: nodes that already have one, then nodes in another zone unless the link
+/// is metered, then by a hash.
 fn places(
     cluster: &Cluster,
     desired: &Desired,
@@ -78,6 +80,11 @@ fn places(
         desired.labels_of(node, &report.labels).remove(ZONE_LABEL)
     };
     let own_zone = zone(me);
+    let metered = |node| {
+        cluster
+            .register(node)
+            .is_some_and(|of| is_metered(desired, of))
+    };
     // Skip nodes with other data of the volume, which must not be overwritten.
     let taken: BTreeSet<NodeId> = cluster.atlas().kept_on(volume).collect();
     // Hash the service, so that all its volumes are copied to the same node and it can fail over there.
@@ -98,6 +105,7 @@ fn places(
                 let is_apart = zone(node) != own_zone;
                 (
                     Reverse(has_one),
+                    is_apart && (metered(me) || metered(node)),
                     Reverse(is_apart),
                     mix(hash, node_hash(node)),
                     node,

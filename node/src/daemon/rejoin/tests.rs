@@ -27,6 +27,8 @@ fn config(data_dir: &Path) -> UpConfig {
         labels: BTreeMap::new(),
         profile: Profile::Local,
         mdns: false,
+        relay_limit: None,
+        port_mapping: false,
         vip_cidr: None,
         hand_over: Duration::ZERO,
         dns: DnsChoice::Off,

@@ -13,6 +13,7 @@ use super::super::server::StreamServer;
 use super::{record, save, state};
 use crate::backups::name_of;
 use crate::daemon::clock::wall_millis;
+use crate::host::night::is_night;
 
 /// Interval between checks for due backups.
 const LOOK: Duration = Duration::from_secs(20);
@@ -40,7 +41,9 @@ pub(in crate::streams) async fn follow(server: StreamServer, stop: CancellationT
                 let (again, pause) = failed
                     .get(&due.volume)
                     .map_or((None, FIRST_PAUSE), |(at, pause)| (Some(*at), *pause));
-                if again.is_some_and(|at| Instant::now() < at) {
+                if again.is_some_and(|at| Instant::now() < at)
+                    || waits_for_night(&server, &due).await
+                {
                     continue;
                 }
                 match make(&server, &due).await {
@@ -59,6 +62,13 @@ pub(in crate::streams) async fn follow(server: StreamServer, stop: CancellationT
         () = removed::follow(&server) => {}
         () = stop.cancelled() => {}
     }
+}
+
+async fn waits_for_night(server: &StreamServer, due: &DueBackup) -> bool {
+    let Ok(target) = server.backups.choose(due.policy.to.as_deref()).await else {
+        return false;
+    };
+    server.backups.is_metered(&target).await && !is_night(wall_millis())
 }
 
 async fn make(server: &StreamServer, due: &DueBackup) -> bool {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_api::EventRecord;
+use dunlin_core::engine::Engine;
 use dunlin_core::planning::standby::Copied;
+use dunlin_gossip::membership::Distance;
 use dunlin_runtime::transfer::Copies;
 use dunlin_state::model::{NodeId, StandbyCopy, VolumeId};
 use tokio::task::JoinSet;
@@ -15,6 +17,7 @@ use super::super::server::StreamServer;
 use super::send::{Pace, Sender, destination};
 use crate::daemon::clock::wall_millis;
 use crate::daemon::handle::{EngineHandle, Unanswered};
+use crate::host::night::is_night;
 
 /// Interval between checks for due updates.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -22,6 +25,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 2;
 /// Rate limit per transfer, in bytes per second. It leaves half of a gigabit link to the services.
 const LIMIT: u64 = 32 << 20;
+/// Least time between two updates over a metered link.
+const METERED_EVERY_MS: u64 = 3_600_000;
 /// Maximum backoff after a failed update.
 const LONGEST: Duration = Duration::from_secs(600);
 
@@ -47,13 +52,30 @@ pub(crate) async fn run(server: StreamServer, sender: Sender, stop: Cancellation
                 ended(&server, &mut all, &key, result);
             },
             _ = looking.tick() => {
-                let Ok(copied) = server.engine.ask(|engine| engine.copied()).await else {
+                let Ok(copied) = server.engine.ask(wanted_now).await else {
                     continue;
                 };
                 begin(&server, &sender, copied, &mut all, &mut working);
             }
         }
     }
+}
+
+/// The copies to update at this hour: those behind a metered link wait for the night.
+fn wanted_now(engine: &Engine) -> Vec<Copied> {
+    let mut all = engine.copied();
+    let is_free = |node: &NodeId| engine.distance(*node) != Some(Distance::Metered);
+    let mut nightly = Vec::new();
+    for copied in all.iter_mut().filter(|c| !c.nodes.iter().all(is_free)) {
+        let mut metered = copied.clone();
+        metered.nodes = copied.nodes.extract_if(.., |node| !is_free(node)).collect();
+        metered.standby.every_ms = metered.standby.every_ms.max(METERED_EVERY_MS);
+        nightly.push(metered);
+    }
+    if !nightly.is_empty() && is_night(wall_millis()) {
+        all.append(&mut nightly);
+    }
+    all
 }
 
 fn begin(

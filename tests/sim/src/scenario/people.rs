@@ -36,7 +36,11 @@ pub(super) fn plan_people(world: &mut Simulation, scenario: Scenario, services: 
         );
     }
     let quiet = matches!(scenario, Scenario::Lossy | Scenario::Crash | Scenario::Liar);
-    let quiet = quiet || scenario == Scenario::Rebalance;
+    let quiet = quiet
+        || matches!(
+            scenario,
+            Scenario::Rebalance | Scenario::Far | Scenario::Site
+        );
     let edits = if quiet { 0 } else { services * 3 };
     if !quiet && services > 1 {
         // Only the last service is removed, and no operation edits it.

@@ -9,7 +9,12 @@ use crate::world::{SECOND, Simulation};
 
 pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64) {
     match scenario {
-        Scenario::Calm | Scenario::Projects | Scenario::Scale | Scenario::Placement => {}
+        Scenario::Calm
+        | Scenario::Projects
+        | Scenario::Far
+        | Scenario::Scale
+        | Scenario::Placement => {}
+        Scenario::Site => super::sites::plan_cut(world, ends),
         Scenario::Crash => plan_crashes(world, 5),
         Scenario::Partition => plan_splits(world),
         Scenario::Lossy => plan_stalls(world, ends),

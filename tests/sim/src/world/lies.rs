@@ -129,7 +129,8 @@ impl Simulation {
                     Effect::Send { .. }
                     | Effect::SendReliable { .. }
                     | Effect::Event(_)
-                    | Effect::Heard(_) => {}
+                    | Effect::Heard(_)
+                    | Effect::Measured { .. } => {}
                 }
             }
         }

@@ -13,6 +13,7 @@ use dunlin_state::model::{
     BackupMark, ClosedPort, HostPort, Load, NodeId, NodeRegister, NodeReport, ServiceKey,
     ServiceSpec, SlotId, StandbyCopy, VolumeId,
 };
+use dunlin_state::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
 
 use super::Controller;
 use crate::auction::Message;
@@ -240,6 +241,22 @@ impl Controller {
     pub fn moved(&mut self, address: SocketAddr, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.view.host.address = Some(address);
+        self.publish_own(now);
+        self.settle(now, &mut out);
+        out
+    }
+
+    /// Sets or removes the zone that this node reports where no user has set one.
+    pub(crate) fn zone_detected(&mut self, zone: Option<String>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let labels = &mut self.view.host.labels;
+        if labels.remove(ZONE_DETECTED_LABEL).is_some() {
+            labels.remove(ZONE_LABEL);
+        }
+        if let Some(zone) = zone {
+            labels.insert(ZONE_LABEL.to_owned(), zone);
+            labels.insert(ZONE_DETECTED_LABEL.to_owned(), "true".to_owned());
+        }
         self.publish_own(now);
         self.settle(now, &mut out);
         out

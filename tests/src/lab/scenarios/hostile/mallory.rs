@@ -128,6 +128,7 @@ impl Mallory {
             gatekeeper,
             membership: socket,
             mdns: false,
+            tunnel: Default::default(),
         });
         let net = net.map_err(|e| LabError::new("start a peer", e))?;
         let node = net.node;

@@ -1,0 +1,47 @@
+//! Moves the connection with a member into the tunnel once the member needs it.
+
+use dunlin_state::model::NodeId;
+use libp2p::swarm::ConnectionId;
+use tokio::time::Instant;
+
+use super::super::{ControlEvent, tunnelled};
+use super::ControlTask;
+use crate::paths::Reach;
+
+impl ControlTask {
+    /// Replaces other connections with one in the tunnel, which survives changes of the path, and closes those in the
+    /// tunnel that have lost their path. Connections that carry streams are replaced later.
+    pub(super) fn follow_paths(&mut self) {
+        let reaches = self.reaches.borrow_and_update().clone();
+        let busy = self.swarm.behaviour().streams.busy();
+        for (node, reach) in reaches {
+            let (inside, outside) = self.connections_with(node);
+            if reach == Reach::Lost {
+                for id in inside {
+                    self.swarm.close_connection(id);
+                }
+            } else if !inside.is_empty() {
+                self.close_unless_busy(outside);
+            } else if !outside.is_empty()
+                && !outside.iter().any(|id| busy.contains(id))
+                && self.peers.may_dial(node, Instant::now())
+            {
+                self.dial_at(node, vec![tunnelled::address(&node)]);
+            }
+        }
+    }
+
+    /// The connections with a member: those in the tunnel, and the others.
+    fn connections_with(&self, node: NodeId) -> (Vec<ConnectionId>, Vec<ConnectionId>) {
+        let all = self.peers.connections(node);
+        all.partition(|id| self.tunnelled.contains(id))
+    }
+
+    /// Makes the node exchange its state anew, since messages may have been lost with the replaced connection.
+    pub(super) fn on_replaced(&mut self, node: NodeId) {
+        if !self.connections_with(node).0.is_empty() {
+            self.outbox.push_back(ControlEvent::Disconnected(node));
+            self.outbox.push_back(ControlEvent::Connected(node));
+        }
+    }
+}

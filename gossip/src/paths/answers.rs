@@ -1,0 +1,189 @@
+//! Handles what arrives from members, and chooses a path from the answers to pings.
+
+use std::net::SocketAddr;
+
+use dunlin_state::model::NodeId;
+
+use super::message::{Kind, Message};
+use super::peer::{Backoff, Chosen, Peer, Ping};
+use super::search::DOUBTED;
+use super::{Effect, Path, Paths, Reach, Wire, short};
+
+impl Paths {
+    /// A sealed membership datagram has arrived from `node`, which announces `announced`.
+    pub fn on_datagram(&mut self, (node, announced): (NodeId, SocketAddr), by: Path, now: u64) {
+        let Some(peer) = self.prove(node, by, now) else {
+            return;
+        };
+        if peer.announced.replace(announced) != Some(announced) {
+            peer.plain = None;
+        }
+        if peer.chosen.is_none() && by == Path::Direct(Wire::Udp(announced)) {
+            peer.plain = Some(now);
+            if peer.reach == Reach::Lost {
+                // The answer shows whether it still needs the tunnel.
+                self.ping(node, by, Kind::Probe, now);
+            }
+        } else if peer.chosen.is_none() && peer.check.is_none() {
+            // A router translates its address. Older releases answer no pings, hence the pause.
+            peer.check = Some(now.max(peer.pause.until));
+        }
+        self.arrived(node, by, now);
+    }
+
+    /// Authenticated packets have arrived from `node`, also those that it has only passed on.
+    pub fn on_packets(&mut self, node: NodeId, by: Path, now: u64) {
+        let is_known = self.arrived(node, by, now);
+        if !is_known && matches!(by, Path::Direct(_)) {
+            // Its router has given it another address, or it has found a better path.
+            self.ping(node, by, Kind::Probe, now);
+        }
+    }
+
+    /// A sealed message of this protocol has arrived from `node`.
+    pub fn on_message(&mut self, node: NodeId, by: Path, bytes: &[u8], now: u64) {
+        let me = short(&self.me);
+        let message = Message::decode(bytes).filter(|m| m.to.is_none_or(|to| to == me));
+        let Some(message) = message else {
+            return;
+        };
+        let Some(peer) = self.prove(node, by, now) else {
+            return;
+        };
+        peer.announced = message.card.local.first().copied().or(peer.announced);
+        peer.card = message.card;
+        let is_current = peer.chosen.is_some_and(|chosen| chosen.back == by);
+        if peer.card.no_udp {
+            self.effects.push(Effect::NeedsTcp);
+        }
+        match message.kind {
+            Kind::Hello => self.ping(node, by, Kind::Probe, now),
+            Kind::Pong(seen) => self.on_pong(node, by, (message.nonce, seen), now),
+            kind @ (Kind::Search | Kind::Probe | Kind::Back) => {
+                let seen = self.peers.get(&node).and_then(|peer| seen_at(peer, by));
+                self.send(node, by, (Kind::Pong(seen), message.nonce), now);
+                if kind == Kind::Search && matches!(by, Path::Relay(_)) {
+                    self.ping_directly(node, now);
+                }
+                if kind != Kind::Back && !is_current {
+                    self.ping(node, by, Kind::Back, now);
+                }
+            }
+        }
+        self.reschedule(node);
+    }
+
+    /// Notes a sealed datagram, which proves that its sender is a member.
+    fn prove(&mut self, node: NodeId, by: Path, now: u64) -> Option<&mut Peer> {
+        self.peer(node, now)?;
+        self.proven.entry(short(&node)).or_insert(node);
+        let peer = self.peers.get_mut(&node)?;
+        match by {
+            Path::Direct(Wire::Udp(source)) => peer.source = Some(source),
+            Path::Direct(Wire::Tcp(carrier)) => peer.carrier = Some(carrier),
+            Path::Relay(_) => {}
+        }
+        Some(peer)
+    }
+
+    /// Returns whether something has come by the path in use, which then works.
+    fn arrived(&mut self, node: NodeId, by: Path, now: u64) -> bool {
+        if let Path::Direct(Wire::Udp(source)) = by {
+            self.calls.heard(source.ip(), now);
+        }
+        let Some(peer) = self.peers.get_mut(&node) else {
+            return false;
+        };
+        if let Some(chosen) = &mut peer.chosen
+            && matches!((chosen.path, by), (Path::Relay(_), Path::Relay(_)))
+            && node < self.me
+            && peer.misses == 0
+        {
+            // With the same relay in both directions, traffic shows that the path works and pings are not needed.
+            (chosen.path, chosen.back) = (by, by);
+        }
+        let expected = peer.chosen.map(|chosen| chosen.back);
+        let is_known = expected.or(peer.wire().map(Path::Direct)) == Some(by);
+        if is_known {
+            peer.answered(now);
+        }
+        self.reschedule(node);
+        is_known
+    }
+
+    fn on_pong(&mut self, node: NodeId, by: Path, answer: (u64, Option<SocketAddr>), now: u64) {
+        let (nonce, seen) = answer;
+        let Some(peer) = self.peers.get_mut(&node) else {
+            return;
+        };
+        let at = peer.pings.iter().position(|ping| ping.nonce == nonce);
+        let Some(ping) = at.and_then(|at| peer.pings.remove(at)) else {
+            return;
+        };
+        let is_new = seen.is_some() && std::mem::replace(&mut peer.sees_us_at, seen) != seen;
+        if peer.rank(ping.path) == 0 && seen.is_some() && seen == self.own.announced() {
+            (peer.chosen, peer.upgrade, peer.plain) = (None, None, Some(now));
+            peer.pings.clear();
+            peer.answered(now);
+            return self.report(node, Reach::Plain);
+        }
+        let had_wire = peer.wire().is_some();
+        if is_better(peer, &ping) {
+            let is_local = matches!(ping.path, Path::Direct(Wire::Udp(to)) if peer.is_local(to))
+                && seen.is_some_and(|seen| self.own.is_local(seen));
+            choose(peer, &ping, by, now);
+            self.report(
+                node,
+                if is_local {
+                    Reach::Local
+                } else {
+                    Reach::Remote
+                },
+            );
+        }
+        if let Some(seen) = seen {
+            self.own.is_seen_at(seen);
+        }
+        if is_new || (!had_wire && matches!(ping.path, Path::Direct(_))) {
+            self.retry_direct(now);
+        }
+    }
+}
+
+/// The address that a member is known by here: the announced one if that works, whichever one it sends from.
+fn seen_at(peer: &Peer, by: Path) -> Option<SocketAddr> {
+    let Path::Direct(Wire::Udp(source)) = by else {
+        return None;
+    };
+    let works = peer
+        .chosen
+        .is_some_and(|c| peer.rank(c.path) == 0 && c.back == by);
+    peer.announced.filter(|_| works).or(Some(source))
+}
+
+/// Whether the path of an answered ping should be used.
+fn is_better(peer: &Peer, ping: &Ping) -> bool {
+    let rank = peer.rank(ping.path);
+    let Some(current) = peer.path() else {
+        return rank == 0 || peer.plain.is_none_or(|at| at < ping.at);
+    };
+    let has_moved = matches!(ping.path, Path::Direct(_)) && peer.heard < ping.at;
+    current == ping.path
+        || peer.misses >= DOUBTED
+        || rank < peer.rank(current)
+        || (rank == peer.rank(current) && has_moved)
+}
+
+fn choose(peer: &mut Peer, ping: &Ping, back: Path, now: u64) {
+    peer.chosen = Some(Chosen {
+        path: ping.path,
+        back,
+        round_trip: now.saturating_sub(ping.at),
+    });
+    peer.plain = None;
+    peer.upgrade = match ping.path {
+        Path::Direct(Wire::Udp(_)) => None,
+        Path::Direct(Wire::Tcp(_)) | Path::Relay(_) => peer.upgrade.or(Some(Backoff::at(now))),
+    };
+    peer.answered(now);
+}
