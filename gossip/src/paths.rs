@@ -212,13 +212,13 @@ impl Paths {
     }
 
     /// The tunnel's path to a member, and why there is no better one.
-    pub fn view(&self, node: NodeId) -> Option<(Path, Option<Obstacle>)> {
+    pub fn view(&self, node: NodeId, now: u64) -> Option<(Path, Option<Obstacle>)> {
         let peer = self.peers.get(&node)?;
         let path = peer.path()?;
         let (here, there) = (self.own.ports_change(), peer.card.ports_change);
         let obstacle = match path {
             Path::Direct(Wire::Udp(_)) => return Some((path, None)),
-            _ if self.calls.has_dialed() => Obstacle::NoUdpHere,
+            _ if self.calls.lacks_udp(now) => Obstacle::NoUdpHere,
             _ if peer.card.no_udp => Obstacle::NoUdpThere,
             Path::Relay(_) if here || there => Obstacle::PortsChange { here, there },
             Path::Relay(_) | Path::Direct(Wire::Tcp(_)) => Obstacle::NoAnswer,

@@ -68,7 +68,7 @@ const OWN_FANOUT: usize = 12;
 
 /// Milliseconds between rounds of anti-entropy with peers at other sites, and with those behind metered links. Pushes
 /// reach them as fast as others.
-const FAR_INTERVAL_MS: u64 = 20_000;
+const FAR_INTERVAL_MS: u64 = 30_000;
 const METERED_INTERVAL_MS: u64 = 600_000;
 
 /// How long a due compaction is left to the peer that ranks first, in milliseconds; after that,

@@ -99,7 +99,7 @@ const ALLOWED_IN_TESTS: &[(&str, &[&str])] = &[
     ("dunlin", &["dunlin-api", "dunlin-dns"]),
 ];
 
-/// For each special-purpose library, the only crate that depends on it and the folders that use it.
+/// For each special-purpose library, the only crates that depend on it and the folders that use it.
 const OWNERS: &[(&str, &str, &[&str])] = &[
     ("automerge", "dunlin-state", &["crdt-state/src/desired"]),
     ("foca", "dunlin-gossip", &["gossip/src/membership"]),
@@ -111,7 +111,11 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
         "dunlin-node",
         &["node/src/api", "node/runtime/src/docker/execute/tests"],
     ),
-    ("quinn", "dunlin-lb", &["lb/src/proxy", "lb/src/http"]),
+    (
+        "quinn",
+        "dunlin-gossip dunlin-lb",
+        &["gossip/src/net", "lb/src/proxy", "lb/src/http"],
+    ),
     ("saphyr-parser", "dunlin-compose", &["node/compose/src"]),
     ("rustic_core", "dunlin-backup", &["node/backup/src"]),
     ("maud", "dunlin-panel", &["node/panel/src"]),
@@ -165,6 +169,7 @@ const PURE_PLACES: &[&str] = &[
     "gossip/src/membership",
     "gossip/src/replication",
     "gossip/src/overlay",
+    "gossip/src/paths",
     "dns/src/zone",
     "dns/src/wire",
     "dns/src/respond",
@@ -244,7 +249,7 @@ fn each_library_with_a_job_has_one_owner() {
             .iter()
             .filter(|(_, used)| used.iter().any(|d| d == library));
         let users: Vec<&str> = users.map(|(name, _)| name.as_str()).collect();
-        assert_eq!(users, [*owner], "who depends on {library}");
+        assert_eq!(users.join(" "), *owner, "who depends on {library}");
         let word = format!("{}::", library.replace('-', "_"));
         let mut unused: BTreeSet<&str> = folders.iter().copied().collect();
         for crate_folder in CRATE_FOLDERS {

@@ -7,7 +7,7 @@ use dunlin_state::model::NodeId;
 use rand::{Rng, RngExt};
 
 use super::codec::Packet;
-use super::distance::{Distance, RoundTrips};
+use super::distance::RoundTrips;
 use super::identity::{WireId, plain};
 use super::machine::{Membership, Turn, note};
 use super::peers::Peer;
@@ -172,14 +172,14 @@ impl Membership {
         }
     }
 
-    /// Requests a random member's list and schedules the next exchange.
+    /// Requests a random member's list and schedules the next exchange. Between sites, digests alone repair the lists.
     pub(super) fn exchange(&mut self, turn: &mut Turn) {
         self.queue.retain(|task| !matches!(task, Task::Exchange));
         let due = turn.now + self.timing.exchange_period;
         self.queue.push(due, Task::Exchange);
         let from = self.rng.next_u32();
         let someone = self.peers.active_from(from).next();
-        let someone = someone.filter(|peer| self.distance(peer) != Some(Distance::Metered));
+        let someone = someone.filter(|peer| self.distance(peer).is_none());
         if let Some(someone) = someone.map(|peer| peer.id) {
             self.call(someone, turn);
         }

@@ -176,7 +176,7 @@ impl DatagramTask {
             Came::Packet(carrier, packet) => {
                 return self.take(Wire::Tcp(carrier), &packet, packet.len().max(1));
             }
-            Came::Up(host, carrier) => shared.lock().paths.carrier_up(host, carrier),
+            Came::Up(host, carrier) => shared.lock().paths.carrier_up(host, carrier, shared.now()),
             Came::Down(carrier) => shared.lock().paths.carrier_down(carrier, shared.now()),
         }
         true
@@ -255,7 +255,7 @@ impl DatagramTask {
             state.paths.on_datagram((sender, announced), by, now);
         }
         let (from, tunnelled) = match (by, announced) {
-            (Path::Direct(Wire::Udp(from)), _) => (from, state.paths.view(sender).is_some()),
+            (Path::Direct(Wire::Udp(from)), _) => (from, state.paths.view(sender, now).is_some()),
             (_, Some(announced)) => (announced, true),
             (_, None) => return true,
         };

@@ -195,7 +195,7 @@ impl Tunnel {
 
     /// The path to a member in the tunnel, and why there is no better one.
     pub fn view(&self, node: NodeId) -> Option<(Path, Option<Obstacle>)> {
-        self.0.lock().paths.view(node)
+        self.0.lock().paths.view(node, self.0.now())
     }
 
     /// The host at the other end of a carrier.

@@ -15,9 +15,7 @@ impl Paths {
         let Some(peer) = self.prove(node, by, now) else {
             return;
         };
-        if peer.announced.replace(announced) != Some(announced) {
-            peer.plain = None;
-        }
+        peer.announces(announced);
         if peer.chosen.is_none() && by == Path::Direct(Wire::Udp(announced)) {
             peer.plain = Some(now);
             if peer.reach == Reach::Lost {
@@ -28,7 +26,10 @@ impl Paths {
             // A router translates its address. Older releases answer no pings, hence the pause.
             peer.check = Some(now.max(peer.pause.until));
         }
-        self.arrived(node, by, now);
+        match peer.chosen {
+            Some(_) => self.on_packets(node, by, now),
+            None => _ = self.arrived(node, by, now),
+        }
     }
 
     /// Authenticated packets have arrived from `node`, also those that it has only passed on.
@@ -36,7 +37,7 @@ impl Paths {
         let is_known = self.arrived(node, by, now);
         if !is_known && matches!(by, Path::Direct(_)) {
             // Its router has given it another address, or it has found a better path.
-            self.ping(node, by, Kind::Probe, now);
+            self.ping(node, by, Kind::Moved, now);
         }
     }
 
@@ -50,7 +51,9 @@ impl Paths {
         let Some(peer) = self.prove(node, by, now) else {
             return;
         };
-        peer.announced = message.card.local.first().copied().or(peer.announced);
+        if let Some(announced) = message.card.local.first() {
+            peer.announces(*announced);
+        }
         peer.card = message.card;
         let is_current = peer.chosen.is_some_and(|chosen| chosen.back == by);
         if peer.card.no_udp {
@@ -59,13 +62,13 @@ impl Paths {
         match message.kind {
             Kind::Hello => self.ping(node, by, Kind::Probe, now),
             Kind::Pong(seen) => self.on_pong(node, by, (message.nonce, seen), now),
-            kind @ (Kind::Search | Kind::Probe | Kind::Back) => {
+            kind @ (Kind::Search | Kind::Moved | Kind::Probe | Kind::Back) => {
                 let seen = self.peers.get(&node).and_then(|peer| seen_at(peer, by));
                 self.send(node, by, (Kind::Pong(seen), message.nonce), now);
                 if kind == Kind::Search && matches!(by, Path::Relay(_)) {
                     self.ping_directly(node, now);
                 }
-                if kind != Kind::Back && !is_current {
+                if kind == Kind::Moved || (kind != Kind::Back && !is_current) {
                     self.ping(node, by, Kind::Back, now);
                 }
             }
@@ -120,6 +123,9 @@ impl Paths {
         let Some(ping) = at.and_then(|at| peer.pings.remove(at)) else {
             return;
         };
+        if matches!(ping.path, Path::Direct(Wire::Udp(_))) {
+            self.effects.extend(peer.carrier.take().map(Effect::HangUp));
+        }
         let is_new = seen.is_some() && std::mem::replace(&mut peer.sees_us_at, seen) != seen;
         if peer.rank(ping.path) == 0 && seen.is_some() && seen == self.own.announced() {
             (peer.chosen, peer.upgrade, peer.plain) = (None, None, Some(now));
@@ -165,7 +171,8 @@ fn seen_at(peer: &Peer, by: Path) -> Option<SocketAddr> {
 fn is_better(peer: &Peer, ping: &Ping) -> bool {
     let rank = peer.rank(ping.path);
     let Some(current) = peer.path() else {
-        return rank == 0 || peer.plain.is_none_or(|at| at < ping.at);
+        let is_silent = |heard| heard < ping.at && peer.misses >= DOUBTED;
+        return rank == 0 || peer.plain.is_none_or(is_silent);
     };
     let has_moved = matches!(ping.path, Path::Direct(_)) && peer.heard < ping.at;
     current == ping.path

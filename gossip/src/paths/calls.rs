@@ -17,6 +17,9 @@ const MAX_HOSTS: usize = 256;
 /// Time that UDP gets before a host is dialed.
 const HEAD_START: u64 = 700;
 
+/// Age from which a carrier shows that UDP does not pass. One that was opened in vain is closed sooner.
+const NEEDED: u64 = 1_500;
+
 /// Bounds of the time between two dials of one host.
 const REDIAL: (u64, u64) = (1_000, 30_000);
 
@@ -32,6 +35,8 @@ pub(super) struct Calls {
 struct Call {
     next: Backoff,
     carrier: Option<Carrier>,
+    /// When the carrier was opened.
+    since: u64,
 }
 
 impl Calls {
@@ -42,8 +47,9 @@ impl Calls {
         }
     }
 
-    pub(super) fn has_dialed(&self) -> bool {
-        self.hosts.values().any(|call| call.carrier.is_some())
+    pub(super) fn lacks_udp(&self, now: u64) -> bool {
+        let mut calls = self.hosts.values();
+        calls.any(|call| call.carrier.is_some() && now >= call.since + NEEDED)
     }
 
     /// Ends the pauses, since this host is on another network.
@@ -94,7 +100,7 @@ impl Paths {
         }
         let call = hosts.entry(ip).or_insert(Call {
             next: Backoff::at(first),
-            carrier: None,
+            ..Call::default()
         });
         if call.carrier.is_none() && call.next.until <= now {
             call.next.wait(REDIAL, now);
@@ -103,17 +109,17 @@ impl Paths {
     }
 
     /// An [`Effect::Dial`] has succeeded.
-    pub fn carrier_up(&mut self, ip: IpAddr, carrier: Carrier) {
+    pub fn carrier_up(&mut self, ip: IpAddr, carrier: Carrier, now: u64) {
         let call = self.calls.hosts.entry(ip).or_default();
         if call.carrier.is_some() {
             return self.effects.push(Effect::HangUp(carrier));
         }
-        call.carrier = Some(carrier);
+        (call.carrier, call.since) = (Some(carrier), now);
         let hello = Message {
             to: None,
             nonce: 0,
             kind: Kind::Hello,
-            card: self.own.card(true),
+            card: self.own.card(false),
         };
         let way = Way::Direct(Wire::Tcp(carrier));
         let hello = hello.encode().map(|bytes| Effect::Send { way, bytes });

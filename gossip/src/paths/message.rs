@@ -1,4 +1,4 @@
-//! Pings and their answers. They travel as sealed datagrams: a marker byte, then CBOR.
+//! Pings and their answers. They travel as sealed datagrams: a marker byte, then CBOR with short keys.
 
 use std::net::SocketAddr;
 
@@ -14,10 +14,14 @@ pub(super) const MAX_ADDRESSES: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Message {
     /// The [`super::short`] id of the receiver: hosts of different sites may have the same address.
+    #[serde(rename = "t")]
     pub(super) to: Option<u64>,
     /// Pairs an answer with its ping.
+    #[serde(rename = "n")]
     pub(super) nonce: u64,
+    #[serde(rename = "k")]
     pub(super) kind: Kind,
+    #[serde(rename = "c")]
     pub(super) card: Card,
 }
 
@@ -30,6 +34,8 @@ pub(super) enum Kind {
     Search,
     /// A ping. The receiver pings back unless it uses this path already.
     Probe,
+    /// A ping to an unexpected source. The receiver pings back to learn its new address.
+    Moved,
     /// A ping that causes no other ping.
     Back,
     /// An answer, with the address at which the responder sees the node that pinged.
@@ -41,11 +47,16 @@ pub(super) enum Kind {
 #[serde(default)]
 pub(super) struct Card {
     /// Addresses of its own interfaces, starting with the one that it announces.
+    #[serde(rename = "l")]
     pub(super) local: Vec<SocketAddr>,
     /// Addresses at which others have seen it, or that its router has mapped.
+    #[serde(rename = "p")]
     pub(super) public: Vec<SocketAddr>,
+    #[serde(rename = "v")]
     pub(super) ports_change: bool,
+    #[serde(rename = "u")]
     pub(super) no_udp: bool,
+    #[serde(rename = "r")]
     pub(super) no_relay: bool,
 }
 

@@ -88,9 +88,10 @@ impl Backoff {
         Self { until, gap: 0 }
     }
 
-    /// Doubles the gap within these bounds, and waits for it.
+    /// Lengthens the gap within these bounds, and waits for it. Once the first seconds have not helped, little will.
     pub(super) fn wait(&mut self, (least, most): (u64, u64), now: u64) {
-        self.gap = (self.gap * 2).clamp(least, most);
+        let factor = if self.gap < 4_000 { 2 } else { 8 };
+        self.gap = (self.gap * factor).clamp(least, most);
         self.until = now + self.gap;
     }
 }
@@ -116,6 +117,12 @@ impl Peer {
             sent: now,
             heard: 0,
             scheduled: None,
+        }
+    }
+
+    pub(super) fn announces(&mut self, address: SocketAddr) {
+        if self.announced.replace(address) != Some(address) {
+            self.plain = None;
         }
     }
 

@@ -165,7 +165,7 @@ impl Paths {
             to: Some(short(&node)),
             nonce,
             kind,
-            card: self.own.card(self.calls.has_dialed()),
+            card: self.own.card(self.calls.lacks_udp(now)),
         };
         if let Some((way, bytes)) = self.way(node, path, now).zip(message.encode()) {
             self.effects.push(Effect::Send { way, bytes });

@@ -95,6 +95,15 @@ fn paths_follow_a_router_to_its_new_address() {
 }
 
 #[test]
+fn a_router_that_stops_changing_ports_gives_a_direct_path() {
+    let mut net = settled(&[PUBLIC, SYMMETRIC, RESTRICTED], 1);
+    net.run(100_000, |_| false);
+    net.routers[1].kind = Nat::PortRestricted;
+    net.renumber(1);
+    assert!(net.run(3_000, |net| net.is_direct(1, 2)));
+}
+
+#[test]
 fn a_host_without_udp_uses_tcp_to_each_public_host_and_a_relay_to_the_others() {
     let net = settled(&[PUBLIC, PUBLIC, (Nat::Closed, 1), RESTRICTED], 1);
     for public in [0, 1] {
@@ -103,7 +112,13 @@ fn a_host_without_udp_uses_tcp_to_each_public_host_and_a_relay_to_the_others() {
             Some(Path::Direct(Wire::Tcp(_)))
         ));
     }
-    let why = |from: usize, to: usize| net.hosts[from].paths.view(net.hosts[to].id).unwrap().1;
+    let why = |from: usize, to: usize| {
+        net.hosts[from]
+            .paths
+            .view(net.hosts[to].id, net.now)
+            .unwrap()
+            .1
+    };
     assert_eq!(why(2, 3), Some(Obstacle::NoUdpHere));
     assert_eq!(why(3, 2), Some(Obstacle::NoUdpThere));
     assert_eq!(why(3, 0), None);
@@ -114,7 +129,7 @@ fn a_port_mapping_replaces_the_relay() {
     let mut net = settled(&[PUBLIC, SYMMETRIC, SYMMETRIC], 1);
     assert_eq!(net.needs_mapping, [1, 2].into());
     let (here, there) = (true, true);
-    let view = net.hosts[1].paths.view(net.hosts[2].id).unwrap();
+    let view = net.hosts[1].paths.view(net.hosts[2].id, net.now).unwrap();
     assert_eq!(view.1, Some(Obstacle::PortsChange { here, there }));
     net.routers[1].forwarded.insert(5_000, net.hosts[1].address);
     net.hosts[1].paths.set_mapping(Some(5_000), net.now);

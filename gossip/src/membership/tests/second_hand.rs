@@ -82,7 +82,7 @@ impl Town {
                     let from = sender;
                     (to, Input::Reliable { from, bytes })
                 }
-                Effect::Event(_) | Effect::Heard(_) => continue,
+                Effect::Event(_) | Effect::Heard(_) | Effect::Measured { .. } => continue,
             };
             if self.machines.contains_key(&place(to)) {
                 self.input(place(to), input);

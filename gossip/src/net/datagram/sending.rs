@@ -17,7 +17,8 @@ const LOOK: u64 = 30_000;
 impl DatagramTask {
     /// Sends a membership datagram over the receiver's path, or to `to` if there is none.
     pub(super) fn send(&mut self, to: SocketAddr, plain: &[u8]) {
-        let Some(ends) = membership::ends(plain) else {
+        let is_member = self.keys.borrow().current.is_some();
+        let Some(ends) = membership::ends(plain).filter(|_| is_member) else {
             return self.send_by(Way::Direct(Wire::Udp(to)), Some(to), plain);
         };
         self.look_at_addresses(ends.from.address);

@@ -125,7 +125,7 @@ impl Internet {
     }
 
     pub(super) fn path(&self, from: usize, to: usize) -> Option<Path> {
-        let view = self.hosts[from].paths.view(self.hosts[to].id);
+        let view = self.hosts[from].paths.view(self.hosts[to].id, self.now);
         view.map(|(path, _)| path)
     }
 
@@ -210,9 +210,11 @@ impl Internet {
                     let found = self.hosts.iter().position(is_it);
                     if let Some(server) = found.filter(|_| !crate::paths::is_private(ip)) {
                         self.carriers.push((host, server));
-                        self.hosts[host]
-                            .paths
-                            .carrier_up(ip, self.carriers.len() as u64 - 1);
+                        self.hosts[host].paths.carrier_up(
+                            ip,
+                            self.carriers.len() as u64 - 1,
+                            self.now,
+                        );
                     }
                 }
                 Effect::NeedsMapping => _ = self.needs_mapping.insert(host),

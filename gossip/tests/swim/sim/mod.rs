@@ -436,7 +436,7 @@ impl Sim {
                 Effect::Send { to, bytes } => self.send(from, to, bytes),
                 Effect::SendReliable { to, bytes } => self.send_reliably(from, index_of(to), bytes),
                 Effect::Event(event) => self.observe(from, event),
-                Effect::Heard(_) => {}
+                Effect::Heard(_) | Effect::Measured { .. } => {}
             }
         }
         self.plan(from);

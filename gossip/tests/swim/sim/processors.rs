@@ -119,7 +119,7 @@ impl Sim {
         let cost = |effect: &Effect| match effect {
             Effect::Send { .. } => SEND,
             Effect::SendReliable { .. } => SEND_RELIABLY,
-            Effect::Event(_) | Effect::Heard(_) => 0,
+            Effect::Event(_) | Effect::Heard(_) | Effect::Measured { .. } => 0,
         };
         let cost = self.slowness * (taken + effects.iter().map(cost).sum::<u64>());
         let processor = &mut self.nodes[index].processor;

@@ -79,7 +79,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "prefer",
-            "replicas on the same `node` or `zone` (node label `zone`); default `any`",
+            "replicas on the same `node`, in the same `zone` (node label `zone`), or `any`; default `zone`, but `any` with `weighted` and `source-hash`",
         ),
         yes(
             "max_connections",

@@ -295,7 +295,9 @@ impl Mallory {
                         self.say_bytes(to, bytes);
                     }
                 }
-                membership::Effect::Event(_) | membership::Effect::Heard(_) => {}
+                membership::Effect::Event(_)
+                | membership::Effect::Heard(_)
+                | membership::Effect::Measured { .. } => {}
             }
         }
     }
