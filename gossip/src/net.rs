@@ -40,8 +40,8 @@ pub use self::counters::{CounterValues, Counters};
 pub use self::datagram::{Datagram, DatagramSender};
 pub use self::trust::{Trust, TrustEvent};
 pub use self::tunnel::{
-    Dialer, Duplex, Needs, RELAY_LIMIT, Reaches, TUNNEL_IDLE, TUNNEL_KEEP_ALIVE, TUNNEL_MTU,
-    Tunnel, TunnelConfig,
+    Dialer, Duplex, RELAY_LIMIT, Reaches, TUNNEL_IDLE, TUNNEL_KEEP_ALIVE, TUNNEL_MTU, Tunnel,
+    TunnelConfig,
 };
 
 use self::control::{ControlTask, Listen};

@@ -73,7 +73,7 @@ pub enum Way {
 pub enum Reach {
     /// Both nodes reach each other at the addresses that they announce.
     Plain,
-    /// Through the tunnel, within one network.
+    /// Through the tunnel, without a router that translates addresses in between.
     Local,
     /// Through the tunnel, across a router that translates addresses, or through a relay.
     Remote,
@@ -185,6 +185,24 @@ impl Paths {
         if let Some(peer) = peer.filter(|peer| peer.wire().is_none()) {
             peer.ask(now);
             self.reschedule(node);
+        }
+    }
+
+    /// A connection to the member has waited for seconds. If the member answers a ping now, a firewall lets only the
+    /// membership port through, and the tunnel takes over.
+    pub fn insist(&mut self, node: NodeId, now: u64) {
+        let Some(peer) = self.peers.get_mut(&node) else {
+            return;
+        };
+        peer.insisted = Some(now);
+        let is_public = |address: &SocketAddr| peer.chosen.is_none() && !is_private(address.ip());
+        if let Some(address) = peer.announced.filter(is_public) {
+            self.ping(
+                node,
+                Path::Direct(Wire::Udp(address)),
+                message::Kind::Probe,
+                now,
+            );
         }
     }
 

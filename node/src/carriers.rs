@@ -67,15 +67,10 @@ impl Carriers {
         self.until.subscribe()
     }
 
-    /// Keeps the port open once a member has needed it. Never returns.
+    /// Keeps the port open while members need it. Never returns.
     pub(crate) async fn remember_members(&self) {
-        let _needed = self
-            .tunnel
-            .needs()
-            .wait_for(|needs| needs.tcp)
-            .await
-            .is_ok();
         loop {
+            self.tunnel.tcp_needed().await;
             self.extend(REMEMBERED);
             if let Err(error) = tokio::fs::write(&self.needed, b"").await {
                 tracing::warn!(%error, "members without UDP may not find this node after its restart");

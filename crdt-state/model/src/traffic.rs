@@ -238,6 +238,24 @@ impl<'de> Deserialize<'de> for Cidr {
 mod tests {
     use super::*;
 
+    #[test]
+    fn traffic_stays_in_its_zone_unless_the_service_needs_all_replicas() {
+        let usual = TrafficPolicy::default();
+        assert_eq!(usual.locality(true), Locality::Zone);
+        assert_eq!(usual.locality(false), Locality::Any);
+        let with = |all_zones, balance| {
+            let policy = TrafficPolicy {
+                all_zones,
+                balance,
+                ..TrafficPolicy::default()
+            };
+            policy.locality(true)
+        };
+        assert_eq!(with(true, Balance::RoundRobin), Locality::Any);
+        assert_eq!(with(false, Balance::SourceHash), Locality::Any);
+        assert_eq!(with(false, Balance::Weighted), Locality::Any);
+    }
+
     fn cidr(text: &str) -> Cidr {
         text.parse().unwrap()
     }

@@ -143,7 +143,7 @@ mod tests {
     fn an_answer_counts_once() {
         let mut pace = Pace::new(50);
         pace.asked(7, 0);
-        (0..9).for_each(|_| pace.answered(7, 0, 900));
+        (0..9).for_each(|_| _ = pace.answered(7, 0, 900));
         assert!(!pace.is_slow());
     }
 }

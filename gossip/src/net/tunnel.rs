@@ -21,7 +21,7 @@ use dunlin_trust::SecretKey;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 pub(super) use self::carrier::{Came, Carriers, Order};
 use self::packet::Keys;
@@ -42,6 +42,9 @@ pub const TUNNEL_IDLE: Duration = Duration::from_secs(600);
 
 /// The default of [`TunnelConfig::relay_limit`]: 1 Gbit/s.
 pub const RELAY_LIMIT: u64 = 125_000_000;
+
+/// Time after which a connection that is not answered at a public address points to a firewall.
+const INSIST: Duration = Duration::from_secs(3);
 
 /// Batches that may wait for a QUIC endpoint: 10 MB at most.
 const BATCHES: usize = 512;
@@ -83,11 +86,11 @@ impl Default for TunnelConfig {
 /// The members that are not [`Reach::Plain`].
 pub type Reaches = BTreeMap<NodeId, Reach>;
 
-/// Help that the tunnel needs from the rest of the node. Both stay set.
+/// Help that the tunnel needs from the rest of the node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Needs {
-    pub mapping: bool,
-    pub tcp: bool,
+pub(super) struct Needs {
+    pub(super) mapping: bool,
+    pub(super) tcp: bool,
 }
 
 /// A shared handle to the tunnel.
@@ -178,10 +181,11 @@ impl Tunnel {
     pub async fn found(&self, node: NodeId) -> SocketAddr {
         let mut reaches = self.reaches();
         self.0.with(|state, now| state.paths.want(node, now));
-        // Fails only without a sender, which `self` holds.
-        let _found = reaches
-            .wait_for(|all| is_tunnelled(all.get(&node).copied()))
-            .await;
+        let is_found = |all: &Reaches| is_tunnelled(all.get(&node).copied());
+        // The wait fails only without a sender, which `self` holds.
+        while timeout(INSIST, reaches.wait_for(is_found)).await.is_err() {
+            self.0.with(|state, now| state.paths.insist(node, now));
+        }
         member_address(short(&node))
     }
 
@@ -189,8 +193,20 @@ impl Tunnel {
         self.0.reaches.subscribe()
     }
 
-    pub fn needs(&self) -> watch::Receiver<Needs> {
+    fn needs(&self) -> watch::Receiver<Needs> {
         self.0.needs.subscribe()
+    }
+
+    /// Waits until a member says that it cannot use UDP. Such members repeat that every ten minutes.
+    pub async fn tcp_needed(&self) {
+        // Fails only without a sender, which `self` holds.
+        let _needed = self.needs().wait_for(|needs| needs.tcp).await.is_ok();
+        self.0.needs.send_modify(|needs| needs.tcp = false);
+    }
+
+    /// Waits until a port mapping might replace a relay.
+    pub async fn mapping_needed(&self) {
+        let _needed = self.needs().wait_for(|needs| needs.mapping).await.is_ok();
     }
 
     /// The path to a member in the tunnel, and why there is no better one.

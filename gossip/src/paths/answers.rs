@@ -5,9 +5,16 @@ use std::net::SocketAddr;
 use dunlin_state::model::NodeId;
 
 use super::message::{Kind, Message};
+use super::own::is_private;
 use super::peer::{Backoff, Chosen, Peer, Ping};
 use super::search::DOUBTED;
 use super::{Effect, Path, Paths, Reach, Wire, short};
+
+/// Least time between two pings to unexpected sources of one member.
+const FOLLOW: u64 = 200;
+
+/// A member that answers later than this was stalled, which explains why a connection had to wait.
+const PROMPT: u64 = 700;
 
 impl Paths {
     /// A sealed membership datagram has arrived from `node`, which announces `announced`.
@@ -16,27 +23,36 @@ impl Paths {
             return;
         };
         peer.announces(announced);
-        if peer.chosen.is_none() && by == Path::Direct(Wire::Udp(announced)) {
+        let (is_tunnelled, is_lost) = (peer.chosen.is_some(), peer.reach == Reach::Lost);
+        if !is_tunnelled && peer.is_at_home(by) {
             peer.plain = Some(now);
-            if peer.reach == Reach::Lost {
-                // The answer shows whether it still needs the tunnel.
-                self.ping(node, by, Kind::Probe, now);
-            }
-        } else if peer.chosen.is_none() && peer.check.is_none() {
+        } else if !is_tunnelled && peer.check.is_none() {
             // A router translates its address. Older releases answer no pings, hence the pause.
             peer.check = Some(now.max(peer.pause.until));
         }
-        match peer.chosen {
-            Some(_) => self.on_packets(node, by, now),
-            None => _ = self.arrived(node, by, now),
+        let is_known = self.arrived(node, by, now);
+        if is_lost || (is_tunnelled && !is_known) {
+            self.follow(node, by, now);
         }
     }
 
     /// Authenticated packets have arrived from `node`, also those that it has only passed on.
     pub fn on_packets(&mut self, node: NodeId, by: Path, now: u64) {
         let is_known = self.arrived(node, by, now);
-        if !is_known && matches!(by, Path::Direct(_)) {
-            // Its router has given it another address, or it has found a better path.
+        // The member has a reason for the tunnel that this node may have forgotten in a restart.
+        let is_unexplained = |peer: &Peer| peer.chosen.is_none() && peer.confirmed.is_none();
+        if !is_known || self.peers.get(&node).is_some_and(is_unexplained) {
+            self.follow(node, by, now);
+        }
+    }
+
+    /// Pings a member where it has unexpectedly come from: its router may have given it another address. Seldom,
+    /// since anyone can send a recorded packet again.
+    fn follow(&mut self, node: NodeId, by: Path, now: u64) {
+        let peer = self.peers.get_mut(&node);
+        let peer = peer.filter(|peer| matches!(by, Path::Direct(_)) && peer.follow_at <= now);
+        if let Some(peer) = peer {
+            peer.follow_at = now + FOLLOW;
             self.ping(node, by, Kind::Moved, now);
         }
     }
@@ -105,8 +121,10 @@ impl Paths {
             // With the same relay in both directions, traffic shows that the path works and pings are not needed.
             (chosen.path, chosen.back) = (by, by);
         }
-        let expected = peer.chosen.map(|chosen| chosen.back);
-        let is_known = expected.or(peer.wire().map(Path::Direct)) == Some(by);
+        let is_known = match peer.chosen {
+            Some(chosen) => chosen.back == by,
+            None => peer.plain.is_some() && peer.is_at_home(by),
+        };
         if is_known {
             peer.answered(now);
         }
@@ -127,16 +145,24 @@ impl Paths {
             self.effects.extend(peer.carrier.take().map(Effect::HangUp));
         }
         let is_new = seen.is_some() && std::mem::replace(&mut peer.sees_us_at, seen) != seen;
-        if peer.rank(ping.path) == 0 && seen.is_some() && seen == self.own.announced() {
-            (peer.chosen, peer.upgrade, peer.plain) = (None, None, Some(now));
+        let is_untranslated =
+            peer.rank(ping.path) == 0 && seen.is_some() && seen == self.own.announced();
+        // A public address that has needed the tunnel may be behind a firewall, in which only this port has a hole.
+        let is_blocked = peer.insisted == Some(ping.at) && now < ping.at + PROMPT;
+        let is_open = (peer.chosen.is_none() && !is_blocked)
+            || peer.announced.is_some_and(|at| is_private(at.ip()));
+        if is_untranslated && is_open {
+            (peer.chosen, peer.upgrade) = (None, None);
+            (peer.plain, peer.confirmed) = (Some(now), Some(by));
             peer.pings.clear();
             peer.answered(now);
             return self.report(node, Reach::Plain);
         }
         let had_wire = peer.wire().is_some();
         if is_better(peer, &ping) {
-            let is_local = matches!(ping.path, Path::Direct(Wire::Udp(to)) if peer.is_local(to))
-                && seen.is_some_and(|seen| self.own.is_local(seen));
+            let is_local = is_untranslated
+                || matches!(ping.path, Path::Direct(Wire::Udp(to)) if peer.is_local(to))
+                    && seen.is_some_and(|seen| self.own.is_local(seen));
             choose(peer, &ping, by, now);
             self.report(
                 node,
@@ -161,9 +187,10 @@ fn seen_at(peer: &Peer, by: Path) -> Option<SocketAddr> {
     let Path::Direct(Wire::Udp(source)) = by else {
         return None;
     };
-    let works = peer
-        .chosen
-        .is_some_and(|c| peer.rank(c.path) == 0 && c.back == by);
+    let works = peer.confirmed == Some(by)
+        || peer
+            .chosen
+            .is_some_and(|c| peer.rank(c.path) == 0 && c.back == by);
     peer.announced.filter(|_| works).or(Some(source))
 }
 
@@ -187,7 +214,7 @@ fn choose(peer: &mut Peer, ping: &Ping, back: Path, now: u64) {
         back,
         round_trip: now.saturating_sub(ping.at),
     });
-    peer.plain = None;
+    (peer.plain, peer.confirmed) = (None, None);
     peer.upgrade = match ping.path {
         Path::Direct(Wire::Udp(_)) => None,
         Path::Direct(Wire::Tcp(_)) | Path::Relay(_) => peer.upgrade.or(Some(Backoff::at(now))),

@@ -34,6 +34,8 @@ pub(super) struct Peer {
     pub(super) card: Card,
     /// When it last answered from the address that it announces, while no other path was needed.
     pub(super) plain: Option<u64>,
+    /// Where the answer came from that showed it to be plain. A host with several addresses may send from another one.
+    pub(super) confirmed: Option<Path>,
     pub(super) chosen: Option<Chosen>,
     /// As reported last.
     pub(super) reach: Reach,
@@ -52,6 +54,10 @@ pub(super) struct Peer {
     pub(super) pause: Backoff,
     /// The next attempt to replace a relay or a carrier.
     pub(super) upgrade: Option<Backoff>,
+    /// When a connection last gave up on its address.
+    pub(super) insisted: Option<u64>,
+    /// From when an unexpected source may be pinged again.
+    pub(super) follow_at: u64,
     pub(super) pings: VecDeque<Ping>,
     /// When something was last sent on its direct path.
     pub(super) sent: u64,
@@ -103,6 +109,7 @@ impl Peer {
             rumoured: None,
             card: Card::default(),
             plain: None,
+            confirmed: None,
             chosen: None,
             reach: Reach::Plain,
             source: None,
@@ -113,6 +120,8 @@ impl Peer {
             unanswered: 0,
             pause: Backoff::default(),
             upgrade: None,
+            insisted: None,
+            follow_at: 0,
             pings: VecDeque::new(),
             sent: now,
             heard: 0,
@@ -122,8 +131,14 @@ impl Peer {
 
     pub(super) fn announces(&mut self, address: SocketAddr) {
         if self.announced.replace(address) != Some(address) {
-            self.plain = None;
+            (self.plain, self.confirmed) = (None, None);
         }
+    }
+
+    /// Whether something has come from the member's own address.
+    pub(super) fn is_at_home(&self, by: Path) -> bool {
+        let announced = self.announced.map(|at| Path::Direct(Wire::Udp(at)));
+        [announced, self.confirmed].contains(&Some(by))
     }
 
     pub(super) fn path(&self) -> Option<Path> {
@@ -194,7 +209,7 @@ impl Peer {
 
     /// Tests all paths, since this node's network has changed.
     pub(super) fn doubt(&mut self, now: u64) {
-        self.plain = None;
+        (self.plain, self.confirmed) = (None, None);
         self.pause = Backoff::default();
         if self.chosen.is_some() || self.check.is_some() {
             self.misses = 1;

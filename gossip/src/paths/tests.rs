@@ -104,6 +104,49 @@ fn a_router_that_stops_changing_ports_gives_a_direct_path() {
 }
 
 #[test]
+fn a_host_that_has_restarted_learns_again_that_it_is_behind_a_router() {
+    let mut net = settled(&[PUBLIC, RESTRICTED], 1);
+    net.restart(1);
+    net.run(1_000, |_| false);
+    net.packet(0, 1);
+    assert!(net.run(500, |net| net.is_direct(0, 1)));
+}
+
+#[test]
+fn hosts_behind_firewalls_use_the_tunnel_once_a_connection_has_waited_in_vain() {
+    let mut net = settled(&[PUBLIC, (Nat::Firewall, 1), (Nat::Firewall, 1)], 1);
+    assert_eq!(net.path(1, 2), None);
+    let other = net.hosts[2].id;
+    net.hosts[1].paths.insist(other, net.now);
+    assert!(net.run(500, |net| net.path(1, 2).is_some()));
+    net.probes = false;
+    assert!(!net.run(200_000, |net| net.path(1, 2).is_none()));
+}
+
+#[test]
+fn a_host_that_sends_from_another_of_its_addresses_stays_plain_and_quiet() {
+    let mut net = Internet::new(&[(Nat::PortRestricted, 2)], 1);
+    net.hosts[1].source = ([192, 168, 1, 99], 7_400).into();
+    net.run(2_000, |_| false);
+    let before = net.overhead;
+    net.run(10_000, |_| false);
+    assert_eq!((net.path(0, 1), net.path(1, 0)), (None, None));
+    assert_eq!(net.overhead, before);
+}
+
+#[test]
+fn a_recorded_packet_from_ever_new_sources_causes_few_pings() {
+    let mut net = settled(&[PUBLIC, RESTRICTED], 1);
+    let (node, now) = (net.hosts[1].id, net.now);
+    let paths = &mut net.hosts[0].paths;
+    for port in 1..1_000 {
+        let source = Wire::Udp(([203, 0, 113, 9], port).into());
+        paths.on_packets(node, Path::Direct(source), now + u64::from(port));
+    }
+    assert_eq!(paths.effects().len(), 5);
+}
+
+#[test]
 fn a_host_without_udp_uses_tcp_to_each_public_host_and_a_relay_to_the_others() {
     let net = settled(&[PUBLIC, PUBLIC, (Nat::Closed, 1), RESTRICTED], 1);
     for public in [0, 1] {

@@ -17,6 +17,9 @@ use crate::paths::{Carrier, Wire};
 /// Most packets in a batch.
 pub(in crate::net) const MAX_SEGMENTS: usize = 16;
 
+/// Batches in a queue from which packets of strangers are dropped.
+const KNOCKS: usize = 64;
+
 /// Packets of one sender, each `stride` bytes long except the last.
 #[derive(Debug)]
 pub(in crate::net) struct Batch {
@@ -31,8 +34,13 @@ impl Shared {
         self.queue(member_address(from), lane, payloads);
     }
 
+    /// Anyone can knock, so most of the queue is kept for members.
     pub(in crate::net) fn deliver_knock(&self, from: Carrier, payload: &[u8]) {
-        self.queue(address(from, CARRIER), Lane::Control, &[payload]);
+        let queue = &self.lanes[Lane::Control as usize];
+        match queue.max_capacity() - queue.capacity() < KNOCKS {
+            true => self.queue(address(from, CARRIER), Lane::Control, &[payload]),
+            false => self.counters.packets_dropped.add_one(),
+        }
     }
 
     fn queue(&self, from: SocketAddr, lane: Lane, payloads: &[&[u8]]) {

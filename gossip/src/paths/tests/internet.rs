@@ -22,6 +22,8 @@ pub(super) enum Nat {
     FullCone,
     PortRestricted,
     Symmetric,
+    /// The host has a public address behind a firewall that admits only answers.
+    Firewall,
     /// Only outgoing TCP passes.
     Closed,
 }
@@ -39,6 +41,8 @@ pub(super) struct Host {
     pub(super) id: NodeId,
     site: usize,
     pub(super) address: SocketAddr,
+    /// The address that it sends from within its network.
+    pub(super) source: SocketAddr,
     pub(super) paths: Paths,
     pub(super) is_up: bool,
     /// When each other host last answered a probe.
@@ -95,7 +99,14 @@ impl Internet {
             });
             for number in 0..count {
                 let inside = IpAddr::from([192, 168, 1, 10 + number]);
-                let address = SocketAddr::new(if kind == Nat::None { ip } else { inside }, PORT);
+                let address = SocketAddr::new(
+                    if matches!(kind, Nat::None | Nat::Firewall) {
+                        ip
+                    } else {
+                        inside
+                    },
+                    PORT,
+                );
                 let id = NodeId::from_bytes(rng.random());
                 let mut paths = Paths::new(id, 1 << 20, rng.random());
                 paths.set_addresses(vec![address], 0);
@@ -103,6 +114,7 @@ impl Internet {
                     id,
                     site,
                     address,
+                    source: address,
                     paths,
                     is_up: true,
                     answered: BTreeMap::new(),
@@ -159,6 +171,19 @@ impl Internet {
             }
         }
         holds(self)
+    }
+
+    pub(super) fn restart(&mut self, host: usize) {
+        let host = &mut self.hosts[host];
+        host.paths = Paths::new(host.id, 1 << 20, self.rng.random());
+        host.paths.set_addresses(vec![host.address], self.now);
+    }
+
+    /// Sends a packet in the tunnel, as a connection does.
+    pub(super) fn packet(&mut self, host: usize, other: usize) {
+        let to = short(&self.hosts[other].id);
+        let (_, hop) = self.hosts[host].paths.packets(to, 1, self.now).unwrap();
+        self.send_by(host, other, Way::Direct(hop.wire), Body::KeepAlive);
     }
 
     /// Makes a router forget its flows and use another outside address.
@@ -265,10 +290,16 @@ impl Internet {
     /// The host that gets a UDP packet, and the source that it sees.
     fn route(&mut self, host: usize, to: SocketAddr) -> Option<(usize, Wire)> {
         let (site, source, now) = (self.hosts[host].site, self.hosts[host].address, self.now);
-        let at =
-            |hosts: &[Host], site, to| hosts.iter().position(|h| h.site == site && h.address == to);
+        let at = |hosts: &[Host], site, to| {
+            hosts
+                .iter()
+                .position(|h| h.site == site && [h.address, h.source].contains(&to))
+        };
         if crate::paths::is_private(to.ip()) {
-            return Some((at(&self.hosts, site, to)?, Wire::Udp(source)));
+            return Some((
+                at(&self.hosts, site, to)?,
+                Wire::Udp(self.hosts[host].source),
+            ));
         }
         let from = self.routers[site].leave(source, to, now)?;
         let there = self
@@ -338,7 +369,7 @@ impl Router {
         let (key, first) = match self.kind {
             Nat::None => return Some(source),
             Nat::Closed => return None,
-            Nat::FullCone | Nat::PortRestricted => ((source, None), PORT),
+            Nat::FullCone | Nat::PortRestricted | Nat::Firewall => ((source, None), PORT),
             Nat::Symmetric => ((source, Some(to)), 40_000),
         };
         let next = first + self.ports.len() as u16;
@@ -363,7 +394,7 @@ impl Router {
         match self.kind {
             Nat::None => Some(to),
             Nat::FullCone => inside,
-            Nat::PortRestricted | Nat::Symmetric => inside.filter(|_| is_open),
+            Nat::PortRestricted | Nat::Symmetric | Nat::Firewall => inside.filter(|_| is_open),
             Nat::Closed => None,
         }
     }

@@ -23,7 +23,7 @@ const SEARCH: Duration = Duration::from_secs(2);
 
 /// Never returns.
 pub(super) async fn keep(tunnel: &Tunnel, port: NonZeroU16) {
-    let _needed = tunnel.needs().wait_for(|needs| needs.mapping).await.is_ok();
+    tunnel.mapping_needed().await;
     let (mut lease, mut mapped) = (None, None);
     loop {
         let before = mapped;
