@@ -235,7 +235,7 @@ async fn receive(
 /// Uses the same settings as the connections between nodes.
 fn transport() -> quinn::TransportConfig {
     let mut mtu = quinn::MtuDiscoveryConfig::default();
-    mtu.upper_bound(8_928);
+    mtu.upper_bound(6_540);
     let mut config = quinn::TransportConfig::default();
     config
         .stream_receive_window(quinn::VarInt::from_u32(1 << 20))

@@ -92,8 +92,9 @@ const IDLE: Duration = Duration::from_secs(30);
 const SOCKET_BUFFER: usize = 4 << 20;
 
 /// The largest packets that are tried, on networks with jumbo frames. quinn passes up to ten packets to the kernel as
-/// one datagram, and the kernel drops all ten if that is longer than 65,507 bytes.
-const MAX_MTU: u16 = 65_507 / 10;
+/// one datagram. With all headers that must stay below 64 kB, or the kernel splits it early instead of leaving that to
+/// the network device. Above 65,507 bytes the kernel drops all ten.
+const MAX_MTU: u16 = 6_540;
 
 /// The initial congestion window, in bytes. It holds an MTU probe and another packet: quinn sends no acknowledgements
 /// while the window is full, so a probe whose acknowledgement was lost would stall the peer's transfer.
