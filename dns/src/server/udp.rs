@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd as _, BorrowedFd};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -239,8 +240,17 @@ impl Replies {
     }
 }
 
-/// Serves until the socket fails.
-pub(super) async fn serve(
+/// Serves until the socket fails. Boxed, because an `async fn` is compiled in the crate that awaits it, and the daemon is
+/// optimised for size.
+pub(super) fn serve(
+    socket: Arc<Datagrams>,
+    admission: ClientFilter,
+    current: Current,
+) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
+    Box::pin(answer_all(socket, admission, current))
+}
+
+async fn answer_all(
     socket: Arc<Datagrams>,
     mut admission: ClientFilter,
     mut current: Current,
