@@ -11,6 +11,7 @@ mod body;
 mod counters;
 mod gzip;
 mod headers;
+mod identity;
 mod inside;
 mod password;
 mod path;
@@ -58,6 +59,7 @@ pub use self::site::{Site, SiteAnswer, SiteBody};
 use self::steps::Steps;
 use self::tasks::Tasks;
 use self::upstream::Upstreams;
+use crate::proxy::Serving;
 use crate::publish::{Publisher, Views};
 
 /// Timeout for a request head, and for idle time between requests. nginx uses 60 and 75 s. Shorter in tests, which wait
@@ -204,17 +206,18 @@ impl HttpProxy {
 
     /// Answers a request that came by TCP.
     async fn answer_at_port(
-        self: Arc<Self>,
-        request: Request<Upload>,
-        arrival: Arrival,
+        self: &Arc<Self>,
+        request: &mut Request<Upload>,
+        arrival: &Arrival,
     ) -> Result<Response<Answer>, Infallible> {
-        let quic = arrival.secure.then(|| {
-            let quic = self.quic.read().unwrap_or_else(PoisonError::into_inner);
-            quic.clone()
-        });
-        let mut answer = self.answer(request, arrival).await?;
-        if let Some(quic) = quic.flatten() {
-            answer.headers_mut().entry(ALT_SVC).or_insert(quic);
+        let mut answer = self.answer(request, arrival).await;
+        if arrival.secure
+            && let Some(quic) = &*self.quic.read().unwrap_or_else(PoisonError::into_inner)
+        {
+            answer
+                .headers_mut()
+                .entry(ALT_SVC)
+                .or_insert_with(|| quic.clone());
         }
         Ok(answer)
     }
@@ -248,8 +251,17 @@ impl HttpProxy {
 
     /// Serves the requests of one connection until it ends. Once `stop` is cancelled, accepts no new request except the
     /// connection's first, and aborts running requests after a grace period.
-    pub async fn serve(
+    pub fn serve(
         self: &Arc<Self>,
+        stream: Box<dyn Client>,
+        arrival: Arrival,
+        stop: CancellationToken,
+    ) -> Serving {
+        Box::pin(Arc::clone(self).serve_client(stream, arrival, stop))
+    }
+
+    async fn serve_client(
+        self: Arc<Self>,
         stream: Box<dyn Client>,
         arrival: Arrival,
         stop: CancellationToken,
@@ -260,14 +272,15 @@ impl HttpProxy {
         let begun = Begun::new(stream, Arc::clone(&uploads));
         let service = service_fn(|request: Request<Incoming>| {
             asked.notify_one();
-            let request = request.map(Upload::from);
+            let mut request = request.map(Upload::from);
             if !request.body().is_nothing() {
                 uploads.store(true, Ordering::Relaxed);
             }
-            // Boxed, because the future has several kilobytes and HTTP/2 moves it several times.
-            Box::pin(Arc::clone(self).answer_at_port(request, arrival))
+            let proxy = Arc::clone(&self);
+            // Boxed, because the future is large and HTTP/2 moves it several times.
+            Box::pin(async move { proxy.answer_at_port(&mut request, &arrival).await })
         });
-        let mut builder = auto::Builder::new(self.tasks.clone());
+        let mut builder = auto::Builder::new(self.tasks.of_streams());
         builder
             .http1()
             .timer(TokioTimer::new())

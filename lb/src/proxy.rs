@@ -12,12 +12,16 @@ mod pool;
 mod relay;
 mod udp;
 
+use std::io;
+use std::os::fd::AsFd;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_clients::{Origins, Peer, Transparent, origin};
+use dunlin_clients::{KEEP_ALIVE, Origins, Peer, Transparent, origin};
 use dunlin_model::route::RouteTable;
 use dunlin_model::{NodeId, Protocol, ServiceKey, Slot};
+use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_nodelay};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
@@ -44,6 +48,10 @@ pub const DEFAULT_IDLE: Duration = Duration::MAX;
 
 /// Pause after a failed accept. The process is usually out of file descriptors, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// A future whose code is compiled in this crate, which is optimised for speed. An `async fn` is compiled in the crate
+/// that awaits it, and the daemon is optimised for size.
+pub type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -154,6 +162,15 @@ impl Ends {
     }
 }
 
+/// Sets the options that connections inherit from their listener.
+pub(crate) fn set_client_options(listener: &impl AsFd) -> io::Result<()> {
+    set_socket_keepalive(listener, true)?;
+    set_tcp_keepidle(listener, KEEP_ALIVE)?;
+    // Programs that want to batch small writes do so themselves. Data from another node may arrive in two pieces, and
+    // the second would wait for the client's delayed ACK (40 ms).
+    Ok(set_tcp_nodelay(listener, true)?)
+}
+
 /// Accepts and relays connections until the listener must close, and then closes it at once. Returns when the open
 /// connections have ended or their drain time is over. Remaining connections are reset, as they are when this future is
 /// dropped.
@@ -180,8 +197,10 @@ pub(crate) async fn serve_tcp(
             accepted = listener.accept() => match accepted {
                 Ok((client, from)) => {
                     let (entrance, shared) = (entrance.clone(), Arc::clone(&shared));
+                    // Boxed, because the future has kilobytes and the runtime would copy it several times.
+                    let carrying = Box::pin(carry(client, from, entrance, shared));
                     carried.spawn(async move {
-                        carry(client, from, entrance, shared).await;
+                        carrying.await;
                         drop((place, room));
                     });
                 }
@@ -265,6 +284,9 @@ impl Proxy {
         mut routes: watch::Receiver<Arc<RouteTable>>,
         stop: CancellationToken,
     ) {
+        if let Err(error) = set_client_options(&listener) {
+            warn!(%error, "the options of a listener could not be set");
+        }
         let (pool, node) = (self.pool, self.shared.node);
         let close = stop.clone();
         let ends = Ends { close, stop };

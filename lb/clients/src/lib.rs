@@ -5,4 +5,4 @@ mod origin;
 mod transparent;
 
 pub use origin::{Origin, Origins, Peer, origin};
-pub use transparent::{KEEP_ALIVE, SessionSocket, Transparent};
+pub use transparent::{Handshake, KEEP_ALIVE, SessionSocket, Transparent};

@@ -13,7 +13,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use dunlin_model::{Cidr, Protocol, VipRange};
-use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
+use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_quickack};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -35,6 +35,15 @@ pub const KEEP_ALIVE: Duration = Duration::from_secs(120);
 
 /// An address that no client has (RFC 5737).
 const TEST_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+
+/// When a replica gets the last packet of the TCP handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Handshake {
+    Complete,
+    /// With the first data, which saves a packet. The caller writes the data that it has and then turns `TCP_QUICKACK`
+    /// on. Otherwise the replica waits for up to 200 ms.
+    WithData,
+}
 
 /// Clones share their state.
 #[derive(Debug, Clone, Default)]
@@ -88,7 +97,8 @@ impl Transparent {
 
     /// Whether the return route works for TCP. Any answer from the replica proves it, even a refusal.
     pub async fn works(replica: SocketAddr) -> bool {
-        match timeout(PROOF, connect_from(TEST_CLIENT, replica)).await {
+        let connecting = connect_from(Some(TEST_CLIENT), replica, Handshake::Complete);
+        match timeout(PROOF, connecting).await {
             Ok(Ok(_connected)) => true,
             Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
             Err(_no_answer) => false,
@@ -133,18 +143,18 @@ impl Transparent {
     pub async fn connect(
         &self,
         replica: SocketAddr,
-        client: SocketAddr,
-        server: SocketAddr,
+        (client, server): (SocketAddr, SocketAddr),
+        handshake: Handshake,
     ) -> io::Result<TcpStream> {
         let from_client = match self.source(Protocol::Tcp, replica, client, server).await {
-            Some(source) => Some(connect_from(source, replica).await),
+            Some(source) => Some(connect_from(Some(source), replica, handshake).await),
             None => None,
         };
         let stream = match from_client {
             // The address may be one that this host cannot send from.
             Some(Err(error)) if !is_of_address(&error) => return Err(error),
             Some(Ok(stream)) => stream,
-            Some(Err(_)) | None => TcpStream::connect(replica).await?,
+            Some(Err(_)) | None => connect_from(None, replica, handshake).await?,
         };
         stream.set_nodelay(true)?;
         set_socket_keepalive(&stream, true)?;
@@ -166,10 +176,22 @@ fn is_of_address(error: &io::Error) -> bool {
     )
 }
 
-async fn connect_from(source: IpAddr, replica: SocketAddr) -> io::Result<TcpStream> {
-    let socket = TcpSocket::new_v4()?;
-    allow_foreign(&socket)?;
-    socket.bind((source, 0).into())?;
+async fn connect_from(
+    source: Option<IpAddr>,
+    replica: SocketAddr,
+    handshake: Handshake,
+) -> io::Result<TcpStream> {
+    let socket = match (source, replica) {
+        (None, SocketAddr::V6(_)) => TcpSocket::new_v6()?,
+        _ => TcpSocket::new_v4()?,
+    };
+    if let Some(source) = source {
+        allow_foreign(&socket)?;
+        socket.bind((source, 0).into())?;
+    }
+    if handshake == Handshake::WithData {
+        set_tcp_quickack(&socket, false)?;
+    }
     socket.connect(replica).await
 }
 
@@ -247,7 +269,8 @@ mod tests {
         let client = "198.51.100.7:4000".parse().unwrap();
         let server = "192.0.2.9:8080".parse().unwrap();
         let known = Transparent::default();
-        let stream = known.connect(replica, client, server).await.unwrap();
+        let stream = known.connect(replica, (client, server), Handshake::Complete);
+        let stream = stream.await.unwrap();
         let (_, from) = listener.accept().await.unwrap();
         assert_eq!(from, stream.local_addr().unwrap());
     }

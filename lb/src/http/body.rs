@@ -58,7 +58,9 @@ impl Fault {
     }
 }
 
+#[derive(Default)]
 pub(super) enum Upload {
+    #[default]
     Nothing,
     Stream {
         body: Source,

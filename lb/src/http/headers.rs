@@ -116,30 +116,12 @@ pub(super) fn is_client_header(name: &HeaderName) -> bool {
         }
 }
 
-/// Sets the headers that report the client and its protocol to a service. Drops any such headers that the client sent.
-pub(super) fn set_client(headers: &mut HeaderMap, arrival: Arrival) {
-    while let Some(name) = headers.keys().find(|name| is_client_header(name)) {
+/// Drops the headers in which a client claims an identity.
+pub(super) fn remove_client(headers: &mut HeaderMap) {
+    let is_claim = |name: &&HeaderName| **name == FORWARDED || is_client_header(name);
+    while let Some(name) = headers.keys().find(is_claim) {
         let name = name.clone();
         headers.remove(name);
-    }
-    headers.remove(FORWARDED);
-    let client = address(arrival.from.ip());
-    headers.insert("x-forwarded-for", client.clone());
-    headers.insert("x-real-ip", client);
-    let scheme = if arrival.secure { "https" } else { "http" };
-    headers.insert("x-forwarded-proto", HeaderValue::from_static(scheme));
-    let host = headers.get(HOST).cloned();
-    // The port that the client requested. A router may have mapped it to another port on this host.
-    let named = host.as_ref().and_then(|host| host.to_str().ok());
-    let named = named.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
-    let port = match (named, arrival.secure) {
-        (Some(port), _) => HeaderValue::from(port),
-        (None, true) => HeaderValue::from_static("443"),
-        (None, false) => HeaderValue::from_static("80"),
-    };
-    headers.insert("x-forwarded-port", port);
-    if let Some(host) = host {
-        headers.insert("x-forwarded-host", host);
     }
 }
 
@@ -172,11 +154,6 @@ pub(super) fn behind_proxy(headers: &HeaderMap, arrival: Arrival, trusted: &[Cid
     Arrival { from, to, secure }
 }
 
-fn address(ip: IpAddr) -> HeaderValue {
-    let text = ip.to_canonical().to_string();
-    HeaderValue::try_from(text).unwrap_or_else(|_never| HeaderValue::from_static("unknown"))
-}
-
 impl Headers for HeaderMap {
     fn has(&self, name: &str, value: &str) -> bool {
         self.get_all(name)
@@ -187,6 +164,7 @@ impl Headers for HeaderMap {
 
 #[cfg(test)]
 mod tests {
+    use super::super::identity::Identity;
     use super::*;
 
     fn request(uri: &str, headers: &[(&'static str, &'static str)]) -> Request<()> {
@@ -241,7 +219,9 @@ mod tests {
             to: (to, 8443).into(),
             secure: true,
         };
-        set_client(request.headers_mut(), arrival);
+        let host = HeaderValue::from_static("a.org");
+        remove_client(request.headers_mut());
+        Identity::new(&arrival, &host).insert(request.headers_mut());
         let mut all: Vec<(&str, &str)> = request
             .headers()
             .iter()

@@ -49,8 +49,9 @@ impl HttpProxy {
             speech: Speech::One,
             secure,
             slot: None,
+            identity: None,
         };
-        let sent = self.upstreams.send(&call, request).await;
+        let sent = self.upstreams.send(&call, &mut request).await;
         let (mut response, _) = sent.map_err(|error| unanswered(&error, &pool))?;
         headers::strip(response.headers_mut());
         Ok(response)

@@ -127,7 +127,7 @@ impl Router {
 
     /// The routes of the closest matching host: exact, then wildcard, then default.
     pub fn of_host(&self, name: &str) -> &[Arc<Entry>] {
-        let below = || name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
+        let below = || name.split_once('.').map(|(_, rest)| ["*.", rest].concat());
         let exact = self.hosts.get(name);
         let found = exact.or_else(|| self.hosts.get(&below()?));
         found

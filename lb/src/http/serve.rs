@@ -1,6 +1,6 @@
 //! Forwards one request to its service and returns the response.
 
-use std::convert::Infallible;
+use std::mem::take;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use tracing::{Level, debug, enabled};
 
 use super::body::{Answer, Fault, Upload};
 use super::headers::{self, NoHost};
+use super::identity::Identity;
 use super::router::{AmbiguousPath, Asked, Entry, Found};
 use super::steps::{self, ClientRequest, StepResults};
 use super::sticky::Sticky;
@@ -51,18 +52,19 @@ impl From<Box<Response<Answer>>> for Refusal {
     }
 }
 
-/// Rare paths are boxed, since every request's future is as large as its largest branch.
+/// Every request allocates and copies its future, which is as large as its largest branch. So rare paths are boxed, and
+/// large arguments are borrowed.
 impl HttpProxy {
     pub(super) async fn answer(
-        self: Arc<Self>,
-        request: Request<Upload>,
-        arrival: Arrival,
-    ) -> Result<Response<Answer>, Infallible> {
+        self: &Arc<Self>,
+        request: &mut Request<Upload>,
+        arrival: &Arrival,
+    ) -> Response<Answer> {
         let begun = Instant::now();
-        let arrival = headers::behind_proxy(request.headers(), arrival, &self.trusted);
+        let arrival = headers::behind_proxy(request.headers(), *arrival, &self.trusted);
         let line = enabled!(target: "access", Level::DEBUG);
         let line = line.then(|| (request.method().clone(), request.uri().path().to_owned()));
-        let (entry, answer) = match self.lead(request, arrival).await {
+        let (entry, answer) = match self.lead(request, &arrival).await {
             Ok((entry, answer)) => (Some(entry), answer),
             Err(Refusal { entry, answer }) => (entry, *answer),
         };
@@ -75,16 +77,16 @@ impl HttpProxy {
             let (client, status) = (arrival.from.ip(), status.as_u16());
             debug!(target: "access", %client, %method, path, status, ?took, service);
         }
-        Ok(answer)
+        answer
     }
 
     /// Finds a request's route and forwards the request to its service.
     async fn lead(
         self: &Arc<Self>,
-        mut request: Request<Upload>,
-        arrival: Arrival,
+        request: &mut Request<Upload>,
+        arrival: &Arrival,
     ) -> Result<(Known, Response<Answer>), Refusal> {
-        let (name, written) = headers::host(&request).map_err(|NoHost| malformed())?;
+        let (name, written) = headers::host(request).map_err(|NoHost| malformed())?;
         if *request.method() == Method::CONNECT {
             let text = "this server is not a forward proxy";
             return Err(say(StatusCode::METHOD_NOT_ALLOWED, text).into());
@@ -121,7 +123,7 @@ impl HttpProxy {
         };
         let known = (Arc::clone(entry), Arc::clone(state));
         if let Some(path) = path {
-            steps::set_path(&mut request, &path)?;
+            steps::set_path(request, &path)?;
         }
         let incoming = ClientRequest {
             arrival,
@@ -151,7 +153,7 @@ impl HttpProxy {
 
     async fn serve_entry(
         self: &Arc<Self>,
-        mut request: Request<Upload>,
+        request: &mut Request<Upload>,
         incoming: ClientRequest<'_>,
         (entry, state): &Known,
         taken: &mut StepResults,
@@ -165,13 +167,18 @@ impl HttpProxy {
             return Err(steps::to_https(request.uri(), incoming, port));
         }
         if PanelSite::is(&entry.service) {
-            return Box::pin(self.answer_itself(request, incoming.arrival)).await;
+            return Box::pin(self.answer_itself(take(request), *incoming.arrival)).await;
         }
         let pool = self.pool(entry, incoming)?;
-        let takes_over = takes_over(&mut request);
+        let takes_over = takes_over(request);
         let trailers = take_over_headers(request.headers_mut(), incoming);
+        let mut identity = Some(Identity::new(incoming.arrival, incoming.written));
         if !state.steps.is_empty() {
-            Box::pin(state.steps.take(self, &mut request, incoming, taken)).await?;
+            // Steps read these headers, and may replace them.
+            if let Some(identity) = identity.take() {
+                identity.insert(request.headers_mut());
+            }
+            Box::pin(state.steps.take(self, request, incoming, taken)).await?;
         }
         let sticky = Sticky::new(&entry.route.sticky, request.headers());
         let entropy = sticky.as_ref().map_or_else(rand::random, Sticky::entropy);
@@ -183,22 +190,22 @@ impl HttpProxy {
                 from: incoming.arrival.from,
                 to: incoming.arrival.to,
             },
-            speech: speech(&request),
+            speech: speech(request),
             secure: state.steps.secure,
             slot: sticky.as_ref().and_then(|sticky| sticky.slot(&pool)),
+            identity,
         };
         let smaller = entry.route.compress
             && request.method() != Method::HEAD
             && gzip::takes(request.headers());
         request.body_mut().limit(taken.most.unwrap_or(u64::MAX));
-        let request = for_service(request, incoming, trailers);
+        for_service(request, incoming, call.speech, trailers);
         let (mut response, slot) = match takes_over {
             Some((protocol, client)) => {
-                let mut request = request;
                 let headers = request.headers_mut();
                 headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
                 headers.insert(UPGRADE, protocol);
-                Box::pin(self.change(&call, request, client)).await?
+                Box::pin(self.change(&call, take(request), client)).await?
             }
             None => {
                 let sent = self.upstreams.send(&call, request);
@@ -312,23 +319,24 @@ fn takes_over(request: &mut Request<Upload>) -> Option<(HeaderValue, OnUpgrade)>
     Some((protocol, hyper::upgrade::on(request)))
 }
 
-/// Removes hop-by-hop headers and the client's claims about itself, and sets the headers that identify it to the
-/// service. The steps run afterwards, so that their headers survive. Returns whether the client accepts trailers.
+/// Removes hop-by-hop headers and the client's claims about itself. The steps run afterwards, so that their headers
+/// survive. Returns whether the client accepts trailers.
 fn take_over_headers(headers: &mut HeaderMap, incoming: ClientRequest<'_>) -> bool {
     let trailers = headers.get(TE).is_some_and(|te| te == "trailers");
     headers::strip(headers);
     headers::join_cookies(headers);
     headers.insert(HOST, incoming.written.clone());
-    headers::set_client(headers, incoming.arrival);
+    headers::remove_client(headers);
     trailers
 }
 
 fn for_service(
-    mut request: Request<Upload>,
+    request: &mut Request<Upload>,
     incoming: ClientRequest<'_>,
+    speech: Speech,
     trailers: bool,
-) -> Request<Upload> {
-    if speech(&request) == Speech::Two {
+) {
+    if speech == Speech::Two {
         // HTTP/2 servers need these fields, which HTTP/1 conveys in other ways.
         if trailers {
             let value = HeaderValue::from_static("trailers");
@@ -357,7 +365,6 @@ fn for_service(
         }
         *request.version_mut() = Version::HTTP_11;
     }
-    request
 }
 
 /// Relays bytes between the two ends of an upgraded connection.

@@ -30,7 +30,7 @@ const PREFIX: &str = "x-forwarded-prefix";
 /// A request's client and target.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientRequest<'a> {
-    pub(super) arrival: Arrival,
+    pub(super) arrival: &'a Arrival,
     pub(super) host: &'a str,
     /// The host as the client has written it.
     pub(super) written: &'a HeaderValue,

@@ -44,6 +44,8 @@ struct House {
     proxy: Arc<HttpProxy>,
     stop: CancellationToken,
     tasks: JoinSet<()>,
+    /// The task that serves the latest client.
+    served: Option<tokio::task::AbortHandle>,
     routes: watch::Sender<Arc<RouteTable>>,
 }
 
@@ -104,6 +106,7 @@ impl House {
             proxy,
             stop,
             tasks,
+            served: None,
             routes,
         }
     }
@@ -119,8 +122,8 @@ impl House {
             secure: false,
         };
         let (proxy, stop) = (Arc::clone(&self.proxy), self.stop.clone());
-        self.tasks
-            .spawn(async move { proxy.serve(Box::new(stream), arrival, stop).await });
+        let serving = proxy.serve(Box::new(stream), arrival, stop);
+        self.served = Some(self.tasks.spawn(serving));
         client
     }
 
@@ -223,8 +226,9 @@ async fn the_token_of_an_authority_is_shown_on_both_ports() {
             to: ([127, 0, 0, 1], 443).into(),
             secure,
         };
-        let request = request("x", "/.well-known/acme-challenge/t").map(|_none| Upload::Nothing);
-        let Ok(answer) = Arc::clone(&house.proxy).answer(request, arrival).await;
+        let mut request =
+            request("x", "/.well-known/acme-challenge/t").map(|_none| Upload::Nothing);
+        let answer = house.proxy.answer(&mut request, &arrival).await;
         let proof = answer.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(proof, "t.proof");
     }

@@ -12,7 +12,7 @@ use h3::server::{RequestResolver, RequestStream};
 use http_body_util::BodyExt as _;
 use hyper::body::Frame;
 use hyper::header::CONTENT_LENGTH;
-use hyper::{Method, Request, Response};
+use hyper::{Method, Response};
 use quinn::crypto::rustls::QuicServerConfig;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -184,8 +184,7 @@ impl HttpProxy {
             }
             None => Upload::Nothing,
         };
-        let request: Request<Upload> = request.map(|()| body);
-        let Ok(answer) = self.answer(request, arrival).await;
+        let answer = self.answer(&mut request.map(|()| body), &arrival).await;
         let (head, mut body) = answer.into_parts();
         let sent = async {
             send.send_response(Response::from_parts(head, ())).await?;

@@ -19,6 +19,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_clients::Handshake;
 use dunlin_model::Slot;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::{Request, Response};
@@ -32,6 +33,7 @@ use self::plain::{Connection, Rest};
 pub(super) use self::sender::Sender;
 use self::stream::{Stream, tls};
 use super::body::{Answer, BodyError, Fault, Upload};
+use super::identity::Identity;
 use super::replay::{Replay, is_harmless};
 use super::tasks::Tasks;
 use crate::balance::{Target, source_hash};
@@ -84,6 +86,8 @@ pub(super) struct Call<'a> {
     pub(super) secure: bool,
     /// The client's previous replica, which is tried first.
     pub(super) slot: Option<Slot>,
+    /// The client's headers, if they are still to be added to the request.
+    pub(super) identity: Option<Identity<'a>>,
 }
 
 /// A connection's protocol and TLS setting. It can be reused only with the same ones.
@@ -244,13 +248,13 @@ impl Upstreams {
     pub(super) async fn send(
         self: &Arc<Self>,
         call: &Call<'_>,
-        request: Request<Upload>,
+        request: &mut Request<Upload>,
     ) -> Result<(Response<Answer>, Option<Slot>), NoAnswer> {
         let repeats = is_harmless(request.method()) && request.body().is_nothing();
         if call.speech == Speech::One && repeats {
-            return self.ask(call, &request).await;
+            return self.ask(call, request).await;
         }
-        let (response, mut lent) = Box::pin(self.carry(call, request)).await?;
+        let (response, mut lent) = Box::pin(self.carry(call, std::mem::take(request))).await?;
         let slot = lent.slot();
         if response.body().is_end_stream() {
             // An empty body is never polled, so the connection is returned here.
@@ -265,13 +269,13 @@ impl Upstreams {
     async fn ask(
         self: &Arc<Self>,
         call: &Call<'_>,
-        request: &Request<Upload>,
+        request: &mut Request<Upload>,
     ) -> Result<(Response<Answer>, Option<Slot>), NoAnswer> {
         let (mut tried, mut idle) = (BTreeSet::new(), true);
         for _send in 0..SENDS {
             let found = self.found::<Box<Connection>>(call, (&mut tried, idle));
             let (lease, mut line, is_new) = found.await?;
-            match line.ask(request).await {
+            match line.ask(request, call.identity).await {
                 Ok(answered) => {
                     lease.judged(true);
                     let slot = Some(lease.target.slot);
@@ -305,8 +309,11 @@ impl Upstreams {
     pub(super) async fn carry(
         self: &Arc<Self>,
         call: &Call<'_>,
-        request: Request<Upload>,
+        mut request: Request<Upload>,
     ) -> Result<(Response<Incoming>, Lent<Sender>), NoAnswer> {
+        if let Some(identity) = call.identity {
+            identity.insert(request.headers_mut());
+        }
         let (replay, mut request) = match is_harmless(request.method()) {
             true => (Some(Replay::of(request)), None),
             false => (None, Some(request)),
@@ -350,10 +357,18 @@ impl Upstreams {
     async fn found<L: Line>(
         &self,
         call: &Call<'_>,
-        how: (&mut BTreeSet<Target>, bool),
+        (tried, idle): (&mut BTreeSet<Target>, bool),
     ) -> Result<(Lease, L, bool), NoAnswer> {
+        // Most requests find an idle connection at once, and need no timer.
+        let first = match pick(call, tried) {
+            Some(lease) if idle && let Some(line) = self.reuse(call, &lease) => {
+                return Ok((lease, line, false));
+            }
+            first => first,
+        };
         let patience = self.shared.limits.patience;
-        match call.pool.wait(patience, self.connection(call, how)).await {
+        let connection = self.connection(call, first, (tried, idle));
+        match Box::pin(call.pool.wait(patience, connection)).await {
             Ok(found) => found.ok_or(NoAnswer::Overflow),
             Err(_patience) => {
                 add(&call.pool.counters.unserved, 1);
@@ -362,24 +377,31 @@ impl Upstreams {
         }
     }
 
-    /// Tries replicas in turn, without a time limit. `None` if too many requests are already waiting.
+    fn reuse<L: Line>(&self, call: &Call<'_>, lease: &Lease) -> Option<L> {
+        match names_client(call.pool) {
+            true => None,
+            false => L::idle(self).take(&lease.target, call.way()),
+        }
+    }
+
+    /// Tries replicas in turn, from `first` on, without a time limit. `None` if too many requests are already waiting.
     async fn connection<L: Line>(
         &self,
         call: &Call<'_>,
+        mut first: Option<Lease>,
         (tried, idle): (&mut BTreeSet<Target>, bool),
     ) -> Option<(Lease, L, bool)> {
         let pool = call.pool;
         let mut pause = RETRY_PAUSE;
         let mut queued = None;
-        let source = source_hash(call.ends.from.ip());
         loop {
-            let mut found = pick(call, tried, source);
+            let mut found = first.take().or_else(|| pick(call, tried));
             if found.is_none() {
                 // Subscribes before the second pick, so that no change is missed.
                 let changed = pool.changed();
                 let mut changed = std::pin::pin!(changed);
                 changed.as_mut().enable();
-                found = pick(call, tried, source);
+                found = pick(call, tried);
                 if found.is_none() {
                     if queued.is_none() {
                         queued = Some(pool.queue()?);
@@ -394,9 +416,7 @@ impl Upstreams {
             let Some(lease) = found else {
                 continue;
             };
-            let reuses = idle && !names_client(pool);
-            let known = reuses.then(|| L::idle(self).take(&lease.target, call.way()));
-            if let Some(line) = known.flatten() {
+            if idle && let Some(line) = self.reuse(call, &lease) {
                 return Some((lease, line, false));
             }
             let begun = Instant::now();
@@ -417,11 +437,18 @@ impl Upstreams {
     async fn open<L: Line>(&self, call: &Call<'_>, lease: &Lease) -> io::Result<L> {
         // One connection serves many clients, which headers identify, so it uses this host's address.
         let own = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let (from, to) = match names_client(call.pool) {
+        let ends = match names_client(call.pool) {
             true => (call.ends.from, call.ends.to),
             false => (own, own),
         };
-        let path = dial(&self.shared, call.pool, &lease.target, from, to).await;
+        let path = dial(
+            &self.shared,
+            call.pool,
+            &lease.target,
+            ends,
+            Handshake::Complete,
+        )
+        .await;
         let mut stream = Stream::try_from(path.map_err(io::Error::other)?)?;
         if call.secure {
             let (index, protocol): (usize, &[u8]) = match call.speech {
@@ -448,7 +475,8 @@ impl Upstreams {
 }
 
 /// Picks the client's previous replica if possible, or else any.
-fn pick(call: &Call<'_>, tried: &BTreeSet<Target>, source: u64) -> Option<Lease> {
+fn pick(call: &Call<'_>, tried: &BTreeSet<Target>) -> Option<Lease> {
+    let source = source_hash(call.ends.from.ip());
     let of = |only| call.pool.pick(tried, (only, source)).ok();
     let before = call.slot.and_then(|slot| of(Some(slot)));
     before.or_else(|| of(None))

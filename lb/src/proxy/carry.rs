@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_clients::{Peer, SessionSocket};
+use dunlin_clients::{Handshake, Peer, SessionSocket};
 use dunlin_model::{Protocol, Slot};
 use thiserror::Error;
 use tokio::io::AsyncWriteExt as _;
@@ -60,10 +60,6 @@ pub(crate) async fn carry(
     entrance: Entrance,
     shared: Arc<Shared>,
 ) {
-    // Programs that want to batch small writes do so themselves. Data from another node may arrive in two pieces, and
-    // the second would wait for the client's delayed ACK (40 ms). The call fails if the client is gone, which shows
-    // soon anyway.
-    let _gone = stream.set_nodelay(true);
     let peer = Peer {
         protocol: Protocol::Tcp,
         from,
@@ -135,7 +131,8 @@ async fn to_replica(
     }
 }
 
-/// Tries replicas in turn until one accepts the connection. The caller must set the timeout.
+/// Tries replicas in turn until one accepts the connection. The caller must set the timeout, and [`relay`] a TCP
+/// connection at once, which completes its handshake.
 pub(crate) async fn connect(
     shared: &Shared,
     (pool, only): (&Arc<Pool>, Option<Slot>),
@@ -163,7 +160,7 @@ pub(crate) async fn connect(
             continue;
         };
         let begun = Instant::now();
-        match dial(shared, pool, &lease.target, from, to).await {
+        match dial(shared, pool, &lease.target, (from, to), Handshake::WithData).await {
             Ok(path) => {
                 lease.connected(begun.elapsed());
                 return Ok((lease, path));
@@ -181,15 +178,16 @@ pub(crate) async fn dial(
     shared: &Shared,
     pool: &Pool,
     target: &Target,
-    from: SocketAddr,
-    to: SocketAddr,
+    (from, to): (SocketAddr, SocketAddr),
+    handshake: Handshake,
 ) -> Result<Path, DialError> {
     let policy = pool.policy();
     let limit = policy.connect_timeout_ms;
     let limit = limit.map_or(shared.limits.connect, Duration::from_millis);
     let dialing = async {
         if let Some(node_link) = shared.link_to(target.node) {
-            let (link, wire) = node_link.open(target, &pool.key, from, to).await?;
+            // Boxed, since it would add kilobytes to every connection.
+            let (link, wire) = Box::pin(node_link.open(target, &pool.key, from, to)).await?;
             return Ok(Path::NodeLink(link, wire));
         }
         let transparent = &shared.transparent;
@@ -198,7 +196,7 @@ pub(crate) async fn dial(
                 transparent.open_session(target.address, from, to).await?,
             )),
             Protocol::Tcp => {
-                let replica = transparent.connect(target.address, from, to);
+                let replica = transparent.connect(target.address, (from, to), handshake);
                 let mut stream = replica.await?;
                 if let Some(version) = policy.proxy_protocol {
                     stream.write_all(&header(version, from, to)).await?;

@@ -9,12 +9,13 @@ use std::cell::RefCell;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream, VarInt, WriteError};
-use tokio::io::{AsyncRead, AsyncWriteExt as _, ReadBuf};
+use rustix::net::{SendFlags, send};
+use tokio::io::{AsyncRead, AsyncWriteExt as _, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::time::{sleep, timeout};
@@ -67,6 +68,10 @@ impl Wire {
 
     /// Makes the peer see a reset once it has read what has been sent.
     fn reset_after_data(&mut self) {
+        // Setting this option sends the bytes that `move_some` held back for a clean end.
+        if let Self::Tcp(stream) = self {
+            let _gone_already = stream.set_nodelay(true);
+        }
         // Resetting the send stream would discard data in flight, so the opposite stream signals the reset.
         if let Self::NodeLink(send, recv) = self
             && recv.stop(RESET).is_ok()
@@ -305,6 +310,10 @@ async fn directions(
         Ok(())
     };
     let downwards = async {
+        // The client's first bytes have been sent, if it had any. See `Handshake::WithData`.
+        if let Source::Tcp(from) = &from_server {
+            let _gone = from.as_ref().set_quickack(true);
+        }
         match pump(&mut from_server, &mut to_client, down).await {
             Ok(()) => {}
             Err(Fault::Source(error) | Fault::Sink(error)) => return Err(error),
@@ -318,7 +327,7 @@ async fn directions(
         refusal.over.store(true, Ordering::Relaxed);
         to_client.end().await
     };
-    tokio::try_join!(upwards, downwards).map(|((), ())| ())
+    tokio::try_join!(biased; upwards, downwards).map(|((), ())| ())
 }
 
 /// Reads and discards data until the end.
@@ -340,6 +349,9 @@ async fn discard(from: &mut Source<'_>) {
 /// Returns when nothing has been relayed for `idle`. It checks a flag once per period instead of timestamping every
 /// transfer.
 pub(crate) async fn quiet(touched: &AtomicBool, idle: Duration) {
+    if idle == Duration::MAX {
+        return std::future::pending().await;
+    }
     loop {
         sleep(idle).await;
         if !touched.swap(false, Ordering::Relaxed) {
@@ -393,7 +405,13 @@ fn move_some(
         if bytes.is_empty() {
             return Poll::Ready(Ok(Step::End));
         }
-        let written = match to.try_write(bytes) {
+        // The last bytes and the end that follows them share a packet.
+        let flags = match has_finished(from) {
+            true => SendFlags::NOSIGNAL | SendFlags::MORE,
+            false => SendFlags::NOSIGNAL,
+        };
+        let to: &TcpStream = to.as_ref();
+        let written = match to.try_io(Interest::WRITABLE, || Ok(send(to, bytes, flags)?)) {
             Ok(written) => written,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
             Err(error) => return Poll::Ready(Err(Fault::Sink(error))),
@@ -403,6 +421,16 @@ fn move_some(
             Some(rest) => Step::Left(bytes.len(), rest.to_vec()),
         }))
     })
+}
+
+/// Whether the peer is known to have ended its data cleanly, so that reading up to the end neither waits nor fails. A
+/// reset closes both directions.
+fn has_finished(from: &ReadHalf<'_>) -> bool {
+    let ready = pin!(from.ready(Interest::READABLE | Interest::WRITABLE));
+    match ready.poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(Ok(ready)) => ready.is_read_closed() && !ready.is_write_closed(),
+        Poll::Ready(Err(_)) | Poll::Pending => false,
+    }
 }
 
 /// Reads the available bytes. An empty slice means EOF.

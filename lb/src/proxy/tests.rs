@@ -261,6 +261,43 @@ async fn a_replica_that_resets_is_seen_as_a_reset() {
     assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
 }
 
+/// The kernel sends a held-back handshake, or held-back last bytes, by itself only after 40 ms or more.
+#[tokio::test]
+async fn a_replica_that_speaks_first_is_not_kept_waiting() {
+    let replica = Replica::start(1).await;
+    let proxy = start(&[replica.address], Policy::RandomOfTwo, Limits::default()).await;
+    let mut fastest = Duration::MAX;
+    for _ in 0..20 {
+        let begun = Instant::now();
+        assert_eq!(
+            call(proxy.address, b"hi").await.unwrap(),
+            (1, b"hi".to_vec())
+        );
+        fastest = fastest.min(begun.elapsed());
+    }
+    assert!(fastest < Duration::from_millis(35), "{fastest:?}");
+}
+
+#[tokio::test]
+async fn the_last_bytes_arrive_before_a_close_or_a_reset() {
+    let listener = listener().await;
+    let replica = listener.local_addr().unwrap();
+    let proxy = start(&[replica], Policy::RandomOfTwo, Limits::default()).await;
+    for resets in [false, true] {
+        let mut client = TcpStream::connect(proxy.address).await.unwrap();
+        client.write_u8(1).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        assert_eq!(server.read_u8().await.unwrap(), 1);
+        server.write_u8(2).await.unwrap();
+        if resets {
+            server.set_zero_linger().unwrap();
+        }
+        drop(server);
+        assert_eq!(client.read_u8().await.unwrap(), 2);
+        assert_eq!(client.read(&mut [0]).await.is_err(), resets);
+    }
+}
+
 #[test]
 fn a_request_is_what_a_client_says_first_or_after_an_answer() {
     let (turn, requests) = (counters::Turn::default(), AtomicU64::new(0));

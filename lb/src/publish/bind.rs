@@ -9,17 +9,14 @@ use std::io;
 use std::net::{SocketAddr, TcpListener as StdTcpListener, UdpSocket as StdUdpSocket};
 use std::os::fd::OwnedFd;
 
-use dunlin_clients::KEEP_ALIVE;
 use rustix::io::Errno;
-use rustix::net::sockopt::{
-    set_ipv6_freebind, set_ipv6_v6only, set_socket_keepalive, set_socket_reuseport,
-    set_tcp_keepidle, set_tcp_nodelay,
-};
+use rustix::net::sockopt::{set_ipv6_freebind, set_ipv6_v6only, set_socket_reuseport};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketType, bind, socket};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
 use super::Sockets;
 use super::plan::Place;
+use crate::proxy::set_client_options;
 
 /// Listen backlog, which holds connections while the connection limit is reached. Linux's default maximum is 4096.
 const BACKLOG: u32 = 4_096;
@@ -119,9 +116,7 @@ pub(super) fn tcp(address: SocketAddr, how: How) -> io::Result<TcpListener> {
         };
         socket.set_reuseaddr(true)?;
         set_socket_reuseport(&socket, shared)?;
-        set_socket_keepalive(&socket, true)?;
-        set_tcp_keepidle(&socket, KEEP_ALIVE)?;
-        set_tcp_nodelay(&socket, true)?;
+        set_client_options(&socket)?;
         socket.bind(address)?;
         let listener = socket.listen(BACKLOG)?;
         set_socket_reuseport(&listener, true)?;

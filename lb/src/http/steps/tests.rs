@@ -16,7 +16,7 @@ async fn asked(
     let publisher = Publisher::new([127, 0, 0, 1].into(), |_event| {});
     let proxy = HttpProxy::new(&publisher, Arc::new(Certificates::default()), Vec::new());
     let incoming = ClientRequest {
-        arrival: Arrival {
+        arrival: &Arrival {
             from: ([10, 0, 0, 1], 5000).into(),
             to: ([10, 0, 0, 2], 80).into(),
             secure: false,

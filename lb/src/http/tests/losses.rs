@@ -137,3 +137,36 @@ async fn a_client_that_has_just_connected_is_answered_when_the_proxy_stops() {
     assert_eq!(read(answer).await.0, 200);
     house.stop = all;
 }
+
+#[tokio::test]
+async fn requests_by_http_2_end_with_their_connection() {
+    let slow = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let services = vec![("web", at("a.lan"), vec![slow.local_addr().unwrap()])];
+    let mut house = House::with(services, Certificates::default()).await;
+    for begun in ["", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"] {
+        let stream = TokioIo::new(house.visit().await);
+        let handshake = http2::handshake(TokioExecutor::new(), stream);
+        let (mut sender, connection) = handshake.await.unwrap();
+        house.tasks.spawn(async move { drop(connection.await) });
+        let asked = Request::builder().uri("http://a.lan/");
+        let answer = sender.send_request(asked.body(Empty::<Bytes>::new()).unwrap());
+        let (mut replica, _) = slow.accept().await.unwrap();
+        replica.write_all(begun.as_bytes()).await.unwrap();
+        let _open = match begun {
+            "" => (Some(answer), None),
+            _ => (None, Some(answer.await.unwrap())),
+        };
+        // Drops the proxy's end of the connection, as a stop does after the drain time.
+        house.served.take().unwrap().abort();
+        let closed = timeout(
+            Duration::from_secs(10),
+            replica.read_to_end(&mut Vec::new()),
+        )
+        .await
+        .is_ok();
+        assert!(closed, "{begun:?}");
+    }
+    timeout(Duration::from_secs(10), house.proxy.end())
+        .await
+        .unwrap();
+}

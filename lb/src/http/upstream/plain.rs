@@ -22,6 +22,7 @@ use tokio_util::io::poll_read_buf;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::super::body::{BodyError, Upload};
+use super::super::identity::Identity;
 use super::super::tasks::Tasks;
 use super::idle::Idle;
 use super::stream::Stream;
@@ -31,6 +32,9 @@ use crate::proxy::TargetEnds;
 /// Largest response head in bytes, and most headers in it. nginx accepts 8 kB by default.
 const MAX_HEAD: usize = 64 * 1024;
 const MAX_HEADERS: usize = 128;
+
+/// Most headers for which an idle connection keeps room.
+const SPARE_HEADERS: usize = 24;
 
 /// Read size in bytes: initially, and at most for long responses.
 const ROOM: usize = 8 * 1024;
@@ -50,6 +54,8 @@ pub(super) struct Connection {
     room: usize,
     /// The request buffer, reused between requests.
     request: Vec<u8>,
+    /// The emptied headers of the previous request, whose memory the next response uses.
+    spare: HeaderMap,
     /// Completes when the replica has left and its drain time is over.
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Completes when the replica may be lost. That ends the wait for a response that has not begun.
@@ -111,15 +117,22 @@ impl Connection {
             buffer: BytesMut::with_capacity(2 * ROOM),
             room: ROOM,
             request: Vec::with_capacity(1024),
+            spare: HeaderMap::new(),
             cut: Box::pin(ends.cut.clone().cancelled_owned()),
             lost: Box::pin(ends.lost.clone().cancelled_owned()),
         }
     }
 
-    /// Sends a request and reads the head of its answer.
-    pub(super) async fn ask(&mut self, request: &Request<Upload>) -> io::Result<Answered> {
+    /// Sends a request and reads the head of its answer. An answered request may lose its headers.
+    pub(super) async fn ask(
+        &mut self,
+        request: &mut Request<Upload>,
+        identity: Option<Identity<'_>>,
+    ) -> io::Result<Answered> {
+        // Each response starts at the front of the buffer, which is likely to be in the processor's cache.
+        let _reclaimed = self.buffer.try_reclaim(2 * ROOM);
         self.request.clear();
-        write_head(&mut self.request, request);
+        write_head(&mut self.request, request, identity);
         self.stream.write_all(&self.request).await?;
         self.stream.flush().await?;
         for _interim in 0..MAX_INTERIM {
@@ -130,6 +143,10 @@ impl Connection {
                 ));
             }
             if !answered.head.status().is_informational() {
+                if request.headers().capacity() <= SPARE_HEADERS {
+                    self.spare = std::mem::take(request.headers_mut());
+                    self.spare.clear();
+                }
                 return Ok(answered);
             }
         }
@@ -138,7 +155,7 @@ impl Connection {
 
     async fn answer(&mut self, of_head: bool) -> io::Result<Answered> {
         loop {
-            if let Some(answered) = read_head(&mut self.buffer, of_head)? {
+            if let Some(answered) = read_head(&mut self.buffer, &mut self.spare, of_head)? {
                 return Ok(answered);
             }
             if self.buffer.len() > MAX_HEAD {
@@ -303,7 +320,7 @@ impl Rest {
 
 /// Writes header names in title case, as Go's servers and proxies do, since some programs compare them
 /// case-sensitively.
-fn write_head(out: &mut Vec<u8>, request: &Request<Upload>) {
+fn write_head(out: &mut Vec<u8>, request: &Request<Upload>, identity: Option<Identity<'_>>) {
     let path = request
         .uri()
         .path_and_query()
@@ -330,6 +347,9 @@ fn write_head(out: &mut Vec<u8>, request: &Request<Upload>) {
         out.extend_from_slice(value.as_bytes());
         out.extend_from_slice(b"\r\n");
     }
+    if let Some(identity) = identity {
+        identity.write(out);
+    }
     // There is no body, whatever length an HTTP/2 client declared.
     if says_length {
         out.extend_from_slice(b"Content-Length: 0\r\n");
@@ -338,7 +358,11 @@ fn write_head(out: &mut Vec<u8>, request: &Request<Upload>) {
 }
 
 /// Parses and removes the response head from the buffer, once it is complete.
-fn read_head(buffer: &mut BytesMut, of_head: bool) -> io::Result<Option<Answered>> {
+fn read_head(
+    buffer: &mut BytesMut,
+    spare: &mut HeaderMap,
+    of_head: bool,
+) -> io::Result<Option<Answered>> {
     if buffer.is_empty() {
         return Ok(None);
     }
@@ -358,6 +382,10 @@ fn read_head(buffer: &mut BytesMut, of_head: bool) -> io::Result<Option<Answered
     for header in parsed.headers.iter() {
         let name = HeaderName::from_bytes(header.name.as_bytes());
         let name = name.map_err(|_bad| broken("it has an invalid header name"))?;
+        // Many servers send this with every response. It changes nothing, and would be removed later.
+        if name == CONNECTION && header.value == b"keep-alive" {
+            continue;
+        }
         places.push((name, place(header.value)));
     }
     let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok());
@@ -368,6 +396,7 @@ fn read_head(buffer: &mut BytesMut, of_head: bool) -> io::Result<Option<Answered
     let mut head = Response::new(());
     *head.status_mut() = status;
     let headers = head.headers_mut();
+    std::mem::swap(headers, spare);
     headers.reserve(places.len());
     for (name, place) in places {
         let value = HeaderValue::from_maybe_shared(bytes.slice(place));
@@ -466,7 +495,7 @@ mod tests {
             }
             far
         });
-        let answered = near.ask(&request(method)).await;
+        let answered = near.ask(&mut request(method), None).await;
         let Answered {
             head,
             mut rest,
@@ -560,10 +589,10 @@ mod tests {
     #[test]
     fn a_request_is_written_as_others_write_it() {
         let mut out = Vec::new();
-        write_head(&mut out, &request(Method::GET));
+        write_head(&mut out, &request(Method::GET), None);
         assert_eq!(out, b"GET /a?b HTTP/1.1\r\nX-Forwarded-Host: a.lan\r\n\r\n");
         out.clear();
-        write_head(&mut out, &request(Method::PUT));
+        write_head(&mut out, &request(Method::PUT), None);
         assert!(out.ends_with(b"\r\nContent-Length: 0\r\n\r\n"));
     }
 }

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_clients::{SessionSocket, Transparent};
+use dunlin_clients::{Handshake, SessionSocket, Transparent};
 use dunlin_model::route::RouteTable;
 use dunlin_model::{NodeId, Protocol, ProxyProtocol, SlotId};
 use quinn::{ReadExactError, RecvStream, SendStream};
@@ -27,7 +27,7 @@ use super::{CLOSED, is_stream};
 use crate::proxy::counters::{Counters, Open, add};
 use crate::proxy::header::header;
 use crate::proxy::relay::{Carried, End, Wire, relay};
-use crate::proxy::{DEFAULT_CONNECT, DEFAULT_IDLE, udp};
+use crate::proxy::{DEFAULT_CONNECT, DEFAULT_IDLE, Serving, udp};
 
 /// Timeout for a stream's request header, which arrives in the first packet.
 const REQUEST_TIME: Duration = Duration::from_secs(5);
@@ -55,7 +55,16 @@ struct Local {
 impl Server {
     /// Serves one connection until it ends or, after `stop`, until its streams have ended. Every connection of a peer
     /// is closed when that peer is no longer a member.
-    pub(super) async fn serve(self, link: Arc<Link>, stop: CancellationToken, drain: Duration) {
+    pub(super) fn serve(
+        self,
+        link: Arc<Link>,
+        stop: CancellationToken,
+        drain: Duration,
+    ) -> Serving {
+        Box::pin(self.serve_link(link, stop, drain))
+    }
+
+    async fn serve_link(self, link: Arc<Link>, stop: CancellationToken, drain: Duration) {
         let mut streams = JoinSet::new();
         let mut removed = pin!(removal(self.routes.clone(), link.node));
         loop {
@@ -197,7 +206,8 @@ async fn take(
     request: &Request,
     local: &Local,
 ) -> io::Result<TcpStream> {
-    let replica = transparent.connect(local.address, request.client, request.server);
+    let ends = (request.client, request.server);
+    let replica = transparent.connect(local.address, ends, Handshake::Complete);
     let mut replica = replica.await?;
     if let Some(version) = local.proxy_protocol {
         let header = header(version, request.client, request.server);
