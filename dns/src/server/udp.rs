@@ -240,8 +240,8 @@ impl Replies {
     }
 }
 
-/// Serves until the socket fails. Boxed, because an `async fn` is compiled in the crate that awaits it, and the daemon is
-/// optimised for size.
+/// Serves until the socket fails. Boxed, because an `async fn` is compiled in the crate that awaits it, and the daemon
+/// is optimised for size.
 pub(super) fn serve(
     socket: Arc<Datagrams>,
     admission: ClientFilter,
