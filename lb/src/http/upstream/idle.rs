@@ -14,8 +14,9 @@ use crate::balance::Target;
 /// request costs a retry.
 const LONGEST: Duration = Duration::from_secs(20);
 
-/// Most idle connections per replica port, and in total. Each takes a file descriptor.
-const EACH: usize = 128;
+/// Most idle connections per replica port, and in total. Each takes a file descriptor. With fewer than the requests in
+/// flight, connections are closed and opened all the time.
+const EACH: usize = 512;
 const ALL: usize = 2_048;
 
 pub(super) struct Idle<L>(Mutex<Shelf<L>>);
