@@ -257,11 +257,11 @@ impl Certificates {
     pub(super) async fn accept(
         &self,
         stream: TcpStream,
-        carriers: &Carriers,
+        carriers: Option<&Carriers>,
     ) -> Option<TlsStream<TcpStream>> {
         let accepting = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-            if Carriers::is_asked(&start.client_hello()) {
+            if let Some(carriers) = carriers.filter(|_| Carriers::is_asked(&start.client_hello())) {
                 return carriers.accept(start).await.map(|()| None);
             }
             let Some(host) = alpn::asked(&start.client_hello()) else {

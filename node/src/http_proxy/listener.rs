@@ -330,7 +330,7 @@ impl Serving {
             match kind {
                 Kind::Http => proxy.serve(Box::new(stream), arrival, stop).await,
                 Kind::Https => {
-                    if let Some(stream) = certificates.accept(stream, &carriers).await {
+                    if let Some(stream) = certificates.accept(stream, Some(&carriers)).await {
                         proxy.serve(Box::new(stream), arrival, stop).await;
                     }
                 }

@@ -25,7 +25,7 @@ async fn nodes() {
     });
     let mut fifth = node("n5", 5);
     fifth.path = Some(NodePath {
-        kind: dunlin_api::PathKind::Relay,
+        kind: PathKind::Relay,
         relay: Some("n3".to_owned()),
         why: Some("UDP does not pass from n5".to_owned()),
         round_trip_us: Some(30_000),

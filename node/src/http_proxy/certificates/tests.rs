@@ -74,7 +74,7 @@ async fn is_trusted(certificates: &Arc<Certificates>, host: &str) -> bool {
     let (client, accepted) = tokio::join!(client, listener.accept());
     let name = ServerName::try_from(host.to_owned()).unwrap();
     let connecting = TlsConnector::from(Arc::new(config)).connect(name, client.unwrap());
-    let accepting = certificates.accept(accepted.unwrap().0);
+    let accepting = certificates.accept(accepted.unwrap().0, None);
     let (connected, accepted) = tokio::join!(connecting, accepting);
     let is_http_2 =
         |stream: &TlsStream<TcpStream>| stream.get_ref().1.alpn_protocol() == Some(b"h2");
@@ -194,7 +194,7 @@ async fn a_name_is_proven_by_tls() {
         config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
         let name = ServerName::try_from(host).unwrap();
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, client.unwrap());
-        let accepting = certificates.accept(accepted.unwrap().0);
+        let accepting = certificates.accept(accepted.unwrap().0, None);
         let (connected, served) = tokio::join!(connecting, accepting);
         assert!(served.is_none(), "it is there for the proof alone");
         assert_eq!(connected.is_ok(), is_proven, "{host}");
