@@ -121,6 +121,33 @@ fn dependent_services_end_before_their_dependencies() {
 }
 
 #[test]
+fn a_refused_deploy_leaves_secrets_and_configs_as_they_are() {
+    let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
+    // No replica starts, so the port is never bound.
+    node.ask(&["cordon", "n1"]).expect(0, &[]);
+    let deploy = |project: &str, content: &str, ports: &str| {
+        fs::write(folders.0.path().join("content"), content).expect("it is written");
+        let text = format!(
+            "name: {project}
+services:
+  web: {{command: sleep 1, secrets: [s], configs: [c], ports: [{ports}], x-dunlin: {{runtime: process}}}}
+secrets: {{s: {{file: ../content}}}}
+configs: {{c: {{file: ../content}}}}
+"
+        );
+        folders.deploy(&node, project, &text, &["--detach"])
+    };
+    let stored = || ["secret", "config"].map(|kind| node.ask(&["--json", kind, "ls"]).text);
+    deploy("blog", "first", "'8090:80'").expect(0, &[]);
+    deploy("shop", "first", "").expect(0, &[]);
+    let before = stored();
+    deploy("shop", "second", "'8090:80'").expect(6, &["cannot publish port 8090"]);
+    assert_eq!(stored(), before);
+    deploy("shop", "second", "").expect(0, &[]);
+    assert_ne!(stored(), before);
+}
+
+#[test]
 fn another_folder_does_not_cost_the_data() {
     let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
     let text = file("db", "");

@@ -256,6 +256,17 @@ fn targets(deployed: impl IntoIterator<Item = DeployedService>) -> Vec<Target> {
         .collect()
 }
 
+/// Fails if the daemon would refuse the request. Only the first change of a large deploy is checked, because the daemon
+/// limits the size of a request.
+async fn check(request: &DeployRequest, context: &Context) -> Result<(), Failure> {
+    let mut first = request.clone();
+    first.services.truncate(MAX_PART);
+    match context.client.plan(&first).await {
+        Err(ClientError::Answered(body)) if body.code == ErrorCode::TooLarge => Ok(()),
+        planned => Ok(planned.map(drop)?),
+    }
+}
+
 /// Sends services as one change, or as several where one would be too large.
 pub(super) async fn send_all(
     request: &DeployRequest,

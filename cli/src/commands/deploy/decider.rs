@@ -102,6 +102,11 @@ impl Decider {
         deployment: Deployment,
         context: &mut Context,
     ) -> Result<Deployment, Failure> {
+        let mut new = deployment.project.items.iter();
+        if new.any(|item| items::may_replace(item, &self.snapshot)) {
+            // Plan first, so that a refused deploy leaves the secrets and configs of running services as they are.
+            super::check(&deployment.request, context).await?;
+        }
         for folder in &deployment.folders {
             // If the user may not create the folder, the engine does; it runs as root.
             let _not_permitted = std::fs::create_dir_all(folder);

@@ -3,12 +3,23 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::client::{Client, ClientError};
-use dunlin_api::{ItemQuery, ItemRequest};
+use dunlin_api::{ItemQuery, ItemRequest, Snapshot};
 use dunlin_compose::ProjectItem;
 use dunlin_state::model::{ContentId, ItemKey, ItemKind};
 
 use crate::context::Context;
 use crate::failure::Failure;
+
+/// Whether storing the item may overwrite other content. A secret is encrypted, so its content cannot be compared.
+pub(super) fn may_replace(item: &ProjectItem, snapshot: &Snapshot) -> bool {
+    match item.kind {
+        ItemKind::Secret => snapshot.secrets.iter().any(|known| known.name == item.key),
+        ItemKind::Config => {
+            let known = snapshot.configs.iter().find(|known| known.name == item.key);
+            known.is_some_and(|known| known.content != ContentId::of(&item.value))
+        }
+    }
+}
 
 /// Creates or updates the items. Returns the cluster's content ids of the secrets.
 pub(super) async fn put(
