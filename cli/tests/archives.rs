@@ -160,6 +160,28 @@ fn an_open_question_comes_with_its_choices() {
 }
 
 #[test]
+fn sharing_a_volume_is_an_open_question() {
+    let (node, home) = (
+        Daemon::start("n1", &[]),
+        tempfile::tempdir().expect("a folder"),
+    );
+    let deploy = |replicas: u32, more: &str| {
+        let text = format!(
+            "services: {{db: {{image: '{IMAGE}', volumes: ['data:/data'], deploy: {{replicas: {replicas}}}}}}}
+volumes: {{data: {{}}}}"
+        );
+        write(home.path(), &[("compose.yaml", text)]);
+        send(&node, home.path(), &format!("project_name=shop{more}"))
+    };
+    assert_eq!(deploy(1, "")["changed"], true);
+    let asked = deploy(2, "");
+    assert_eq!(asked["code"], "shared_data", "{asked}");
+    let choice = |name: &str| asked["choices"][0][name].as_str().expect("a text");
+    let settled = deploy(2, &format!("&{}={}", choice("parameter"), choice("value")));
+    assert_eq!(settled["changed"], true, "{settled}");
+}
+
+#[test]
 fn a_deploy_goes_on_when_its_caller_hangs_up() {
     let (node, home) = (
         Daemon::start("n1", &[]),

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::{DeployedItem, DeployedProject, DeployedService, ErrorCode, PlannedChange};
+use dunlin_api::{
+    AnswerChoice, DeployedItem, DeployedProject, DeployedService, ErrorCode, PlannedChange,
+};
 use dunlin_state::desired::{Command, NewItem};
 use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
 
@@ -72,7 +74,8 @@ pub(super) async fn write(
     let units = units(&decided, caller)?;
     let deployment = &decided.deployment;
     if !deployment.request.share_data {
-        scaling::keep_apart(context, &units.concat()).await?;
+        let checked = scaling::keep_apart(context, &units.concat()).await;
+        checked.map_err(offer_sharing)?;
     }
     // Validate first, so that a refused deploy does not stop a running service.
     plan::plan_of(context, caller, units.concat()).await?;
@@ -118,6 +121,18 @@ pub(super) async fn write(
     answer.changed |= changed;
     answer.removes_orphans = removes_orphans;
     Ok(answer)
+}
+
+/// Adds the choice that the command line offers as a question.
+fn offer_sharing(mut failure: Failure) -> Failure {
+    if failure.0.code == ErrorCode::SharedData {
+        failure.0.choices.push(AnswerChoice {
+            parameter: "yes".to_owned(),
+            value: "true".to_owned(),
+            meaning: "lets the replicas write to the same volume".to_owned(),
+        });
+    }
+    failure
 }
 
 fn answer(decided: Decided, services: Vec<DeployedService>) -> DeployedProject {
