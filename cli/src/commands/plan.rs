@@ -59,7 +59,9 @@ fn change_of(item: &ProjectItem, snapshot: &Snapshot) -> &'static str {
     match known.iter().find(|known| known.name == item.key) {
         None => "would be created",
         // A secret is encrypted, so its content cannot be compared.
-        Some(_) if item.kind == ItemKind::Secret => "would change if its content differs",
+        Some(_) if item.kind == ItemKind::Secret => {
+            "would change if its content differs, and so would services that read it at startup"
+        }
         Some(known) if known.content == ContentId::of(&item.value) => "unchanged",
         Some(_) => "would change",
     }
