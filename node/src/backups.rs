@@ -54,6 +54,7 @@ pub(crate) struct Backups {
     kept: PathBuf,
     long: Arc<Semaphore>,
     short: Arc<Semaphore>,
+    keys: dunlin_backup::Keys,
 }
 
 impl Target {
@@ -128,6 +129,7 @@ impl Backups {
             kept: data_dir.join(KEPT),
             long: Arc::new(Semaphore::new(LONG)),
             short: Arc::new(Semaphore::new(SHORT)),
+            keys: dunlin_backup::Keys::default(),
         }
     }
 
@@ -250,6 +252,7 @@ impl Backups {
             member,
             patient,
             stop: Stop::default(),
+            keys: self.keys.clone(),
         }
     }
 

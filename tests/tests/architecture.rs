@@ -24,6 +24,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("dunlin-api", &["dunlin-trust", "dunlin-model"]),
     ("dunlin-backup", &[]),
+    ("rustic_cdc", &[]),
     ("dunlin-panel", &["dunlin-api", "dunlin-model"]),
     ("dunlin-dns", &["dunlin-model"]),
     ("dunlin-clients", &["dunlin-model"]),

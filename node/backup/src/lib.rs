@@ -9,6 +9,7 @@
 mod address;
 mod fault;
 mod http;
+mod keys;
 mod repository;
 mod restore;
 mod serve;
@@ -28,6 +29,7 @@ use tokio::runtime::Handle;
 
 pub use address::{Address, BadAddress, Url};
 pub use fault::{Fault, Stop};
+pub use keys::Keys;
 pub use repository::{Backup, Keep, Repository, Subject};
 pub use restore::Restored;
 pub use serve::serve;
@@ -76,6 +78,7 @@ pub struct Network {
     /// result.
     pub patient: bool,
     pub stop: Stop,
+    pub keys: Keys,
 }
 
 /// 160 random bits, grouped so that they are easy to copy.

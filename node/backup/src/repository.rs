@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use rustic_core::jiff::Zoned;
-use rustic_core::repofile::{SnapshotFile, SnapshotSummary};
+use rustic_core::repofile::{KeyId, SnapshotFile, SnapshotSummary};
 use rustic_core::{
-    BackupOptions, CheckOptions, ConfigOptions, Credentials, IndexedIds, KeepOptions, KeyOptions,
-    OpenStatus, PruneOptions, ReadSource, RepairIndexOptions, RepositoryBackends,
-    RepositoryOptions,
+    BackupOptions, CheckOptions, ConfigOptions, Credentials, FileType, IndexedIds, KeepOptions,
+    KeyOptions, OpenStatus, PruneOptions, ReadBackend as _, ReadSource, RepairIndexOptions,
+    RepositoryBackends, RepositoryOptions,
 };
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +86,7 @@ impl Repository {
         config.set_datapack_size_limit = MAX_FILE_SIZE.parse().ok();
         let credentials = Credentials::password(&access.passphrase);
         let open = faults.run(|| repository.init(&credentials, &KeyOptions::default(), &config))?;
+        remember(&open, access, network);
         Ok(Self {
             open,
             faults,
@@ -102,14 +103,19 @@ impl Repository {
         if faults.run(|| repository.config_id())?.is_none() {
             return Err(Fault::Absent(address.to_string()));
         }
-        let credentials = Credentials::password(&access.passphrase);
+        let files = faults.run(|| place.list(FileType::Key))?;
+        let has = |file: &KeyId| files.contains(file);
+        let credentials = match network.keys.find(&access.passphrase, has) {
+            Some(key) => Credentials::Masterkey(key),
+            None => Credentials::password(&access.passphrase),
+        };
         let mut refused = false;
         let opened = faults.run(|| {
             let opened = repository.open(&credentials);
             refused = opened.as_ref().is_err_and(|e| e.is_incorrect_password());
             opened
         });
-        match opened {
+        match opened.inspect(|open| remember(open, access, network)) {
             Err(_) if refused => Err(Fault::Passphrase(address.to_string())),
             opened => opened.map(|open| Self {
                 open,
@@ -293,6 +299,13 @@ where
     }
     let saved = checked?;
     Backup::of(&saved).ok_or_else(|| Fault::Failed("it has no path".to_owned()))
+}
+
+/// Remembers the master key, if the passphrase was used to open the repository.
+fn remember(open: &rustic_core::Repository<OpenStatus>, access: &Access, network: &Network) {
+    if let Some(file) = open.key_id() {
+        network.keys.remember(&access.passphrase, *file, open.key());
+    }
 }
 
 type Closed = (rustic_core::Repository<()>, Faults, Arc<Backend>);

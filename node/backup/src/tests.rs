@@ -32,6 +32,7 @@ fn network(runtime: &Runtime, folder: &Path) -> Network {
         member: Some(connect),
         patient: false,
         stop: Stop::default(),
+        keys: Keys::default(),
     }
 }
 
@@ -279,4 +280,26 @@ fn passphrases_can_be_copied_by_people() {
     let (one, other) = (new_passphrase().unwrap(), new_passphrase().unwrap());
     assert_ne!(one, other);
     assert_eq!(one.split('-').map(str::len).collect::<Vec<_>>(), [4; 8]);
+}
+
+#[test]
+fn a_remembered_key_needs_its_passphrase_and_its_key_file() {
+    let (runtime, place) = (Runtime::new().unwrap(), tempdir().unwrap());
+    let network = network(&runtime, place.path());
+    let address = Address::Folder(place.path().to_owned());
+    Repository::create(&address, &access(), &network).unwrap();
+    let again = Repository::open(&address, &access(), &network).unwrap();
+    assert!(again.open.key_id().is_none(), "no key file was decrypted");
+    assert_eq!(again.backups().unwrap(), []);
+    let other = Access {
+        passphrase: "wrong horse".to_owned(),
+        ..access()
+    };
+    let refused = Repository::open(&address, &other, &network);
+    assert!(matches!(refused, Err(Fault::Passphrase(_))));
+    // Without a key file, the passphrase could not restore a new backup.
+    for file in fs::read_dir(place.path().join("keys")).unwrap() {
+        fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    assert!(Repository::open(&address, &access(), &network).is_err());
 }
