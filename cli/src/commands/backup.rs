@@ -186,7 +186,7 @@ async fn saved(context: &Context) -> Result<BTreeSet<VolumeId>, Failure> {
 async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
     let known = context.client.volumes(&VolumeQuery::default()).await?;
     let known = known.into_iter().map(|known| known.volume).collect();
-    let is_partial = super::volume::left_out::report(&args.volume, "saved", context).await?;
+    let is_partial = super::volume::left_out::report(&args.volume, context).await?;
     let mut all = Vec::new();
     for volume in named(&args.volume, &known, context).await? {
         let target = args.to.clone();

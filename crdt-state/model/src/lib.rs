@@ -105,6 +105,6 @@ pub use traffic::{
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{
     BadVolumeName, Given, HeldVolume, MAX_VOLUME_NAME, MAX_VOLUMES, Succession, VolumeId,
-    VolumeMount, VolumeScope, is_volume_name,
+    VolumeMount, VolumeScope, is_system_path, is_volume_name, overlap,
 };
 pub use window::{Opens, Window};

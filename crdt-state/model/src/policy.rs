@@ -39,6 +39,9 @@ pub struct Policy {
     /// Whether the service's data may be on a different node than the data of its project's other services.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub apart: bool,
+    /// Whether the Compose file names the node of a service with bind mounts. Moves then leave the service there.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_node: bool,
     /// Milliseconds between checks for a new image under the service's tag; a new image updates the service. No checks
     /// when absent.
     #[serde(skip_serializing_if = "Option::is_none")]

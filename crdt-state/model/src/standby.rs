@@ -13,6 +13,9 @@ pub struct Standby {
     /// Milliseconds between refreshes of the copies.
     pub every_ms: u64,
     pub failover: Failover,
+    /// Bytes per second for each copy; 32 MiB when absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<u64>,
 }
 
 /// The action taken when the node with the data is lost.
@@ -35,6 +38,7 @@ impl Default for Standby {
             copies: 1,
             every_ms: 30_000,
             failover: Failover::default(),
+            limit: None,
         }
     }
 }
@@ -46,6 +50,16 @@ impl Standby {
     pub const EVERY_MS: std::ops::RangeInclusive<u64> = 5_000..=7 * 86_400_000;
     /// Minimum number of voters for automatic failover.
     pub const LEAST_VOTERS: usize = 3;
+    /// The lowest limit. With a lower one, the receiver could take the pauses for a broken connection.
+    pub const LEAST_LIMIT: u64 = 64 << 10;
+    /// It leaves three quarters of a gigabit link to the services.
+    const DEFAULT_LIMIT: u64 = 32 << 20;
+
+    /// The rate limit of a refresh, in bytes per second.
+    pub fn rate(&self) -> u64 {
+        let limit = self.limit.unwrap_or(Self::DEFAULT_LIMIT);
+        limit.max(Self::LEAST_LIMIT)
+    }
 }
 
 /// A node's report that it has a standby copy of a volume that is active on another node.

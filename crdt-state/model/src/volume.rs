@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{BackupMark, NodeId, RunId, ServiceKey, Slot, SlotId, check_label};
+pub use files::{is_system_path, overlap};
 
 /// Maximum number of volumes on a node. It equals the limit for claims, because images declare volumes of their own.
 /// Each volume lengthens the node's register, which every node stores.

@@ -129,6 +129,9 @@ pub struct VolumeMoved {
     /// The volume, and all others that the services need on the same node.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub volumes: Vec<VolumeId>,
+    /// The paths of the bind mounts among them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
     /// The services that use them.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub services: Vec<ServiceKey>,

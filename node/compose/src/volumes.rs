@@ -18,7 +18,7 @@ use super::suggest::closest;
 use super::support::{
     BACKUP_KEEP, BIND_DUNLIN, STANDBY, TOP_VOLUME, VOLUME, VOLUME_BACKUP, VOLUME_DUNLIN,
 };
-use crate::units::duration_ms;
+use crate::units::{bytes, duration_ms};
 
 /// Short-syntax options that control how the engine treats a mount. The relevant ones are read as container options.
 const OPTIONS_OF_ENGINE: &[&str] = &[
@@ -286,6 +286,7 @@ fn standby(report: &mut Report, view: &View<'_>) -> Standby {
                 let every = report.parsed(&field, every);
                 standby.every_ms = every.unwrap_or(standby.every_ms);
             }
+            "limit" => standby.limit = report.parsed(&field, limit),
             "failover" => {
                 standby.failover = report.choice(&field, FAILOVERS).unwrap_or_default();
             }
@@ -304,6 +305,15 @@ fn copies(text: &str) -> Result<u32, String> {
             Standby::MAX_COPIES
         )
     })
+}
+
+fn limit(text: &str) -> Result<u64, String> {
+    match bytes(text)? {
+        limit if limit >= Standby::LEAST_LIMIT => Ok(limit),
+        _ => Err(format!(
+            "'{text}' per second is too little; use 64k or more"
+        )),
+    }
 }
 
 fn every(text: &str) -> Result<u64, String> {

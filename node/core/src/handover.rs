@@ -23,8 +23,8 @@ const SHORT_MS: u64 = 1_000;
 const ROUNDS: u32 = 8;
 /// The longest acceptable final round, estimated from the round before.
 const LONGEST_MS: u64 = 20_000;
-/// Timeouts in milliseconds: for the replicas to stop, and for the final round.
-const STOP_MS: u64 = 120_000;
+/// Timeouts in milliseconds: for the replicas to stop, beyond their grace period, and for the final round.
+const STOP_MS: u64 = 60_000;
 const FINISH_MS: u64 = 60_000;
 /// Milliseconds until an unresponsive target is asked again to take the data: after a failed request, and after a
 /// request with no result at all.
@@ -187,6 +187,13 @@ impl Handover {
     /// Whether replicas may use the data here.
     pub(crate) fn lets_run(&self) -> bool {
         matches!(self.step, Step::Copying { .. })
+    }
+
+    /// Extends the time for the replicas to stop by their longest grace period.
+    pub(crate) fn allow_grace(&mut self, grace_ms: u64) {
+        if let Step::Stopping { until } = &mut self.step {
+            *until = until.saturating_add(grace_ms);
+        }
     }
 
     pub(crate) fn due(&self) -> Option<u64> {

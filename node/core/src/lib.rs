@@ -22,6 +22,6 @@ mod timers;
 pub mod wire;
 
 pub use cluster::liveness;
-pub use cluster::volumes::Together;
+pub use cluster::volumes::{Together, path_of_files};
 pub use commitments::lease;
 pub use planning::{explain, plan, rebalance};

@@ -8,6 +8,7 @@ pub mod autoscale;
 pub mod backups;
 pub mod depend;
 pub(crate) mod jobs;
+mod pins;
 pub(crate) mod rollout;
 mod turns;
 
@@ -23,6 +24,7 @@ use crate::io::Outbox;
 use autoscale::Scaling;
 use depend::Dependents;
 use jobs::{Ahead, Ends, Expanded, Recorder, expand};
+use pins::Pins;
 use rollout::Steering;
 
 /// Maximum milliseconds until the wall clock is read again, since it may be set forward or back.
@@ -44,6 +46,7 @@ pub(crate) struct Services {
     ends: Ends,
     steering: Steering,
     dependents: Dependents,
+    pub(crate) pins: Pins,
     pub(crate) scaling: Scaling,
 }
 
@@ -60,6 +63,7 @@ impl Services {
             ends: Ends::default(),
             steering: Steering::default(),
             dependents: Dependents::default(),
+            pins: Pins::default(),
             scaling: Scaling::new(claims),
         }
     }
@@ -98,6 +102,7 @@ impl Services {
             again,
         } = expand(&self.ahead.without(&written, now), now.wall, held);
         self.written = written;
+        self.pins.changed();
         self.jobs = jobs;
         let (mut desired, windows) = with_windows(desired, now.wall);
         if self.pausing {
@@ -120,6 +125,7 @@ impl Services {
             self.due,
             self.recorder.poll_timeout(),
             self.ends.poll_timeout(),
+            self.pins.poll_timeout(),
             self.steering.poll_timeout(),
             self.scaling.poll_timeout(),
         ];
@@ -132,6 +138,11 @@ impl Services {
         due.extend(self.recorder.take_due(now));
         due.extend(self.ends.take_due(now));
         due
+    }
+
+    /// Proposes that services name the node to which their files have moved.
+    pub(crate) fn follow_files(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
+        self.pins.review(&self.written, view, now, out);
     }
 
     /// Proposes recording the outcome of a rollout or of a job's runs. Returns the services that depend on this one, if

@@ -40,10 +40,10 @@ pub fn files_of(service: &ServiceDetail) -> Option<String> {
         .map_or(said, |r| r.node_name.as_str());
     (!paths.is_empty()).then(|| {
         let paths = paths.join(", ");
-        format!(
-            "{paths} on {node} (to move the service, name volumes in their place in its file: the next deploy \
-             copies the files)"
-        )
+        match spec.files_node() {
+            Some(_) => format!("{paths} on {node} (to move the service, use `dunlin volume move`)"),
+            None => format!("{paths} on {node} (its file names that node)"),
+        }
     })
 }
 

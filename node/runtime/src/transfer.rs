@@ -8,9 +8,13 @@
 //! The receiver applies the steps to its copy. Replaying them from the beginning gives the same result, so a complete
 //! copy is updated atomically: all differences are first stored on disk and verified, then applied, and applied again
 //! after a crash.
+//!
+//! A node keeps the hashes and timestamps of data that has moved away. When the data moves back, neither node reads the
+//! files that have not changed.
 
 mod apply;
 mod copies;
+pub mod folder;
 mod known;
 mod source;
 mod spool;

@@ -300,7 +300,10 @@ pub(super) async fn relocate(
             force,
             ..VolumeTarget::default()
         };
-        let (from, chain) = source(engine, &asked, &home)?;
+        let (from, chain) = match asked.is_files() {
+            true => source_of_files(engine, &asked)?,
+            false => source(engine, &asked, &home)?,
+        };
         Ok::<_, Failure>((to, from, chain))
     });
     let (to, from, chain) = found.await??;
@@ -416,6 +419,21 @@ pub(super) fn source(
     }
     let to = place(engine, copy.node, &copy.node_name);
     Ok((to, chain(engine, volume.namespace())))
+}
+
+/// The node that has the files of a bind mount.
+fn source_of_files(engine: &Engine, files: &VolumeId) -> Result<Found, Failure> {
+    let mut copies = engine.data().into_iter();
+    let Some(home) = copies.find(|copy| copy.counts && copy.held.volume == *files) else {
+        let text = format!("no node reports {files}: its service has not run yet");
+        return Err(Failure::new(ErrorCode::NoSuchItem, text));
+    };
+    if home.health != NodeHealth::Alive {
+        let text = format!("the files are on {}, which does not answer", home.name);
+        return Err(Failure::new(ErrorCode::PeerUnreachable, text));
+    }
+    let from = place(engine, home.node, &home.name);
+    Ok((from, chain(engine, files.namespace())))
 }
 
 /// The node that gets the data: the named node, else the node with the active copy, else this node.

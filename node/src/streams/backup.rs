@@ -219,7 +219,10 @@ async fn act(
 }
 
 /// Sends pings until `work` is done. The work continues if the other side disconnects.
-async fn patiently<T>(to: &mut (impl AsyncWrite + Unpin), work: impl Future<Output = T>) -> T {
+pub(super) async fn patiently<T>(
+    to: &mut (impl AsyncWrite + Unpin),
+    work: impl Future<Output = T>,
+) -> T {
     let mut work = std::pin::pin!(work);
     loop {
         match timeout(PING_EVERY, &mut work).await {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_api::{ErrorBody, ErrorCode};
+use dunlin_api::{ErrorBody, ErrorCode, EventRecord};
 use dunlin_core::handover::{Change, Order, Round, Task};
 use dunlin_state::model::VolumeId;
 use tokio::sync::{Mutex as Turn, mpsc};
@@ -18,7 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::server::StreamServer;
-use super::standby::{CopyAct, Pace, Sender, destination, take_over};
+use super::standby::{CopyAct, Pace, Sender, destination, folders, take_over};
 use super::volume;
 use crate::daemon::clock::wall_millis;
 
@@ -127,7 +127,10 @@ impl MoveTask {
                 }
                 Some(_done) = working.join_next() => {}
                 _ = draining.tick() => drain.go_on(&self.server).await,
-                _ = cleaning.tick() => clean(&self.server).await,
+                _ = cleaning.tick() => {
+                    clean(&self.server).await;
+                    clean_folders(&self.server).await;
+                }
             }
         }
     }
@@ -150,6 +153,7 @@ impl Worker {
             Task::End { id, result } => {
                 if let Err(why) = &result {
                     tracing::info!("data stays here: {why}");
+                    self.record_failure(id, why);
                 }
                 return self.server.moves.report(id, Progress::Ended(result));
             }
@@ -157,6 +161,19 @@ impl Worker {
         if let Err(error) = self.server.engine.handover(change) {
             // The engine retries or times out.
             tracing::warn!(%error, "the engine could not be notified of a move");
+        }
+    }
+
+    /// Records why a move for a drain or for rebalancing has failed. A client that waits gets the reason directly.
+    fn record_failure(&self, id: u64, why: &str) {
+        if !self.server.moves.lock().contains_key(&id) {
+            self.server.events.push(EventRecord {
+                at: wall_millis(),
+                warning: true,
+                text: format!("data stays on {}: {why}", self.server.name),
+                node: Some(self.server.node),
+                ..EventRecord::default()
+            });
         }
     }
 
@@ -183,12 +200,12 @@ impl Worker {
 
     /// Runs one round of copying. Returns its duration and the bytes sent.
     async fn try_copy(&self, order: &Order, round: Round) -> Result<(Duration, u64), ErrorBody> {
-        let node = order.to;
-        let to = self
+        let (node, all) = (order.to, order.volumes.clone());
+        let asked = self
             .server
             .engine
-            .ask(move |engine| destination(engine, node));
-        let to = to.await.map_err(volume::unanswered)?;
+            .ask(move |engine| (destination(engine, node), folders::copied(engine, &all)));
+        let (to, copied) = asked.await.map_err(volume::unanswered)?;
         let (limit, is_prepared) = match self.server.moves.lock().get_mut(&order.id) {
             Some(waiting) => {
                 let was = std::mem::replace(&mut waiting.is_prepared, true);
@@ -197,13 +214,14 @@ impl Worker {
             None => (None, false),
         };
         if !is_prepared && round == Round::Live {
-            for volume in &order.volumes {
+            folders::check_sources(&self.server, &order.volumes, &copied).await?;
+            for volume in &copied {
                 self.sender.ask(&to, volume, CopyAct::Prepare).await?;
             }
         }
         let begun = Instant::now();
         let mut bytes = 0;
-        for volume in &order.volumes {
+        for volume in &copied {
             if round == Round::Stopping && !self.sender.may_send_any_time(&to, volume) {
                 continue;
             }
@@ -245,10 +263,9 @@ impl Worker {
         let act = CopyAct::Take { generations };
         match self.sender.ask(&to, &first, act).await {
             Ok(()) => {
-                order
-                    .volumes
-                    .iter()
-                    .for_each(|volume| self.sender.forget(volume));
+                for volume in &order.volumes {
+                    self.sender.forget(volume, node).await;
+                }
                 Change::Taken { id }
             }
             Err(body) if body.code == ErrorCode::Refused => Change::Refused {
@@ -292,4 +309,26 @@ async fn clean(server: &StreamServer) {
             Err(body) => tracing::warn!("cannot delete old data of {volume}: {}", body.message),
         }
     }
+}
+
+/// Deletes the copies of folders that failed moves left next to their places a day ago.
+async fn clean_folders(server: &StreamServer) {
+    let handed = server.engine.ask(|engine| {
+        let copies = engine.data().into_iter();
+        let handed = copies.filter(|copy| copy.counts && copy.held.given.is_some());
+        handed.map(|copy| copy.held.volume).collect::<Vec<_>>()
+    });
+    // The sender of these waits for this node to take them.
+    let Ok(handed) = handed.await else { return };
+    let copies = server.copies.clone();
+    let cleaning = tokio::task::spawn_blocking(move || {
+        for (files, _) in copies.all() {
+            let is_old = copies.idle(&files) > Some(Duration::from_millis(KEEP_MS));
+            let is_left = files.is_files() && is_old && !handed.contains(&files);
+            if is_left && let Err(error) = copies.remove(&files) {
+                tracing::warn!(%error, "cannot delete the unused copy of {files}");
+            }
+        }
+    });
+    let _panicked = cleaning.await;
 }

@@ -3,9 +3,11 @@
 //! The node with the active data lists the copy here, sends the differences, and hands the volume over once its
 //! replicas have stopped. That node controls the data anyway, so it needs no further permission.
 
+pub(super) mod folders;
 mod keep;
 mod send;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,13 +18,14 @@ use dunlin_core::engine::Engine;
 use dunlin_core::io::VolumeEvent;
 use dunlin_runtime::archive::{PieceReader, PieceWriter, discard, pieces, put_in_place, set_aside};
 use dunlin_runtime::transfer::{CopyError, CopyState};
-use dunlin_state::model::{NodeId, Slot, SlotId, VolumeId};
+use dunlin_state::model::{HeldVolume, NodeId, Slot, SlotId, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::backup::patiently;
 use super::server::StreamServer;
 use super::volume::{failed, take, unanswered};
 use super::{Stream, frames};
@@ -56,6 +59,9 @@ struct Listed {
     /// Whether the node can rename files. Older releases do not send this.
     #[serde(default)]
     renames: bool,
+    /// The generation that the node gave to the requester, if the copy is that data and has not changed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    as_given: Option<u64>,
 }
 
 pub(super) struct Order {
@@ -94,9 +100,9 @@ pub(super) async fn serve(
     let _gone = to.shutdown().await;
 }
 
-/// Checks that the requesting node has the active data, and that this node has none that would be lost. Returns whether
-/// this node has old data from an earlier move, which is older than all of the requester's.
-async fn allows(server: &StreamServer, order: &Order) -> Result<bool, ErrorBody> {
+/// Checks that the requesting node has the active data, and that this node has none that would be lost. Returns the
+/// record of this node's data from an earlier move, which is older than all of the requester's.
+async fn allows(server: &StreamServer, order: &Order) -> Result<Option<HeldVolume>, ErrorBody> {
     if let CopyAct::List(state) | CopyAct::Update { next: state, .. } = &order.act
         && state.from != order.from
     {
@@ -107,13 +113,13 @@ async fn allows(server: &StreamServer, order: &Order) -> Result<bool, ErrorBody>
     let (from, volume) = (order.from, order.volume.clone());
     let taking = matches!(order.act, CopyAct::Take { .. });
     let asked = server.engine.ask(move |engine| {
-        let copies = engine.volumes().into_iter();
+        let copies = engine.data().into_iter();
         let copies: Vec<_> = copies.filter(|copy| copy.held.volume == volume).collect();
         let own = copies.iter().find(|copy| copy.node == me);
         let home = copies.iter().find(|copy| copy.counts).map(|copy| copy.node);
         if home == Some(me) && taking {
             // The copy was already made active, and the reply was lost.
-            return Ok(false);
+            return Ok(None);
         }
         if home != Some(from) {
             let text = format!(
@@ -122,9 +128,11 @@ async fn allows(server: &StreamServer, order: &Order) -> Result<bool, ErrorBody>
             return Err(ErrorBody::new(ErrorCode::Forbidden, text));
         }
         match own {
-            None => Ok(false),
-            Some(own) if own.held.given.is_some() => Ok(true),
-            Some(own) if !own.held.used => Ok(false),
+            None => Ok(None),
+            // The files of the host show whether their place is free.
+            Some(_) if volume.is_files() => Ok(None),
+            Some(own) if own.held.given.is_some() => Ok(Some(own.held.clone())),
+            Some(own) if !own.held.used => Ok(None),
             Some(_) => {
                 let text =
                     format!("{name} has older data of volume {volume} that it did not give away");
@@ -141,13 +149,13 @@ async fn allows(server: &StreamServer, order: &Order) -> Result<bool, ErrorBody>
 async fn act(
     server: &StreamServer,
     order: &Order,
-    has_given: bool,
+    given: Option<HeldVolume>,
     from: impl AsyncRead + Unpin,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     match &order.act {
-        CopyAct::Prepare => prepare(server, &order.volume, to).await,
-        CopyAct::List(named) => list(server, order, named, has_given, to).await,
+        CopyAct::Prepare => prepare(server, order, to).await,
+        CopyAct::List(named) => list(server, order, named, given, to).await,
         CopyAct::Update { base, next } => update(server, order, (base, next), from, to).await,
         CopyAct::Take { generations } => put_all(server, order.from, generations, to).await,
     }
@@ -156,11 +164,15 @@ async fn act(
 /// Fetches the images of the services that will move here, so that they start without delay.
 async fn prepare(
     server: &StreamServer,
-    volume: &VolumeId,
+    order: &Order,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
-    let asked = volume.clone();
-    let slots = server.engine.ask(move |engine| users(engine, &asked)).await;
+    let (asked, from) = (order.volume.clone(), order.from);
+    folders::check_read(server, &asked, from).await?;
+    let slots = server
+        .engine
+        .ask(move |engine| users(engine, &asked, from))
+        .await;
     for (slot, revision, spec) in slots.map_err(unanswered)? {
         let name = slot.service.clone();
         let fetching = server.runtimes.fetch(slot, revision, spec);
@@ -186,7 +198,11 @@ type User = (
 );
 
 /// One slot of each running service that uses the volume.
-fn users(engine: &Engine, volume: &VolumeId) -> Vec<User> {
+fn users(engine: &Engine, volume: &VolumeId, from: NodeId) -> Vec<User> {
+    let of_files = match volume.is_files() {
+        true => folders::users(engine, volume, from),
+        false => BTreeSet::new(),
+    };
     let services = engine.desired().services.iter();
     let slots = services
         .filter(|(_, service)| service.running)
@@ -197,7 +213,8 @@ fn users(engine: &Engine, volume: &VolumeId) -> Vec<User> {
             });
             let uses = |slot: &SlotId| {
                 let mut mounts = service.spec.volumes.iter();
-                mounts.any(|mount| mount.volume(slot).as_ref() == Some(volume))
+                of_files.contains(key)
+                    || mounts.any(|mount| mount.volume(slot).as_ref() == Some(volume))
             };
             let slot = slots.find(uses)?;
             Some((
@@ -213,11 +230,15 @@ async fn list(
     server: &StreamServer,
     order: &Order,
     named: &CopyState,
-    has_given: bool,
+    given: Option<HeldVolume>,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     let volume = order.volume.clone();
     let place = server.volumes.path(&volume);
+    let has_given = given.is_some();
+    if volume.is_files() {
+        patiently(to, folders::receive(server, &volume, order.from)).await?;
+    }
     if has_given {
         // The old data becomes the standby copy.
         let event = VolumeEvent::Dropped(volume.clone());
@@ -241,13 +262,19 @@ async fn list(
             .map_err(|error| failed(&error))?;
     }
     let listed = listing.await.map_err(|panic| failed(&panic))?;
-    listed.map_err(|error| refusal(&error))?;
+    let is_unchanged = listed.map_err(|error| refusal(&error))?;
+    let to_sender = |held: &HeldVolume| held.given.is_some_and(|given| given.to == order.from);
+    let as_given = given.filter(|held| is_unchanged && to_sender(held));
+    let as_given = as_given.map(|held| held.generation);
     // The state says whether the copy is consistent, which determines how it may be updated.
     let renames = true;
-    let state = server
-        .copies
-        .state(&order.volume)
-        .map(|state| serde_json::to_vec(&Listed { state, renames }));
+    let state = server.copies.state(&order.volume).map(|state| {
+        serde_json::to_vec(&Listed {
+            state,
+            renames,
+            as_given,
+        })
+    });
     let state = state
         .transpose()
         .map_err(|error| failed(&error))?
@@ -302,7 +329,7 @@ async fn put_all(
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     let me = server.node;
-    let copies = server.engine.ask(|engine| engine.volumes()).await;
+    let copies = server.engine.ask(|engine| engine.data()).await;
     let copies = copies.map_err(unanswered)?;
     let has = |volume: &VolumeId, generation: u64| {
         let mut own = copies.iter().filter(|copy| copy.node == me);
@@ -311,25 +338,39 @@ async fn put_all(
     let mut missing = generations.to_vec();
     missing.retain(|(volume, generation)| !has(volume, *generation));
     let some_are_here = missing.len() < generations.len();
+    let all = generations
+        .iter()
+        .map(|(volume, _)| volume.clone())
+        .collect();
+    let copied = server
+        .engine
+        .ask(move |engine| folders::copied(engine, &all));
+    let copied = copied.await.map_err(unanswered)?;
+    // Files that are part of other files arrive with those.
+    missing.sort_by_key(|(volume, _)| !copied.contains(volume));
     for (volume, generation) in &missing {
-        let state = server.copies.state(volume);
-        let is_it = |state: CopyState| {
-            state.at.is_some() && state.generation == *generation && state.from == from
+        let mut theirs = copies
+            .iter()
+            .filter(|copy| copy.node == from && copy.counts);
+        let checked = match copied.contains(volume) {
+            true => patiently(to, check_copy(server, (volume, *generation), from)).await,
+            false if theirs.any(|copy| copy.held.volume == *volume) => Ok(()),
+            false => Err(failed(&format!("the sender does not have {volume}"))),
         };
-        if !state.is_some_and(is_it) {
-            let text = format!(
-                "the copy of volume {volume} on {} is incomplete",
-                server.name
-            );
-            let code = match some_are_here {
+        checked.map_err(|mut body| {
+            body.code = match some_are_here {
                 true => ErrorCode::Unavailable,
                 false => ErrorCode::Refused,
             };
-            return Err(ErrorBody::new(code, text));
-        }
+            body
+        })?;
     }
     for (volume, generation) in missing {
-        let put = put(server, &volume, generation, VolumeEvent::Taken).await;
+        let taken = VolumeEvent::Taken;
+        let put = match copied.contains(&volume) {
+            true => put(server, &volume, generation, taken).await,
+            false => record(server, &volume, taken(volume.clone(), generation)).await,
+        };
         put.map_err(|mut body| {
             body.code = ErrorCode::Unavailable;
             body
@@ -337,6 +378,27 @@ async fn put_all(
         frames::write(to, &ExecFrame::Ping)
             .await
             .map_err(|error| failed(&error))?;
+    }
+    Ok(())
+}
+
+/// Checks that this node has a complete copy of this generation from the node `from`, and can put it in place.
+async fn check_copy(
+    server: &StreamServer,
+    (volume, generation): (&VolumeId, u64),
+    from: NodeId,
+) -> Result<(), ErrorBody> {
+    let is_it = |state: CopyState| {
+        state.at.is_some() && state.generation == generation && state.from == from
+    };
+    if !server.copies.state(volume).is_some_and(is_it) {
+        let name = &server.name;
+        return Err(failed(&format!(
+            "the copy of volume {volume} on {name} is incomplete"
+        )));
+    }
+    if volume.is_files() && server.copies.has_data(volume) {
+        folders::check_free(server, volume).await?;
     }
     Ok(())
 }
@@ -380,6 +442,14 @@ async fn put(
     generation: u64,
     event: fn(VolumeId, u64) -> VolumeEvent,
 ) -> Result<(), ErrorBody> {
+    match volume.is_files() {
+        true => folders::put(server, volume).await?,
+        false => put_volume(server, volume).await?,
+    }
+    record(server, volume, event(volume.clone(), generation)).await
+}
+
+async fn put_volume(server: &StreamServer, volume: &VolumeId) -> Result<(), ErrorBody> {
     let (root, place) = (
         server.volumes.root().to_owned(),
         server.volumes.path(volume),
@@ -394,8 +464,15 @@ async fn put(
         })
     });
     let put = put.await.map_err(|panic| failed(&panic))?;
-    put.map_err(|error| refusal(&error))?;
-    let event = event(volume.clone(), generation);
+    put.map_err(|error| refusal(&error))
+}
+
+/// Records on disk that the data is here, and deletes what is left of its copy.
+async fn record(
+    server: &StreamServer,
+    volume: &VolumeId,
+    event: VolumeEvent,
+) -> Result<(), ErrorBody> {
     server.engine.volume(event).map_err(unanswered)?;
     let until = Instant::now() + SAVED;
     loop {

@@ -334,6 +334,7 @@ async fn take_out(server: &StreamServer, volume: &VolumeId) -> Result<Option<Pat
     let event = VolumeEvent::Dropped(volume.clone());
     server.engine.volume(event).map_err(unanswered)?;
     server.runtimes.forget_volume(volume).await;
+    server.copies.forget_given(volume);
     Ok(aside)
 }
 

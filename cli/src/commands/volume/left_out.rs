@@ -1,6 +1,7 @@
-//! The data of a project that is in no named volume, and that backups and moves therefore leave out.
+//! The data of a project that is in no named volume, and that backups therefore leave out.
 
 use dunlin_api::{KnownService, SnapshotQuery};
+use dunlin_state::model::VolumeId;
 
 use crate::context::{Context, names};
 use crate::failure::Failure;
@@ -8,11 +9,10 @@ use crate::failure::Failure;
 /// Mounts below these paths give access to the host, and hold no data of an application.
 const OF_HOST: [&str; 6] = ["/dev", "/etc", "/proc", "/run", "/sys", "/var/run"];
 
-/// Names the data of a project that is not `done` ("saved", "moved"). Returns whether folders are among it, which
+/// Names the data of a project that is not saved. Returns whether folders are among it, which
 /// usually hold what matters; anonymous volumes usually hold caches.
 pub(in crate::commands) async fn report(
     text: &str,
-    done: &str,
     context: &mut Context,
 ) -> Result<bool, Failure> {
     if text.contains('/') || context.namespace.is_some() {
@@ -26,20 +26,31 @@ pub(in crate::commands) async fn report(
         for folder in folders(known) {
             has_folders = true;
             context.out.note(format!(
-                "warning: {} keeps data in the folder {folder}, which is not {done}; name a volume in its place in the \
+                "warning: {} keeps data in the folder {folder}, which is not saved; name a volume in its place in the \
                  Compose file, and the next deploy copies the files",
                 known.service
             ))?;
         }
     }
     let volumes = snapshot.volumes.iter().map(|known| &known.volume);
+    anonymous(volumes, &namespace, "saved", context)?;
+    Ok(has_folders)
+}
+
+/// Names the anonymous volumes of a project that are not `done` ("saved", "moved").
+pub(super) fn anonymous<'a>(
+    volumes: impl Iterator<Item = &'a VolumeId>,
+    namespace: &str,
+    done: &str,
+    context: &mut Context,
+) -> Result<(), Failure> {
     for volume in volumes.filter(|volume| volume.is_anonymous() && volume.namespace() == namespace)
     {
         context.out.note(format!(
             "note: the anonymous volume {volume} is not {done} by the project's name; name it in the Compose file"
         ))?;
     }
-    Ok(has_folders)
+    Ok(())
 }
 
 /// The folders of its host that a service writes to. A deploy ties such a service to that host.

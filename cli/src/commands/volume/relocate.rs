@@ -2,18 +2,18 @@
 
 use clap::Args;
 use dunlin_api::client::ExecReply;
-use dunlin_api::{Exit, VolumeMove, VolumeMoved, VolumeQuery};
+use dunlin_api::{Exit, Snapshot, SnapshotQuery, Volume, VolumeMove, VolumeMoved, VolumeQuery};
 use dunlin_compose::units;
-use dunlin_state::model::VolumeId;
+use dunlin_state::model::{Constraint, ServiceKey, Slot, SlotId, VolumeId};
 
 use crate::commands::backup;
-use crate::context::Context;
+use crate::context::{Context, names};
 use crate::failure::Failure;
 
 /// Arguments of `dunlin volume move`.
 #[derive(Debug, Args)]
 pub struct MoveArgs {
-    /// The volume, or a project for all volumes that its services use
+    /// The volume, a service with bind mounts, or a project for all its data
     #[arg(value_name = "VOLUME")]
     pub volume: String,
     /// The destination node
@@ -26,19 +26,13 @@ pub struct MoveArgs {
 
 pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, Failure> {
     let known = context.client.volumes(&VolumeQuery::default()).await?;
-    let names = known.iter().map(|known| known.volume.clone()).collect();
-    let volumes = backup::named(&args.volume, &names, context).await?;
-    let is_partial = super::left_out::report(&args.volume, "moved", context).await?;
-    let is_there = |volume: &VolumeId| {
-        let copies = known.iter().filter(|known| known.volume == *volume);
-        let mut copies = copies.flat_map(|known| &known.copies);
-        copies.any(|copy| copy.counts && copy.node_name == args.node)
-    };
+    let chosen = chosen(args, &known, context).await?;
     let mut all: Vec<VolumeMoved> = Vec::new();
-    for volume in &volumes {
-        let came_along = all.iter().any(|moved| moved.volumes.contains(volume));
+    let came_along =
+        |all: &[VolumeMoved], volume| all.iter().any(|moved| moved.volumes.contains(volume));
+    for (volume, is_there) in &chosen {
         // For a single volume that is already there, the daemon reports that itself.
-        if came_along || volumes.len() > 1 && is_there(volume) {
+        if came_along(&all, volume) || *is_there && (chosen.len() > 1 || volume.is_files()) {
             continue;
         }
         let moved = relocate(volume, args, context).await?;
@@ -47,16 +41,118 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
         }
         all.push(moved);
     }
-    if all.is_empty() && !context.json && !is_partial {
+    if is_bare(&args.volume, context) {
+        let left = known.iter().filter(|known| !is_on(known, &args.node));
+        let left = left
+            .map(|known| &known.volume)
+            .filter(|volume| !came_along(&all, volume));
+        super::left_out::anonymous(left, &names::namespace(&args.volume), "moved", context)?;
+    }
+    if all.is_empty() && !context.json {
         let text = format!("all data of {} is on {}", args.volume, args.node);
         context.out.line(text)?;
     }
     backup::show_json(&all, context)?;
     Ok(match all.iter().all(|moved| moved.is_ready) {
-        true if is_partial => Exit::Failed,
         true => Exit::Ok,
         false => Exit::TimedOut,
     })
+}
+
+/// Whether a name has no namespace, so that it may be a project's.
+fn is_bare(text: &str, context: &Context) -> bool {
+    !text.contains('/') && context.namespace.is_none()
+}
+
+fn is_on(volume: &Volume, node: &str) -> bool {
+    let mut copies = volume.copies.iter();
+    copies.any(|copy| copy.counts && copy.node_name == node)
+}
+
+/// The volumes and the files of bind mounts that the name means, each with whether it is on the new node already.
+async fn chosen(
+    args: &MoveArgs,
+    known: &[Volume],
+    context: &Context,
+) -> Result<Vec<(VolumeId, bool)>, Failure> {
+    let names = known.iter().map(|known| known.volume.clone()).collect();
+    let named = backup::named(&args.volume, &names, context).await?;
+    let is_there = |volume: &VolumeId| {
+        known
+            .iter()
+            .any(|known| known.volume == *volume && is_on(known, &args.node))
+    };
+    let mut chosen: Vec<_> = named
+        .into_iter()
+        .map(|v| (v.clone(), is_there(&v)))
+        .collect();
+    let exact = context.exact_volume(&args.volume)?;
+    let project = is_bare(&args.volume, context).then(|| names::namespace(&args.volume));
+    let is_known = chosen.iter().all(|(volume, _)| names.contains(volume));
+    let is_project = chosen.iter().all(|(volume, _)| {
+        project.as_deref() == Some(volume.namespace()) && volume.local_name() != exact.local_name()
+    });
+    if is_known && !is_project {
+        return Ok(chosen);
+    }
+    let snapshot = context.client.snapshot(&SnapshotQuery::default()).await?;
+    let mut meant = files(&snapshot, &args.node, |key| {
+        project.as_deref() == Some(key.namespace())
+    });
+    if meant.is_empty() && !is_known {
+        meant = files(&snapshot, &args.node, |key| {
+            key.name() == exact.name()
+                && (project.is_some() || key.namespace() == exact.namespace())
+        });
+        if meant
+            .iter()
+            .any(|(files, _)| files.namespace() != meant[0].0.namespace())
+        {
+            let text = format!(
+                "several projects have a service '{}': name it as PROJECT/SERVICE",
+                args.volume
+            );
+            return Err(Failure::usage(text));
+        }
+    }
+    if !is_known && !meant.is_empty() {
+        chosen.clear();
+    }
+    chosen.extend(meant);
+    Ok(chosen)
+}
+
+/// The files that these services write to through bind mounts, each with whether it is on the node.
+fn files(
+    snapshot: &Snapshot,
+    node: &str,
+    is_meant: impl Fn(&ServiceKey) -> bool,
+) -> Vec<(VolumeId, bool)> {
+    let node = snapshot.nodes.iter().find(|known| known.name == node);
+    let mut found = Vec::new();
+    for known in snapshot
+        .services
+        .iter()
+        .filter(|known| is_meant(&known.service))
+    {
+        let slot = SlotId {
+            service: known.service.clone(),
+            slot: Slot::Replica(0),
+        };
+        let mut constraints = known.spec.placement.constraints.iter();
+        if constraints.any(Constraint::names_nodes) {
+            let is_there = node.is_some_and(|node| {
+                known.spec.files_node() == Some(node.id) || known.nodes == [node.id]
+            });
+            let files = known
+                .spec
+                .volumes
+                .iter()
+                .filter_map(|mount| mount.files(&slot));
+            found.extend(files.map(|files| (files, is_there)));
+        }
+    }
+    found
 }
 
 async fn relocate(
@@ -90,10 +186,16 @@ async fn relocate(
 
 fn report(moved: &VolumeMoved, context: &mut Context) -> Result<(), Failure> {
     let node = &moved.node_name;
-    let volumes: Vec<String> = moved.volumes.iter().map(ToString::to_string).collect();
+    let volumes = moved.volumes.iter().filter(|volume| !volume.is_files());
+    let mut volumes: Vec<String> = volumes.map(ToString::to_string).collect();
+    volumes.extend_from_slice(&moved.paths);
     context
         .out
         .line(format!("{} moved to {node}", volumes.join(", ")))?;
+    if !moved.paths.is_empty() {
+        let text = "the old node keeps its outdated files at the same paths; delete them there to free the space";
+        context.out.note(text)?;
+    }
     let names = moved
         .services
         .iter()

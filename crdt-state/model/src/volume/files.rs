@@ -3,10 +3,10 @@
 //! Nodes report them like volumes, so the cluster knows their location even while the host is down or after it is
 //! renamed.
 
-use std::path::Path;
+use std::path::{Component, Path};
 
 use super::{VolumeId, VolumeMount, name_of_place};
-use crate::{RunId, Slot, SlotId};
+use crate::{Constraint, ConstraintOp, NodeId, RunId, ServiceSpec, Slot, SlotId};
 
 /// Name prefix of such reports. No volume of a Compose file has this prefix.
 const FILES: &str = "bind-mount.";
@@ -30,6 +30,107 @@ const OF_EVERY_HOST: [&str; 16] = [
     "/var/lib/docker",
     "/var/log",
 ];
+
+/// Further folders whose content belongs to the operating system, or tells it what to run.
+const OF_SYSTEM: [&str; 17] = [
+    "/bin",
+    "/etc",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/nix",
+    "/sbin",
+    "/snap",
+    "/usr",
+    "/var/lib/apt",
+    "/var/lib/containerd",
+    "/var/lib/containers",
+    "/var/lib/dpkg",
+    "/var/lib/rpm",
+    "/var/lib/systemd",
+    "/var/lock",
+    "/var/spool",
+];
+
+/// Folders that hold the data of many programs. Only their subfolders belong to a service.
+const COMMON: [&str; 7] = [
+    "/home", "/media", "/mnt", "/opt", "/srv", "/tmp", "/var/tmp",
+];
+
+/// Whether a path belongs to the host and not to a service, so that no move may read or create it. Home directories and
+/// their hidden entries do, because they hold keys and programs that start automatically.
+pub fn is_system_path(path: &Path) -> bool {
+    let mut parts = path.components();
+    let is_plain = parts.next() == Some(Component::RootDir)
+        && parts.all(|part| matches!(part, Component::Normal(name) if name != ".ssh"));
+    let mut system = OF_EVERY_HOST.iter().chain(&OF_SYSTEM);
+    let in_home = match path.strip_prefix("/home") {
+        Ok(below) => Some(below.iter().nth(1)),
+        Err(_) => path
+            .strip_prefix("/root")
+            .ok()
+            .map(|below| below.iter().next()),
+    };
+    let is_hidden = |name: &std::ffi::OsStr| name.as_encoded_bytes().starts_with(b".");
+    !is_plain
+        || system.any(|known| overlap(path, known))
+        || COMMON.iter().any(|known| path == Path::new(known))
+        || in_home.is_some_and(|entry| entry.is_none_or(is_hidden))
+}
+
+/// Whether two paths are the same, or one is below the other.
+pub fn overlap(one: impl AsRef<Path>, other: impl AsRef<Path>) -> bool {
+    let (one, other) = (one.as_ref(), other.as_ref());
+    one.starts_with(other) || other.starts_with(one)
+}
+
+impl ServiceSpec {
+    /// The node that a deploy has chosen for the service because its bind mounts are there. A move may choose another.
+    pub fn files_node(&self) -> Option<NodeId> {
+        if self.policy.keeps_node || self.host_files().next().is_none() {
+            return None;
+        }
+        let mut naming = self
+            .placement
+            .constraints
+            .iter()
+            .filter(|c| c.names_nodes());
+        let (only, None) = (naming.next()?, naming.next()) else {
+            return None;
+        };
+        let is_id = only.key().eq_ignore_ascii_case("node.id") && only.op() == ConstraintOp::Equal;
+        is_id.then(|| only.value().parse().ok()).flatten()
+    }
+
+    /// The specification with another node in place of [`Self::files_node`], or with none.
+    #[must_use]
+    pub fn with_files_node(&self, node: Option<NodeId>) -> Self {
+        let mut spec = self.clone();
+        let constraints = &mut spec.placement.constraints;
+        let at = constraints.iter().position(Constraint::names_nodes);
+        let pin =
+            node.map(|node| Constraint::new("node.id", ConstraintOp::Equal, node.to_string()));
+        if let Some(at) = at {
+            constraints.splice(at..=at, pin);
+        }
+        spec
+    }
+
+    /// The bind mounts of files that only one host may have.
+    pub fn host_files(&self) -> impl Iterator<Item = &VolumeMount> {
+        let binds = self.volumes.iter().filter(|mount| mount.is_bind());
+        binds.filter(|mount| !mount.allow_empty && !mount.is_of_every_host())
+    }
+
+    /// Whether the service mounts this path, a part of it, or a folder around it. Programs that only read the whole
+    /// system, such as monitors, do not count.
+    pub fn mounts_part_of(&self, path: &str) -> bool {
+        self.host_files().any(|mount| {
+            let is_monitor = mount.read_only && is_system_path(Path::new(&mount.source));
+            !is_monitor && overlap(&mount.source, path)
+        })
+    }
+}
 
 impl VolumeMount {
     /// Whether the source is a path of which every host has its own version.
@@ -65,6 +166,19 @@ impl VolumeId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn paths_of_the_system_are_told_from_data() {
+        let system = "/ /etc/cron.d /usr/local/bin /var /var/lib /var/spool/cron /srv /home /home/ann /root \
+                      /root/.bashrc /home/ann/.config/systemd /srv/git/.ssh /srv/../etc /dev/sda data";
+        for path in system.split_whitespace() {
+            assert!(is_system_path(Path::new(path)), "{path}");
+        }
+        let data = "/data /srv/pg /var/lib/gitea /home/ann/shop/.data /root/shop /etcetera";
+        for path in data.split_whitespace() {
+            assert!(!is_system_path(Path::new(path)), "{path}");
+        }
+    }
 
     #[test]
     fn files_of_one_host_have_a_name() {

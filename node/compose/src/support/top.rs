@@ -173,6 +173,10 @@ pub const STANDBY: Section = Section {
             "how often they are brought up to date, `5s` to `7d`; default `30s`",
         ),
         yes(
+            "limit",
+            "bytes per second for each copy, at least `64k`; default `32m`",
+        ),
+        yes(
             "failover",
             "when the node with the data is lost, `ask` (the default): the service waits for `dunlin volume promote`; `auto`: it [switches to the newest copy](protocols/volumes.md#standby-copies) automatically; `never`: no copy is offered",
         ),

@@ -222,3 +222,28 @@ services:
         assert!(faults.contains(fault), "{backup}: {faults}");
     }
 }
+
+#[test]
+fn standby_copies_have_a_rate_limit() {
+    let file = |keys: &str| {
+        format!(
+            "volumes: {{data: {{x-dunlin: {{standby: {{{keys}}}}}}}}}\nservices: {{db: {{image: a, volumes: ['data:/a']}}}}"
+        )
+    };
+    let standby = |keys| {
+        let project = good(&file(keys));
+        *project.services[0]
+            .spec
+            .policy
+            .standby
+            .values()
+            .next()
+            .unwrap()
+    };
+    assert_eq!(standby("limit: 5mb").rate(), 5 << 20);
+    let usual = standby("copies: 1");
+    assert_eq!(usual.rate(), 32 << 20);
+    let stored = serde_json::to_string(&usual).unwrap();
+    assert!(!stored.contains("limit"), "{stored}");
+    assert!(bad(&file("limit: 0")).contains("too little"));
+}

@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
+pub use files::path_of_files;
 pub(crate) use known::{KnownData, known_data, needs_confirmation, stamp, successor};
 pub use standby::Spare;
 pub(crate) use standby::age;
@@ -230,6 +231,9 @@ pub struct Elsewhere {
     /// A standby copy that may replace the data, if the node does not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spare: Option<Spare>,
+    /// The data that a move left on another node, if the node with the active copy does not respond.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left: Option<Box<Spare>>,
 }
 
 /// The state of the node that has the data of a volume.
@@ -269,6 +273,7 @@ impl Elsewhere {
             volume,
             path: None,
             spare: None,
+            left: None,
         }
     }
 
@@ -276,12 +281,34 @@ impl Elsewhere {
     fn with_spare(mut self, cluster: &Cluster, service: &ServiceKey, spec: &ServiceSpec) -> Self {
         if matches!(self.data_node, DataNode::Silent { .. } | DataNode::Left) {
             self.spare = standby::spare(cluster, &self.volume, (service, spec));
+            self.left = standby::left(cluster, &self.volume).map(Box::new);
         }
         self
     }
 
     /// Advice on how the user can fix the problem.
     pub(crate) fn fix(&self) -> String {
+        let usual = self.usual_fix();
+        // A standby copy or a later backup has newer data.
+        let is_newest = |left: &&Spare| {
+            let times = [
+                self.spare.as_ref().map(|s| s.at),
+                self.backup.as_ref().map(|b| b.at),
+            ];
+            times.into_iter().flatten().all(|at| at < left.at)
+        };
+        match self.left.as_deref().filter(is_newest) {
+            Some(Spare { name, at, .. }) => format!(
+                "{name} still has the data as it was before its move at {}: \
+                 `dunlin volume promote {} --node {name}` switches to it; or {usual}",
+                in_words(*at),
+                self.volume
+            ),
+            None => usual,
+        }
+    }
+
+    fn usual_fix(&self) -> String {
         let Self { volume, name, .. } = self;
         if self.path.is_some() {
             return files::fix(self);

@@ -203,6 +203,7 @@ impl Controller {
             let volumes = self.replicas.volumes_mut();
             volumes.report_outdated(&self.view, out);
         }
+        self.services.follow_files(&self.view, now, out);
         self.replicas.review_keys(&self.view, now, out);
         self.replicas.review_votes(&self.view, now, out);
         debug_assert!(self.is_within_capacity(), "more committed than there is");
@@ -305,6 +306,7 @@ impl Controller {
     /// Marks dirty every service that may be waiting for data or may have to yield to it.
     fn volumes_changed(&mut self, now: Now) {
         self.homes_changed = self.homes_changed.map(|_| true);
+        self.services.pins.changed();
         let ClusterView {
             cluster, desired, ..
         } = &self.view;

@@ -239,7 +239,8 @@ impl Engine {
     fn propose_own(&mut self, command: Command, out: &mut Vec<Effect>) {
         // Check the permission first, which is far cheaper than trying the write.
         let service = match &command {
-            Command::Rollout { service, .. }
+            Command::Deploy { service, .. }
+            | Command::Rollout { service, .. }
             | Command::RecordRuns { service, .. }
             | Command::RecordEnds { service, .. } => Some(service),
             _ => None,

@@ -122,6 +122,11 @@ impl Engine {
         self.controller.volumes()
     }
 
+    /// Like [`Self::volumes`], but with the files of bind mounts.
+    pub fn data(&self) -> Vec<VolumeCopy> {
+        self.controller.data()
+    }
+
     /// Backups that this node has to make at this time, in milliseconds since the Unix epoch.
     pub fn due_backups(&self, wall: u64) -> Vec<DueBackup> {
         self.controller.due_backups(wall)

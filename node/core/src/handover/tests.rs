@@ -60,9 +60,10 @@ fn before_that_every_failure_lets_the_service_go_on() {
     }
     let mut late = Handover::new(order());
     late.handle(copied(1), 0);
-    assert_eq!(late.handle(Event::Due, STOP_MS - 1), Action::Wait);
+    late.allow_grace(600_000);
+    assert_eq!(late.handle(Event::Due, 600_000 + STOP_MS - 1), Action::Wait);
     assert!(matches!(
-        late.handle(Event::Due, STOP_MS),
+        late.handle(Event::Due, 600_000 + STOP_MS),
         Action::Return(_)
     ));
 }

@@ -277,11 +277,14 @@ impl Reconciler {
                     let mut volumes = order.volumes.iter();
                     volumes.any(|volume| replica.may_use(volume))
                 };
+                let mut grace_ms = 0;
                 for slot in self.slots_with(uses) {
                     if let Some((replica, mut around)) = self.find(&slot, view, now, out) {
+                        grace_ms = grace_ms.max(replica.stop_grace_ms());
                         replica.follow_data(order.to, &mut around);
                     }
                 }
+                self.shared.handovers.allow_grace(order.id, grace_ms);
             }
         }
     }

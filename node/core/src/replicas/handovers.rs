@@ -183,6 +183,13 @@ impl Handovers {
         }
     }
 
+    /// Gives the replicas of a handover their stop grace period.
+    pub(super) fn allow_grace(&mut self, id: u64, grace_ms: u64) {
+        if let Some(handover) = self.all.get_mut(&id) {
+            handover.allow_grace(grace_ms);
+        }
+    }
+
     /// Whether a volume is being handed over, so that no replica may start with it.
     pub(super) fn stops(&self, volume: &VolumeId) -> bool {
         let mut stopped = self.all.values().filter(|handover| !handover.lets_run());

@@ -42,6 +42,7 @@ use dunlin_state::model::{
 };
 
 use super::surroundings::Surroundings;
+use crate::cluster::volumes::files;
 use crate::io::{Running, WorkloadId};
 pub(crate) use decision::forbids_update;
 pub(super) use decision::{done, unwanted};
@@ -303,7 +304,16 @@ impl LocalReplica {
 
     /// Whether its process or container may have the volume open.
     pub(super) fn may_use(&self, volume: &VolumeId) -> bool {
-        self.may_run() && self.volumes().any(|other| other == *volume)
+        let writes =
+            |spec: &Arc<ServiceSpec>| files::are_written_by(volume, spec, &self.claim.slot);
+        self.may_run()
+            && (self.volumes().any(|other| other == *volume) || self.spec.iter().any(writes))
+    }
+
+    /// Milliseconds from its stop signal until it is killed.
+    pub(super) fn stop_grace_ms(&self) -> u64 {
+        let grace = self.spec.as_ref().map(|spec| spec.stop_grace_ms());
+        grace.unwrap_or(ServiceSpec::DEFAULT_STOP_GRACE_MS)
     }
 
     /// Whether it runs and has not been asked to stop.

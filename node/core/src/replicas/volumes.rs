@@ -273,13 +273,24 @@ impl Volumes {
         let named = spec.volumes.iter().filter_map(|mount| mount.volume(slot));
         let named: BTreeSet<VolumeId> = named.collect();
         let mut own = self.held().filter(|held| {
-            named.contains(&held.volume) || volumes::is_unnamed_of(&held.volume, slot)
+            // Once another node has taken files, `lacks` decides whether the old ones may be used.
+            let home = || {
+                view.cluster
+                    .atlas()
+                    .home(&held.volume)
+                    .map(|(home, _)| home)
+            };
+            named.contains(&held.volume)
+                || volumes::is_unnamed_of(&held.volume, slot)
+                || files::are_written_by(&held.volume, spec, slot) && home() == Some(view.me())
         });
         own.find_map(|held| match held.given {
+            Some(_) if held.volume.is_files() => Some("its files are being moved".to_owned()),
             Some(given) => Some(given_away(&held.volume, given.to, view)),
-            None if handovers.stops(&held.volume) => {
-                Some(format!("its volume {} is being moved", held.volume))
-            }
+            None if handovers.stops(&held.volume) => Some(match held.volume.is_files() {
+                true => "its files are being moved".to_owned(),
+                false => format!("its volume {} is being moved", held.volume),
+            }),
             None => None,
         })
     }

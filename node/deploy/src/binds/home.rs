@@ -38,6 +38,7 @@ pub(super) struct Home {
 impl Home {
     /// Adds the constraint that pins the service to this node.
     pub(super) fn keep(&self, spec: &mut ServiceSpec) {
+        spec.policy.keeps_node = naming(spec).is_some();
         let constraints = &mut spec.placement.constraints;
         constraints.retain(|constraint| Some(constraint) != self.written.as_ref());
         if let Some(constraint) = &self.constraint
@@ -79,7 +80,7 @@ impl Cluster<'_> {
                 names(self.meeting(&constraint).into_iter())
             );
             return Err(Refusal::new(text).hint(
-                "copy the files to the new node, and name it in the file: \
+                "move it first with `dunlin volume move`; or copy the files to the new node, and name it in the file: \
                  deploy: {placement: {constraints: [node.hostname == NODE]}}",
             ));
         }

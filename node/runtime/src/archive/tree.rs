@@ -73,13 +73,12 @@ impl Attributes {
 pub(super) fn extended(file: &File) -> io::Result<Vec<(String, Vec<u8>)>> {
     /// The most bytes that Linux stores for one file and returns in one call.
     const MAX: usize = 64 * 1024;
+    // An empty buffer asks for the length. Most files have no attributes, and some file systems support none.
+    if let Ok(0) | Err(Errno::NOTSUP) = flistxattr(file, &mut [0_u8; 0][..]) {
+        return Ok(Vec::new());
+    }
     let mut names = vec![0; MAX];
-    let count = match flistxattr(file, &mut names[..]) {
-        Ok(count) => count,
-        // The file system does not support extended attributes.
-        Err(Errno::NOTSUP) => 0,
-        Err(error) => return Err(error.into()),
-    };
+    let count = flistxattr(file, &mut names[..])?;
     let names = names[..count].split(|byte| *byte == 0);
     let mut extended = Vec::new();
     for name in names.filter_map(|name| std::str::from_utf8(name).ok()) {

@@ -67,6 +67,38 @@ impl Stamp {
             changed: (stat.stx_ctime.tv_sec, stat.stx_ctime.tv_nsec),
         }
     }
+
+    /// The stamp as numbers, for storing it.
+    pub(crate) fn to_words(self) -> [u64; 6] {
+        let (modified, changed) = (self.modified, self.changed);
+        [
+            self.inode,
+            self.size,
+            modified.0.cast_unsigned(),
+            modified.1.into(),
+            changed.0.cast_unsigned(),
+            changed.1.into(),
+        ]
+    }
+
+    pub(crate) fn from_words(words: [u64; 6]) -> Option<Self> {
+        let time = |at: usize| Some((words[at].cast_signed(), words[at + 1].try_into().ok()?));
+        Some(Self {
+            inode: words[0],
+            size: words[1],
+            modified: time(2)?,
+            changed: time(4)?,
+        })
+    }
+
+    /// Whether the last change certainly happened before this time, in milliseconds since the Unix epoch.
+    pub(crate) fn is_before(&self, wall: u64) -> bool {
+        let (seconds, nanoseconds) = self.changed;
+        // Timestamps lag by up to a tick of the kernel's clock, and some file systems store whole seconds.
+        let lag = if nanoseconds == 0 { 1_020 } else { 20 };
+        let changed = i128::from(seconds) * 1_000 + i128::from(nanoseconds / 1_000_000);
+        changed + lag < i128::from(wall)
+    }
 }
 
 /// One scan of all files.

@@ -5,22 +5,26 @@
 //! | `data/` | the copy |
 //! | `state` | the copy's origin and age |
 //! | `changes`, `next` | a complete set of differences, and the state after them; applied again after a crash |
+//! | `outside` | a link to the directory that has `data/` instead, if the copy is [of a host's folder](super::folder) |
+//! | `given` | the hashes and timestamps of this node's old data, after the volume has moved away |
 //!
 //! A complete copy stays complete, because all differences are on disk before the first is applied.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufWriter, Read, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io::{self, BufReader, BufWriter, Read, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
 
 use dunlin_state::model::{NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::apply::apply;
-use super::source::list;
+use super::known::{Directory, Stamps};
+use super::source::{Source, list};
 use super::steps::read_all;
 use crate::archive::Tee;
 use crate::archive::{discard, sync};
@@ -33,6 +37,8 @@ const DATA: &str = "data";
 const STATE: &str = "state";
 const CHANGES: &str = "changes";
 const NEXT: &str = "next";
+const OUTSIDE: &str = "outside";
+const GIVEN: &str = "given";
 
 /// The metadata of a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,8 +116,70 @@ impl Copies {
         }
     }
 
+    /// The time since a copy was last listed or updated.
+    pub fn idle(&self, volume: &VolumeId) -> Option<Duration> {
+        let state = fs::metadata(self.path(volume).join(STATE)).ok()?;
+        state.modified().ok()?.elapsed().ok()
+    }
+
+    /// Keeps the copy next to `place`, so that a rename can put it there.
+    ///
+    /// # Errors
+    /// When the copy is in use, or its directory cannot be created.
+    pub fn keep_beside(&self, volume: &VolumeId, place: &Path) -> Result<(), CopyError> {
+        let held = self.hold(volume)?;
+        let parent = place.parent().unwrap_or(place);
+        let known = fs::read_link(held.path.join(OUTSIDE));
+        if known.is_ok_and(|known| known.parent() == Some(parent) && known.exists()) {
+            return Ok(());
+        }
+        delete(&held.path)?;
+        let mut make = DirBuilder::new();
+        make.recursive(true).mode(0o755).create(parent)?;
+        make.mode(0o700).create(&held.path)?;
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let outside = parent.join(format!(".dunlin-move-{:x}", now.as_nanos()));
+        // This fails if the name is taken, so the directory holds only files that this node has put there.
+        make.recursive(false).create(&outside)?;
+        symlink(outside, held.path.join(OUTSIDE))?;
+        Ok(File::open(&held.path)?.sync_all()?)
+    }
+
+    /// Whether a copy has content that was not [taken](Self::take) yet.
+    pub fn has_data(&self, volume: &VolumeId) -> bool {
+        !entries(&data(&self.path(volume))).is_empty()
+    }
+
+    /// Stores the state of data that has moved away, for the case that it moves back.
+    ///
+    /// # Errors
+    /// When the state cannot be written.
+    pub fn save_given(&self, volume: &VolumeId, source: &Source) -> Result<(), CopyError> {
+        let held = self.hold(volume)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&held.path)?;
+        let part = held.path.join("part");
+        let mut to = BufWriter::new(File::create(&part)?);
+        source.save(&mut to)?;
+        to.flush()?;
+        to.get_ref().sync_all()?;
+        Ok(fs::rename(part, held.path.join(GIVEN))?)
+    }
+
+    /// Deletes that state, after the old data was deleted.
+    pub fn forget_given(&self, volume: &VolumeId) {
+        let Ok(held) = self.hold(volume) else {
+            return;
+        };
+        // Most volumes have no such state, and the directory may hold a copy.
+        let _absent = fs::remove_file(held.path.join(GIVEN));
+        let _kept = fs::remove_dir(&held.path);
+    }
+
     /// Writes a listing of the copy, and assigns an identifier to this content. If there is no copy, creates an empty
-    /// one, or one from the unused data in `seed`.
+    /// one, or one from the unused data in `seed`. Returns whether the copy is that data, unchanged since it moved away.
     ///
     /// # Errors
     /// When the copy cannot be read or created, or is in use.
@@ -121,9 +189,9 @@ impl Copies {
         named: &CopyState,
         seed: Option<&Path>,
         to: impl io::Write,
-    ) -> Result<(), CopyError> {
+    ) -> Result<bool, CopyError> {
         let held = self.hold(volume)?;
-        let data = held.path.join(DATA);
+        let data = data(&held.path);
         let mut make = DirBuilder::new();
         make.recursive(true).mode(0o700).create(&held.path)?;
         settle(&held.path)?;
@@ -145,7 +213,8 @@ impl Copies {
             None => sync(&data)?,
         }
         write_state(&held.path, &now)?;
-        Ok(list(&data, to)?)
+        let given = take_given(&held.path).filter(|_| !is_there && seed.is_some());
+        Ok(list(&data, given, to)?)
     }
 
     /// Applies the differences read `from` the sender, which expects the copy to have the content `base`.
@@ -174,7 +243,7 @@ impl Copies {
             ..before
         };
         write_state(path, &unnamed)?;
-        let data = path.join(DATA);
+        let data = data(path);
         apply(from, &data)?.sync(&data)?;
         Ok(write_state(path, next)?)
     }
@@ -193,7 +262,7 @@ impl Copies {
         settle(&held.path)?;
         let whole = state(&held.path).filter(|state| state.at.is_some());
         whole.ok_or(CopyError::Unknown)?;
-        let data = held.path.join(DATA);
+        let data = data(&held.path);
         match fs::exists(&data)? {
             true => Ok(put(&data)?),
             false => Ok(()),
@@ -205,14 +274,33 @@ impl Copies {
     /// # Errors
     /// When the copy is in use or cannot be deleted completely.
     pub fn remove(&self, volume: &VolumeId) -> Result<(), CopyError> {
-        let held = self.hold(volume)?;
-        // Without its state file, the directory no longer counts as a copy.
-        match fs::remove_file(held.path.join(STATE)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
-            Ok(()) | Err(_) => {}
-        }
-        Ok(discard(&held.path)?)
+        Ok(delete(&self.hold(volume)?.path)?)
     }
+}
+
+fn delete(path: &Path) -> io::Result<()> {
+    // Without its state file, the directory no longer counts as a copy.
+    match fs::remove_file(path.join(STATE)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    if let Ok(outside) = fs::read_link(path.join(OUTSIDE)) {
+        discard(&outside)?;
+    }
+    discard(path)
+}
+
+/// The directory with the content of the copy.
+fn data(path: &Path) -> PathBuf {
+    let outside = fs::read_link(path.join(OUTSIDE));
+    outside.as_deref().unwrap_or(path).join(DATA)
+}
+
+/// Reads and deletes the state of data that has moved away. Without it, all files are read.
+fn take_given(path: &Path) -> Option<Directory> {
+    let file = File::open(path.join(GIVEN)).ok()?;
+    fs::remove_file(path.join(GIVEN)).ok()?;
+    Directory::read(Stamps::With, &mut BufReader::new(file)).ok()
 }
 
 /// Exclusive use of a copy.
@@ -283,7 +371,7 @@ fn write_verified(file: &File, from: impl Read) -> io::Result<()> {
 
 /// Applies the stored differences, including any that a crash interrupted.
 fn settle(path: &Path) -> io::Result<()> {
-    let (changes, data) = (path.join(CHANGES), path.join(DATA));
+    let (changes, data) = (path.join(CHANGES), data(path));
     let file = match File::open(&changes) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         file => file?,

@@ -5,17 +5,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString};
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, StatxFlags, openat, readlinkat, statx};
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, Statx, StatxFlags, Timespec, openat, readlinkat, statx,
+};
 
-use super::known::{Directory, Entry, KnownFile};
+use super::known::{Directory, Entry, KnownFile, Stamps};
 use super::steps::{Step, StepWriter, sum_of};
 use super::{BLOCK, Sum, sum};
-use crate::archive::{Attributes, MAX_DEPTH, names};
+use crate::archive::{self, Attributes, MAX_DEPTH, names};
 use crate::snapshot::{Evidence, Limit, Look, Stamp, is_gone, next_data, read_at};
 
 /// Bytes that are read at once.
@@ -28,6 +31,10 @@ pub struct Source {
     /// `None` if the copy's state is uncertain.
     known: Option<Directory>,
     renames: bool,
+    /// The only entry of the directory that is copied.
+    only: Option<CString>,
+    /// See [`Self::set_arrived`].
+    arrived: Option<u64>,
 }
 
 /// A summary of the differences written in one scan.
@@ -43,7 +50,34 @@ impl Source {
             from: from.to_owned(),
             known: None,
             renames: false,
+            only: None,
+            arrived: None,
         }
+    }
+
+    /// Creates a source whose copy is a directory with one entry: this file or folder.
+    ///
+    /// # Errors
+    /// When the path has no parent.
+    pub fn of_entry(path: &Path) -> io::Result<Self> {
+        let parts = path.parent().zip(path.file_name());
+        let (parent, name) = parts.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(Self {
+            only: Some(CString::new(name.as_bytes())?),
+            ..Self::new(parent)
+        })
+    }
+
+    /// Says that the listed copy equals the directory as it arrived on this node at this time, in milliseconds since the
+    /// Unix epoch. The next scan then reads only the files that have changed since.
+    pub fn set_arrived(&mut self, at: u64) {
+        self.arrived = Some(at);
+    }
+
+    /// Writes the hashes and stamps of the files, so that this node can list them later without reading them.
+    pub(super) fn save(&self, to: &mut impl Write) -> io::Result<()> {
+        let known = self.known.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        known.write(Stamps::With, to)
     }
 
     /// Sets whether files that were renamed since the last scan are just renamed in the copy. The copy's node must
@@ -62,7 +96,7 @@ impl Source {
     /// # Errors
     /// When the listing cannot be read or is invalid.
     pub fn learn(&mut self, mut list: impl Read) -> io::Result<()> {
-        self.known = Some(Directory::read(&mut list)?);
+        self.known = Some(Directory::read(Stamps::Without, &mut list)?);
         Ok(())
     }
 
@@ -81,8 +115,8 @@ impl Source {
     ) -> io::Result<Differences> {
         let known = self.known.take();
         let known = known.ok_or_else(|| io::Error::other("the copy was not listed"))?;
-        let kind = (frozen, self.renames);
-        let (known, bytes) = walk(&self.from, known, kind, limit, to)?;
+        let (known, bytes) = walk(self, known, frozen, limit, to)?;
+        self.arrived = None;
         self.known = Some(known);
         Ok(Differences { bytes })
     }
@@ -100,44 +134,87 @@ impl Source {
     }
 }
 
-/// Writes a listing of a copy that has no other writers.
-pub(super) fn list(copy: &Path, mut to: impl Write) -> io::Result<()> {
-    let limit = Limit {
-        until: None,
-        cuts: Vec::new(),
-    };
-    let (found, _) = walk(
-        copy,
-        Directory::default(),
-        (true, false),
-        &limit,
-        io::sink(),
-    )?;
-    found.write(&mut to)?;
-    to.flush()
+/// Writes a listing of a copy that has no other writers. `given` is the [state](Source::save) that the data had when it
+/// moved away from this node; it spares reading the files. Returns whether the copy still has that state.
+pub(super) fn list(copy: &Path, given: Option<Directory>, to: impl Write) -> io::Result<bool> {
+    let is_known = given.is_some();
+    let mut source = Source::new(copy);
+    source.known = Some(given.unwrap_or_default());
+    let differences = source.send(true, io::sink())?;
+    let mut to = BufWriter::with_capacity(archive::PIECE, to);
+    let found = source.known.unwrap_or_default();
+    found.write(Stamps::Without, &mut to)?;
+    to.flush()?;
+    Ok(is_known && differences.bytes == 0)
 }
 
 fn walk(
-    from: &Path,
+    source: &Source,
     known: Directory,
-    (frozen, renames): (bool, bool),
+    frozen: bool,
     limit: &Limit,
     to: impl Write,
 ) -> io::Result<(Directory, u64)> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let directory = File::from(rustix::fs::open(from, flags, Mode::empty())?);
+    let directory = File::from(rustix::fs::open(&source.from, flags, Mode::empty())?);
+    let evidence = Evidence::of(&directory)?;
     let mut walk = Walk {
-        look: Look::begin(&directory, Evidence::of(&directory)?, frozen)?,
-        out: StepWriter::new(to),
+        look: Look::begin(&directory, evidence, frozen)?,
+        // Steps are small, and each write to the network becomes a frame.
+        out: StepWriter::new(BufWriter::with_capacity(archive::PIECE, to)),
         limit,
         is_live: !frozen,
-        renames,
+        renames: source.renames,
+        only: source.only.as_deref(),
         buffer: vec![0; PIECE],
         path: Vec::new(),
         entered: 0,
     };
-    let known = walk.directory(&directory.into(), known)?;
+    let arrived = source.arrived.filter(|_| evidence != Evidence::Never);
+    let arrival = arrived.map(|at| Arrival {
+        at,
+        has_same_names: false,
+    });
+    let known = walk.directory(&directory.into(), known, arrival)?;
     Ok((known, walk.out.finish()?))
+}
+
+/// Says that the copy of a directory is what the directory held when it arrived on this node.
+#[derive(Debug, Clone, Copy)]
+struct Arrival {
+    /// In milliseconds since the Unix epoch.
+    at: u64,
+    /// Whether no entry of the directory was created, removed or renamed since.
+    has_same_names: bool,
+}
+
+impl Arrival {
+    /// The same for a subdirectory, unless it may have been renamed: that changes it and its parent, but not its files.
+    fn below(self, directory: &Stamp) -> Option<Self> {
+        let has_same_names = directory.is_before(self.at);
+        (has_same_names || self.has_same_names).then_some(Self {
+            has_same_names,
+            ..self
+        })
+    }
+
+    /// Whether a file that was only listed so far still equals its copy.
+    fn has_kept(self, listed: &KnownFile, stat: &Statx) -> bool {
+        let attributes = || Attributes {
+            mode: stat.stx_mode.into(),
+            uid: stat.stx_uid,
+            gid: stat.stx_gid,
+            modified: Timespec {
+                tv_sec: stat.stx_mtime.tv_sec,
+                tv_nsec: stat.stx_mtime.tv_nsec.into(),
+            },
+            extended: Vec::new(),
+        };
+        listed.stamp.is_none()
+            && Stamp::new(stat).is_before(self.at)
+            && listed.size == stat.stx_size
+            && listed.attributes == sum_of(&attributes())
+    }
 }
 
 struct Walk<'a, W> {
@@ -147,6 +224,8 @@ struct Walk<'a, W> {
     /// Whether files may be created and deleted during the scan.
     is_live: bool,
     renames: bool,
+    /// The only entry of the outermost directory that is copied.
+    only: Option<&'a CStr>,
     buffer: Vec<u8>,
     /// The stack of directories that the scan is in.
     path: Vec<CString>,
@@ -163,25 +242,36 @@ impl<W: Write> Walk<'_, W> {
         self.out.write(step)
     }
 
-    fn directory(&mut self, from: &OwnedFd, mut known: Directory) -> io::Result<Directory> {
-        let there = match names(from) {
+    fn directory(
+        &mut self,
+        from: &OwnedFd,
+        known: Directory,
+        arrival: Option<Arrival>,
+    ) -> io::Result<Directory> {
+        let listed = match self.only.take() {
+            Some(only) => Ok(BTreeSet::from([only.to_owned()])),
+            None => names(from),
+        };
+        let there = match listed {
             // The directory was removed in the meantime. The next scan handles that.
             Err(error) if self.is_live && is_gone(&error) => BTreeSet::new(),
             there => there?,
         };
+        let mut entries: BTreeMap<CString, Entry> = known.entries.into_iter().collect();
         if self.renames {
-            self.rename(from, &there, &mut known)?;
+            self.rename(from, &there, &mut entries)?;
         }
-        let gone = known.entries.keys().filter(|name| !there.contains(*name));
+        let gone = entries.keys().filter(|name| !there.contains(*name));
         for name in gone.cloned().collect::<Vec<_>>() {
             self.step(&Step::Remove(&name))?;
-            known.entries.remove(&name);
+            entries.remove(&name);
         }
         let mut found = Directory::default();
+        found.entries.reserve_exact(there.len());
         for name in there {
             self.limit.check()?;
-            let mut entry = known.entries.remove(&name);
-            match self.entry(from, &name, &mut entry) {
+            let mut entry = entries.remove(&name);
+            match self.entry(from, &name, &mut entry, arrival) {
                 // The entry was deleted or replaced in the meantime.
                 Err(error) if self.is_live && is_gone(&error) => {}
                 done => done?,
@@ -204,20 +294,15 @@ impl<W: Write> Walk<'_, W> {
         &mut self,
         from: &OwnedFd,
         there: &BTreeSet<CString>,
-        known: &mut Directory,
+        known: &mut BTreeMap<CString, Entry>,
     ) -> io::Result<()> {
-        let gone = known
-            .entries
-            .iter()
-            .filter_map(|(name, entry)| match entry {
-                Entry::File(file) if !there.contains(name) => {
-                    Some((file.stamp?.0.inode, name.clone()))
-                }
-                Entry::File(_) | Entry::Directory(_) | Entry::Link(_) => None,
-            });
+        let gone = known.iter().filter_map(|(name, entry)| match entry {
+            Entry::File(file) if !there.contains(name) => Some((file.stamp?.0.inode, name.clone())),
+            Entry::File(_) | Entry::Directory(_) | Entry::Link(_) => None,
+        });
         let mut gone: BTreeMap<u64, CString> = gone.collect();
         for name in there {
-            if gone.is_empty() || known.entries.contains_key(name) {
+            if gone.is_empty() || known.contains_key(name) {
                 continue;
             }
             let flags = AtFlags::SYMLINK_NOFOLLOW;
@@ -225,18 +310,24 @@ impl<W: Write> Walk<'_, W> {
             let inode = statx(from, name, flags, StatxFlags::INO).map(|stat| stat.stx_ino);
             let before = inode.ok().and_then(|inode| gone.remove(&inode));
             if let Some(before) = before
-                && let Some(entry) = known.entries.remove(&before)
+                && let Some(entry) = known.remove(&before)
             {
                 let (from, to) = (&*before, &**name);
                 self.step(&Step::Rename { from, to })?;
-                known.entries.insert(name.clone(), entry);
+                known.insert(name.clone(), entry);
             }
         }
         Ok(())
     }
 
     /// Compares one entry with the copy's `known` entry, and updates `known` to the new state.
-    fn entry(&mut self, from: &OwnedFd, name: &CStr, known: &mut Option<Entry>) -> io::Result<()> {
+    fn entry(
+        &mut self,
+        from: &OwnedFd,
+        name: &CStr,
+        known: &mut Option<Entry>,
+        arrival: Option<Arrival>,
+    ) -> io::Result<()> {
         let nofollow = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let flags = AtFlags::SYMLINK_NOFOLLOW;
         let stat = statx(from, name, flags, StatxFlags::BASIC_STATS)?;
@@ -255,16 +346,22 @@ impl<W: Write> Walk<'_, W> {
                     Some(Entry::File(_) | Entry::Link(_)) | None => Directory::default(),
                 };
                 self.path.push(name.to_owned());
-                let found = self.directory(&inner, before)?;
+                let arrival = arrival.and_then(|arrival| arrival.below(&Stamp::new(&stat)));
+                let found = self.directory(&inner, before, arrival)?;
                 self.path.pop();
                 *known = Some(Entry::Directory(found));
                 Ok(())
             }
             FileType::RegularFile => {
-                if let Some(Entry::File(before)) = known
-                    && self.look.is_same(before.stamp, &Stamp::new(&stat))
-                {
-                    return Ok(());
+                if let Some(Entry::File(before)) = known {
+                    let stamp = Stamp::new(&stat);
+                    if self.look.is_same(before.stamp, &stamp) {
+                        return Ok(());
+                    }
+                    if arrival.is_some_and(|arrival| arrival.has_kept(before, &stat)) {
+                        before.stamp = Some((stamp, self.look.is_settled(&stamp)));
+                        return Ok(());
+                    }
                 }
                 let file = File::from(openat(from, name, nofollow, Mode::empty())?);
                 let before = match known.take() {
@@ -316,7 +413,7 @@ impl<W: Write> Walk<'_, W> {
             stamp: Some((stamp, self.look.is_settled(&stamp))),
             size: file.metadata()?.size(),
             attributes: sum_of(&attributes),
-            blocks,
+            blocks: blocks.as_slice().into(),
         };
         let differs = found.size != before.size || found.attributes != before.attributes;
         if open.is_new || open.is_open || differs {

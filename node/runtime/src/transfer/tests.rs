@@ -39,7 +39,7 @@ impl Lab {
 
     fn learn(&mut self) {
         let mut found = Vec::new();
-        list(self.to.path(), &mut found).unwrap();
+        list(self.to.path(), None, &mut found).unwrap();
         self.source.learn(&*found).unwrap();
     }
 
@@ -267,4 +267,76 @@ fn a_whole_copy_stays_whole_until_all_differences_are_there() {
     copies.remove(&volume).unwrap();
     assert!(archive(&place) == archive(from.path()));
     assert_eq!(copies.all(), []);
+}
+
+fn wall() -> u64 {
+    let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap();
+    u64::try_from(now.as_millis()).unwrap()
+}
+
+#[test]
+fn a_move_back_reads_only_what_has_changed_since_the_arrival() {
+    let mut lab = Lab::new();
+    for name in ["a", "b", "c"] {
+        fs::create_dir(lab.at(name)).unwrap();
+        for file in ["same", "other"] {
+            let path = lab.at(name).join(file);
+            fs::write(&path, name).unwrap();
+            let file = File::open(path).unwrap();
+            file.set_modified(std::time::SystemTime::UNIX_EPOCH)
+                .unwrap();
+        }
+    }
+    lab.check("the arrival");
+    let arrived = wall() + 30;
+    while wall() < arrived {
+        std::thread::yield_now();
+    }
+    // Sizes and modification times show none of these changes.
+    let rewrite = |path: PathBuf| {
+        fs::write(&path, "x").unwrap();
+        let file = File::open(path).unwrap();
+        file.set_modified(std::time::SystemTime::UNIX_EPOCH)
+            .unwrap();
+    };
+    rewrite(lab.at("c/other"));
+    for (from, to) in [("a", "between"), ("b", "a"), ("between", "b")] {
+        fs::rename(lab.at(from), lab.at(to)).unwrap();
+    }
+    lab.learn();
+    lab.source.set_arrived(arrived);
+    lab.check("changes that keep sizes and times");
+
+    // A difference that only reading would find shows that the file is not read.
+    rewrite(lab.to.path().join("c/same"));
+    lab.learn();
+    lab.source.set_arrived(arrived);
+    let sent = lab.source.send(true, io::sink()).unwrap().bytes;
+    let is_reliable = crate::times_are_reliable(lab.from.path()).unwrap();
+    assert_eq!(sent == 0, is_reliable);
+}
+
+#[test]
+fn a_node_knows_whether_its_old_data_is_as_it_was_given() {
+    for is_changed in [false, true] {
+        let mut lab = Lab::new();
+        fs::write(lab.at("rows"), "one").unwrap();
+        lab.check("the move");
+        let (root, volume) = (TempDir::new().unwrap(), "shop/data".parse().unwrap());
+        let copies = Copies::below(root.path());
+        copies.save_given(&volume, &lab.source).unwrap();
+        assert_eq!(copies.all(), []);
+        if is_changed {
+            fs::write(lab.at("rows"), "two").unwrap();
+        }
+        let state = CopyState {
+            mark: "first".to_owned(),
+            at: None,
+            generation: 2,
+            from: NodeId::from_bytes([1; 32]),
+        };
+        let list = |seed| copies.list(&volume, &state, seed, io::sink()).unwrap();
+        assert_eq!(list(Some(lab.from.path())), !is_changed);
+        assert!(!list(None), "an update may have changed the copy");
+    }
 }

@@ -18,22 +18,27 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Delay before retrying a volume that could not be moved.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// The time at which each volume's move was started.
+/// The time for which a node that did not take a volume ranks behind the others.
+const AVOID: Duration = Duration::from_secs(3_600);
+
+/// The time at which each move of a volume to a node was started.
+type Attempts = BTreeMap<(VolumeId, NodeId), Instant>;
+
 #[derive(Debug, Default)]
-pub(super) struct Drain(BTreeMap<VolumeId, Instant>);
+pub(super) struct Drain(Attempts);
 
 impl Drain {
     /// Starts the next move if this node is being drained. Moves run one at a time.
     pub(super) async fn go_on(&mut self, server: &StreamServer) {
-        self.0.retain(|_, begun| begun.elapsed() < AGAIN);
-        let tried: BTreeSet<VolumeId> = self.0.keys().cloned().collect();
+        self.0.retain(|_, begun| begun.elapsed() < AVOID);
+        let tried = self.0.clone();
         let next = server.engine.ask(move |engine| next(engine, &tried)).await;
         let Ok(Some((plan, to))) = next else {
             return;
         };
         let begun = Instant::now();
         let volumes = plan.volumes.iter().cloned();
-        self.0.extend(volumes.map(|volume| (volume, begun)));
+        self.0.extend(volumes.map(|volume| ((volume, to), begun)));
         begin(server, plan, to);
     }
 }
@@ -54,7 +59,9 @@ pub(super) async fn even_out(server: &StreamServer, slot: SlotId, to: NodeId) {
     let planned = server.engine.ask(move |engine| {
         let service = engine.desired().services.get(&slot.service)?;
         let mut mounts = service.spec.volumes.iter();
-        let volume = mounts.find_map(|mount| mount.pinning(&slot))?;
+        let volume = mounts.find_map(|mount| mount.pinning(&slot));
+        let mut mounts = service.spec.volumes.iter();
+        let volume = volume.or_else(|| mounts.find_map(|mount| mount.files(&slot)))?;
         let is_busy = engine.moves_data();
         (!is_busy).then(|| plan(engine, &volume, to))
     });
@@ -66,7 +73,7 @@ pub(super) async fn even_out(server: &StreamServer, slot: SlotId, to: NodeId) {
 }
 
 /// The next volumes in use on this node, and the best node to take them.
-fn next(engine: &Engine, tried: &BTreeSet<VolumeId>) -> Option<(Together, NodeId)> {
+fn next(engine: &Engine, tried: &Attempts) -> Option<(Together, NodeId)> {
     let me = engine.me().node;
     let intent = engine.desired().nodes.get(&me)?;
     let pauses = engine.is_pausing();
@@ -77,9 +84,11 @@ fn next(engine: &Engine, tried: &BTreeSet<VolumeId>) -> Option<(Together, NodeId
         return None;
     }
     let here = here(engine);
+    let recent = tried.iter().filter(|(_, begun)| begun.elapsed() < AGAIN);
+    let recent: BTreeSet<&VolumeId> = recent.map(|((volume, _), _)| volume).collect();
     let mut used = here
         .iter()
-        .filter(|volume| !tried.contains(*volume) && !engine.volume_users(volume).is_empty());
+        .filter(|volume| !recent.contains(*volume) && !engine.volume_users(volume).is_empty());
     used.find_map(|volume| {
         let service = engine.volume_users(volume).into_iter().next()?.service;
         let nodes = engine.explain(&service)?.nodes.into_iter();
@@ -87,9 +96,13 @@ fn next(engine: &Engine, tried: &BTreeSet<VolumeId>) -> Option<(Together, NodeId
             .map(|node| node.node)
             .filter(|node| *node != me)
             .collect();
-        // Least travels to a node with a standby copy.
+        // Least travels to a node with a standby copy. Only a node itself knows whether the paths of files are free, so
+        // the nodes take turns after a failure.
         let one = BTreeSet::from([volume.clone()]);
-        others.sort_by_key(|node| !has_copies(engine, *node, &one));
+        others.sort_by_key(|node| {
+            let last = tried.get(&(volume.clone(), *node));
+            (last.copied(), !has_copies(engine, *node, &one))
+        });
         others.into_iter().find_map(|node| {
             let plan = plan(engine, volume, node).ok()?;
             if has_older_data(engine, node, &plan.volumes) {

@@ -18,7 +18,7 @@ use super::plan::plan;
 use super::{Progress, REPORTS, Waiting};
 use crate::daemon::clock::wall_millis;
 use crate::streams::server::StreamServer;
-use crate::streams::standby::destination;
+use crate::streams::standby::{destination, folders};
 use crate::streams::volume::{failed, unanswered};
 use crate::streams::{Stream, frames};
 
@@ -103,9 +103,15 @@ async fn carry_out(
     let (volume, to) = (request.volume.clone(), request.to);
     let planned = server.engine.ask(move |engine| {
         let name = destination(engine, to).name;
-        plan(engine, &volume, to).map(|plan| (plan, name))
+        let plan = plan(engine, &volume, to)?;
+        let copied = folders::copied(engine, &plan.volumes);
+        let paths = copied
+            .iter()
+            .filter_map(|files| folders::path(engine, files));
+        let paths: Vec<String> = paths.map(str::to_owned).collect();
+        Ok::<_, ErrorBody>((plan, name, paths))
     });
-    let (plan, name) = planned.await.map_err(unanswered)??;
+    let (plan, name, paths) = planned.await.map_err(unanswered)??;
     // The first ping signals that the request is accepted.
     write(stream, &ExecFrame::Ping).await?;
     let id = next_id();
@@ -139,8 +145,10 @@ async fn carry_out(
             }
             Ok(Some(Progress::Ended(Ok(())))) => break,
             Ok(Some(Progress::Ended(Err(why)))) => {
-                let text = format!("{} stays where it was: {why}", request.volume);
-                return Err(failed(&text));
+                return Err(failed(&format!(
+                    "{} stays where it was: {why}",
+                    shown(&request.volume)
+                )));
             }
             Ok(None) => return Err(failed(&"the move was forgotten")),
             Err(_elapsed) => write(stream, &ExecFrame::Ping).await?,
@@ -149,6 +157,7 @@ async fn carry_out(
     let is_ready = wait_until_ready(server, &plan, to, stream).await?;
     let moved = VolumeMoved {
         volumes: plan.volumes.into_iter().collect(),
+        paths,
         services: services(&plan.slots),
         node_name: name,
         is_ready,
@@ -156,6 +165,14 @@ async fn carry_out(
     };
     let text = serde_json::to_vec(&moved).map_err(|error| failed(&error))?;
     write(stream, &ExecFrame::Output(text.into())).await
+}
+
+/// The name of the data in messages.
+fn shown(volume: &VolumeId) -> String {
+    match volume.replica().filter(|_| volume.is_files()) {
+        Some((service, _)) => format!("{}/{service}", volume.namespace()),
+        None => volume.to_string(),
+    }
 }
 
 async fn write(stream: &mut (impl AsyncWrite + Unpin), frame: &ExecFrame) -> Result<(), ErrorBody> {
@@ -198,9 +215,11 @@ fn are_ready(engine: &Engine, slots: &BTreeSet<SlotId>, node: NodeId) -> bool {
     let claims = register.map(|register| &register.report.claims);
     slots.iter().all(|slot| {
         let service = engine.desired().services.get(&slot.service);
-        let is_wanted = service.is_some_and(|service| service.running);
+        let is_wanted = service.is_some_and(|service| service.running && !service.is_job());
+        let pinned = service.and_then(|service| service.spec.files_node());
         let mut claims = claims.into_iter().flatten();
-        !is_wanted || claims.any(|claim| claim.slot == *slot && claim.ready)
+        pinned.is_none_or(|pinned| pinned == node)
+            && (!is_wanted || claims.any(|claim| claim.slot == *slot && claim.ready))
     })
 }
 
@@ -210,7 +229,12 @@ fn record_event(server: &StreamServer, request: &Request, last: &ExecFrame) {
         ExecFrame::Failed(body) => format!(", which failed: {}", body.message),
         _ => String::new(),
     };
-    let text = format!("{author} moves volume {volume}{how}");
+    let kind = if volume.is_files() {
+        "the files of"
+    } else {
+        "volume"
+    };
+    let text = format!("{author} moves {kind} {}{how}", shown(volume));
     tracing::info!("{text}");
     server.events.push(EventRecord {
         at: wall_millis(),

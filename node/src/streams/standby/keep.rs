@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_api::EventRecord;
 use dunlin_core::planning::standby::Copied;
 use dunlin_runtime::transfer::Copies;
-use dunlin_state::model::{NodeId, StandbyCopy, VolumeId};
+use dunlin_state::model::{NodeId, Standby, StandbyCopy, VolumeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -20,8 +20,6 @@ use crate::daemon::handle::{EngineHandle, Unanswered};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Maximum concurrent transfers. They share a disk with the services.
 const AT_ONCE: usize = 2;
-/// Rate limit per transfer, in bytes per second. It leaves half of a gigabit link to the services.
-const LIMIT: u64 = 32 << 20;
 /// Maximum backoff after a failed update.
 const LONGEST: Duration = Duration::from_secs(600);
 
@@ -65,13 +63,13 @@ fn begin(
 ) {
     let now = Instant::now();
     let wanted = copied.into_iter().flat_map(|copied| {
-        let every = Duration::from_millis(copied.standby.every_ms);
         let nodes = copied.nodes.into_iter();
-        nodes.map(move |node| ((copied.volume.clone(), node), every))
+        nodes.map(move |node| ((copied.volume.clone(), node), copied.standby))
     });
-    let wanted: BTreeMap<Key, Duration> = wanted.collect();
+    let wanted: BTreeMap<Key, Standby> = wanted.collect();
     all.retain(|key, due| due.is_busy || wanted.contains_key(key));
-    for (key, every) in wanted {
+    for (key, standby) in wanted {
+        let every = Duration::from_millis(standby.every_ms);
         let due = all.entry(key.clone()).or_insert(Due {
             at: now,
             failures: 0,
@@ -86,17 +84,22 @@ fn begin(
         due.at = now + patience.min(LONGEST.max(every));
         let (engine, sender) = (server.engine.clone(), sender.clone());
         working.spawn(async move {
-            let result = bring(&engine, &sender, &key).await;
+            let result = bring(&engine, &sender, &key, standby.rate()).await;
             (key, result)
         });
     }
 }
 
-async fn bring(engine: &EngineHandle, sender: &Sender, key: &Key) -> Result<(), String> {
+async fn bring(
+    engine: &EngineHandle,
+    sender: &Sender,
+    key: &Key,
+    limit: u64,
+) -> Result<(), String> {
     let (volume, node) = key.clone();
     let to = engine.ask(move |engine| destination(engine, node)).await;
     let to = to.map_err(|error| error.to_string())?;
-    let sent = sender.bring(&to, &volume, Pace::Paused, Some(LIMIT)).await;
+    let sent = sender.bring(&to, &volume, Pace::Paused, Some(limit)).await;
     let name = &to.name;
     sent.map(drop).map_err(|body| match body.hint {
         Some(hint) => format!("{name}: {}; {hint}", body.message),
@@ -139,6 +142,7 @@ pub(crate) async fn report(engine: &EngineHandle, copies: &Copies) -> Result<(),
     let copies = copies.clone();
     let all = tokio::task::spawn_blocking(move || copies.all()).await;
     let all = all.unwrap_or_default().into_iter();
+    let all = all.filter(|(volume, _)| !volume.is_files());
     let whole = all.filter_map(|(volume, state)| {
         Some(StandbyCopy {
             volume,

@@ -9,9 +9,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY, SILENCE};
 use dunlin_core::engine::Engine;
 use dunlin_runtime::archive::{PIECE, Piece, PieceReader, PieceWriter, pieces};
-use dunlin_runtime::transfer::{CopyState, Source};
+use dunlin_runtime::transfer::{Copies, CopyState, Source};
 use dunlin_runtime::{Rate, RuntimesHandle, VolumeRoot};
-use dunlin_state::model::{NodeId, VolumeId};
+use dunlin_state::model::{HeldVolume, NodeId, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -21,7 +21,7 @@ use super::super::frames::{self, Frames};
 use super::super::server::StreamServer;
 use super::super::volume::{failed, unanswered};
 use super::super::{Destination, Opening, Stream, StreamRequest, Streams, copies};
-use super::{CopyAct, Listed};
+use super::{CopyAct, Listed, folders};
 use crate::daemon::clock::wall_millis;
 use crate::daemon::handle::EngineHandle;
 
@@ -61,6 +61,7 @@ pub(crate) struct Sender {
     engine: EngineHandle,
     runtimes: RuntimesHandle,
     volumes: VolumeRoot,
+    copies: Copies,
     kept: Arc<Mutex<BTreeMap<(VolumeId, NodeId), Kept>>>,
 }
 
@@ -81,6 +82,7 @@ impl Sender {
             engine: server.engine.clone(),
             runtimes: server.runtimes.clone(),
             volumes: server.volumes.clone(),
+            copies: server.copies.clone(),
             kept: Arc::default(),
         }
     }
@@ -168,9 +170,18 @@ impl Sender {
         kept.is_some_and(|kept| kept.state.at.is_none())
     }
 
-    /// Drops the cached listings of a volume's copies.
-    pub(crate) fn forget(&self, volume: &VolumeId) {
+    /// Drops the cached listings of a volume that has moved to the node `to`, and stores that node's for a move back.
+    pub(crate) async fn forget(&self, volume: &VolumeId, to: NodeId) {
+        let given = self.lock().remove(&(volume.clone(), to));
         self.lock().retain(|(other, _), _| other != volume);
+        let Some(given) = given.filter(|_| !volume.is_files()) else {
+            return;
+        };
+        let (copies, volume) = (self.copies.clone(), volume.clone());
+        let saved = spawn_blocking(move || copies.save_given(&volume, &given.source)).await;
+        if let Ok(Err(error)) = saved {
+            tracing::debug!(%error, "a move back will have to read all files");
+        }
     }
 
     async fn open(
@@ -193,11 +204,17 @@ impl Sender {
     }
 
     async fn list(&self, to: &Destination, volume: &VolumeId) -> Result<Kept, ErrorBody> {
-        let generation = self.generation(volume).await?;
-        let named = self.state(generation, None);
+        let held = self.held(volume).await?;
+        let named = self.state(held.generation, None);
+        let mut source = match volume.is_files() {
+            true => {
+                let folder = folders::find(&self.engine, &self.volumes, volume).await?;
+                Source::of_entry(folder.path()).map_err(|error| failed(&error))?
+            }
+            false => Source::new(&self.volumes.path(volume)),
+        };
         let (_input, mut frames) = self.open(to, volume, CopyAct::List(named)).await?;
         let (sender, list) = pieces();
-        let mut source = Source::new(&self.volumes.path(volume));
         let learning =
             spawn_blocking(move || source.learn(PieceReader::new(list)).map(|()| source));
         let mut listed: Option<Listed> = None;
@@ -214,9 +231,16 @@ impl Sender {
         }
         drop(sender);
         let source = learning.await.map_err(|panic| failed(&panic))?;
-        let source = source.map_err(|error| failed(&error))?;
+        let mut source = source.map_err(|error| failed(&error))?;
         let listed = listed.ok_or_else(|| failed(&"the other node does not describe its copy"))?;
-        let Listed { state, renames } = listed;
+        let Listed {
+            state,
+            renames,
+            as_given,
+        } = listed;
+        if as_given.is_some_and(|given| given.checked_add(1) == Some(held.generation)) {
+            source.set_arrived(held.since);
+        }
         Ok(Kept {
             source,
             state,
@@ -224,12 +248,12 @@ impl Sender {
         })
     }
 
-    async fn generation(&self, volume: &VolumeId) -> Result<u64, ErrorBody> {
+    async fn held(&self, volume: &VolumeId) -> Result<HeldVolume, ErrorBody> {
         let (asked, me) = (volume.clone(), self.node);
         let found = self.engine.ask(move |engine| {
-            let mut copies = engine.volumes().into_iter();
+            let mut copies = engine.data().into_iter();
             let own = copies.find(|copy| copy.node == me && copy.held.volume == asked);
-            own.map(|own| own.held.generation)
+            own.map(|own| own.held)
         });
         let found = found.await.map_err(unanswered)?;
         found.ok_or_else(|| failed(&format!("the data of volume {volume} is not here")))
@@ -255,7 +279,7 @@ impl Sender {
         mut known: Kept,
         (pace, limit): (Pace, Option<u64>),
     ) -> Result<(Kept, u64), ErrorBody> {
-        let generation = self.generation(volume).await?;
+        let generation = self.held(volume).await?.generation;
         // An update of a consistent copy may be replayed after a crash, so it must not use renames.
         let renames = known.renames && known.state.at.is_none();
         known.source.set_renames(renames);

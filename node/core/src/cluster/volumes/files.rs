@@ -4,11 +4,17 @@
 //! all hosts have the same. The specification says where a tied service runs, and this module keeps it from starting
 //! there without its data: a different node with the same name does not take it, and a node that is named instead of
 //! the original must have the files, which its runtime checks.
+//!
+//! A move hands the files over like a volume. The specification then [follows](moved_to) them.
 
-use dunlin_state::model::{Constraint, NodeId, ServiceSpec, SlotId, VolumeId};
+use dunlin_state::desired::Desired;
+use dunlin_state::model::{
+    Constraint, Given, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
+};
 
 use super::{DataNode, Elsewhere};
 use crate::cluster::Cluster;
+use crate::cluster::liveness::NodeHealth;
 
 /// The files that a slot writes to, with their paths.
 pub(crate) fn of_slot<'a>(
@@ -19,6 +25,76 @@ pub(crate) fn of_slot<'a>(
     let is_tied = constraints.any(Constraint::names_nodes);
     let mounts = spec.volumes.iter().filter(move |_| is_tied);
     mounts.filter_map(move |mount| Some((mount.files(slot)?, mount.source.as_str())))
+}
+
+/// Whether a slot writes to these files. All slots of a service write to the same ones, each under its own name.
+pub(crate) fn are_written_by(files: &VolumeId, spec: &ServiceSpec, slot: &SlotId) -> bool {
+    files.is_files()
+        && of_slot(spec, slot).any(|(own, _)| {
+            let service = |volume: &'_ VolumeId| volume.replica().map(|(name, _)| name.to_owned());
+            (own.namespace(), own.name()) == (files.namespace(), files.name())
+                && service(&own) == service(files)
+        })
+}
+
+/// The path of these files on their host, and the specification of the service that writes to them.
+pub fn path_of_files<'a>(
+    desired: &'a Desired,
+    files: &VolumeId,
+) -> Option<(&'a str, &'a ServiceSpec)> {
+    let (name, index) = files.replica().filter(|_| files.is_files())?;
+    let slot = SlotId {
+        service: ServiceKey::new(files.namespace(), name).ok()?,
+        slot: Slot::Replica(index),
+    };
+    let spec = &*desired.services.get(&slot.service)?.spec;
+    let mut mounts = spec.volumes.iter();
+    let mount = mounts.find(|mount| mount.files(&slot).as_ref() == Some(files))?;
+    Some((&mount.source, spec))
+}
+
+/// A node's record that it has handed data over.
+fn given(cluster: &Cluster, volume: &VolumeId, node: NodeId) -> Option<Given> {
+    cluster.atlas().copies.get(volume)?.get(&node)?.given
+}
+
+/// The last handover, if moves have brought all data of a service from the node that its specification names to one
+/// other node. Only the signed records of the nodes that gave the data count, so no node can draw a service to itself.
+pub(crate) fn moved_to(cluster: &Cluster, desired: &Desired, key: &ServiceKey) -> Option<Given> {
+    let spec = &desired.services.get(key)?.spec;
+    let (pinned, atlas) = (spec.files_node()?, cluster.atlas());
+    let is_used = |volume: &&VolumeId| match path_of_files(desired, volume) {
+        Some((path, _)) => volume.namespace() == key.namespace() && spec.mounts_part_of(path),
+        None => !volume.is_files() && volume.is_used_by(key, &spec.volumes),
+    };
+    let there = atlas.nodes.get(&pinned)?.volumes.iter();
+    there
+        .clone()
+        .find_map(|volume| given(cluster, volume, pinned))?;
+    let mut last: Option<Given> = None;
+    for volume in there.filter(is_used) {
+        let (home, held) = atlas.home(volume)?;
+        let first = given(cluster, volume, pinned);
+        // A move leaves caches behind, and copies that were outdated before.
+        if first.is_none() && (home != pinned || !binds(volume, key, spec)) {
+            continue;
+        }
+        let steps = std::iter::successors(first, |step| given(cluster, volume, step.to));
+        let mut steps = steps.take(atlas.copies_of(volume).count());
+        let step = steps.find(|step| step.to == home && held.given.is_none())?;
+        if last.replace(step).is_some_and(|other| other.to != home) {
+            return None;
+        }
+    }
+    last
+}
+
+/// Whether the service runs only where this data is.
+fn binds(volume: &VolumeId, key: &ServiceKey, spec: &ServiceSpec) -> bool {
+    let mut mounts = spec.volumes.iter().filter(|mount| !mount.allow_empty);
+    volume.is_files()
+        || volume.is_anonymous()
+        || mounts.any(|mount| volume.is_used_by(key, std::slice::from_ref(mount)))
 }
 
 /// Files of the slot that are on another node than this one.
@@ -45,8 +121,12 @@ pub(super) fn kept_elsewhere<'a>(
     slot: &'a SlotId,
     node: NodeId,
 ) -> impl Iterator<Item = Elsewhere> + 'a {
-    elsewhere(cluster, spec, slot, node)
-        .filter(move |files| !is_named_instead(cluster, spec, node, files.node))
+    elsewhere(cluster, spec, slot, node).filter(move |files| {
+        // The files that a move left are outdated. A user may choose them after the newer ones are lost.
+        let is_chosen = spec.policy.keeps_node && cluster.health(files.node) != NodeHealth::Alive;
+        let is_outdated = given(cluster, &files.volume, node).is_some() && !is_chosen;
+        is_outdated || !is_named_instead(cluster, spec, node, files.node)
+    })
 }
 
 /// Whether the specification really means this node, and not just another node with the same name.
@@ -92,7 +172,7 @@ pub(super) fn fix(files: &Elsewhere) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use dunlin_state::model::{HeldVolume, NodeRegister, NodeReport, Slot, Version, VolumeMount};
+    use dunlin_state::model::{HeldVolume, NodeRegister, NodeReport, Version, VolumeMount};
 
     use super::super::lacks;
     use super::*;
@@ -186,6 +266,55 @@ mod tests {
             };
             assert!(files.contains("on n1 (/srv/pg)"), "{files}");
         }
+    }
+
+    /// Adds a node's record of the files.
+    fn report(cluster: &mut Cluster, node: u8, generation: u64, to: Option<u8>) {
+        let held = HeldVolume {
+            volume: spec("").volumes[0].files(&slot()).unwrap(),
+            generation,
+            used: true,
+            since: 5,
+            backup: None,
+            given: to.map(|to| Given { to: id(to), at: 9 }),
+            succeeds: None,
+        };
+        let register = NodeRegister {
+            node: id(node),
+            version: Version {
+                boot: 2 + u64::from(to.is_some()),
+                seq: generation,
+            },
+            report: NodeReport {
+                name: format!("n{node}"),
+                volumes: vec![held],
+                ..NodeReport::default()
+            },
+        };
+        cluster.set_register(&Arc::new(register), false);
+    }
+
+    #[test]
+    fn a_service_follows_only_files_that_were_given_and_taken() {
+        let (mut cluster, key) = (cluster(["n1", "n2"]), slot().service);
+        let mut spec = spec(&format!("node.id == {}", id(1)));
+        let moved = |cluster: &Cluster, spec: &ServiceSpec| {
+            let mut desired = Desired::default();
+            let service = crate::engine::controller::tests::test_cluster::service(spec.clone(), 1);
+            desired.services.insert(key.clone(), service);
+            moved_to(cluster, &desired, &key).map(|given| given.to)
+        };
+        report(&mut cluster, 1, 1, Some(2));
+        assert_eq!(moved(&cluster, &spec), None, "not taken yet");
+        report(&mut cluster, 2, 2, None);
+        assert_eq!(moved(&cluster, &spec), Some(id(2)));
+        assert_eq!(lacks(&cluster, &key, &spec, slot().slot, id(1)).len(), 1);
+        report(&mut cluster, 3, 3, None);
+        assert_eq!(moved(&cluster, &spec), None, "never given to that node");
+        report(&mut cluster, 2, 2, Some(3));
+        assert_eq!(moved(&cluster, &spec), Some(id(3)));
+        spec.policy.keeps_node = true;
+        assert_eq!(moved(&cluster, &spec), None);
     }
 
     /// Such a service has the same files everywhere, or separate files on each host.

@@ -75,6 +75,16 @@ pub(super) fn spare(
     })
 }
 
+/// The newest data that a move has left on a live node.
+pub(super) fn left(cluster: &Cluster, volume: &VolumeId) -> Option<Spare> {
+    let copies = cluster.atlas().copies.get(volume)?.iter();
+    let alive = copies.filter(|(node, _)| cluster.health(**node) == NodeHealth::Alive);
+    let left = alive.filter_map(|(node, held)| Some((held.generation, held.given?.at, *node)));
+    let (_, at, node) = left.max()?;
+    let name = cluster.atlas().name(node)?.to_owned();
+    Some(Spare { node, name, at })
+}
+
 /// The node that automatically takes over a slot's lost volumes: the one with the newest copies of all of them. It must
 /// first win the votes of the strict singleton. A copy of data that has since been replaced, or may have been, can only
 /// be promoted manually.

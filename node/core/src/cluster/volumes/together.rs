@@ -1,10 +1,12 @@
 //! Finds the slots and volumes that must be on one node: a slot needs all its data on its node, and all slots that
-//! share a volume run on that volume's node.
+//! share a volume run on that volume's node. The same holds for the files of bind mounts, which services share by path.
 
 use std::collections::BTreeSet;
 
 use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{Mode, ServiceKey, Slot, SlotId, VolumeId};
+
+use super::path_of_files;
 
 /// Slots and the volumes that they need.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,8 +26,10 @@ impl Together {
         loop {
             let before = found.clone();
             for (key, service) in &desired.services {
+                let files = mounted(desired, key, service, here);
                 for slot in slots(key, service, here) {
-                    let needed = needed(service, &slot, here);
+                    let mut needed = needed(service, &slot, here);
+                    needed.extend(files.iter().cloned());
                     if !needed.is_disjoint(&found.volumes) {
                         found.volumes.extend(needed);
                         found
@@ -39,6 +43,26 @@ impl Together {
             }
         }
     }
+}
+
+/// The files in `here` that a service reads or writes, in whole or in part.
+fn mounted(
+    desired: &Desired,
+    key: &ServiceKey,
+    service: &Service,
+    here: &BTreeSet<VolumeId>,
+) -> Vec<VolumeId> {
+    let spec = &service.spec;
+    let Some(node) = spec.files_node() else {
+        return Vec::new();
+    };
+    let own = here.iter().filter(|files| {
+        let found = path_of_files(desired, files).filter(|_| files.namespace() == key.namespace());
+        found.is_some_and(|(path, writer)| {
+            writer.files_node() == Some(node) && spec.mounts_part_of(path)
+        })
+    });
+    own.cloned().collect()
 }
 
 fn is_wanted(slot: &SlotId, service: &Service) -> bool {

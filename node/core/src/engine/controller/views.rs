@@ -129,9 +129,15 @@ impl Controller {
 
     /// Every copy of every volume, by volume and node. Bind-mounted host files are not included.
     pub fn volumes(&self) -> Vec<VolumeCopy> {
+        let mut copies = self.data();
+        copies.retain(|copy| !copy.held.volume.is_files());
+        copies
+    }
+
+    /// Like [`Self::volumes`], but with the files of bind mounts.
+    pub fn data(&self) -> Vec<VolumeCopy> {
         let atlas = self.view.cluster.atlas();
-        let volumes = atlas.copies().filter(|(_, held)| !held.volume.is_files());
-        let copies = volumes.map(|(node, held)| VolumeCopy {
+        let copies = atlas.copies().map(|(node, held)| VolumeCopy {
             held: held.clone(),
             node,
             name: atlas.name(node).unwrap_or_default().to_owned(),

@@ -56,6 +56,7 @@ impl<'d> Data<'d> {
                 path: None,
                 backup: None,
                 spare: None,
+                left: None,
             }));
         }
         lacks

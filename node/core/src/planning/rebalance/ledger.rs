@@ -183,8 +183,27 @@ pub(super) fn takes_data(key: &ServiceKey, service: &Service, desired: &Desired)
         .filter(|m| is_bound(m))
         .peekable();
     service.spec.policy.rebalance == Some(true)
-        && bound.peek().is_some()
+        && (bound.peek().is_some() || has_own_files(key, service, desired))
         && !bound.any(|mount| mount.pinning(&slot).is_some_and(is_shared))
+}
+
+/// Whether a deploy has pinned the service to files that it writes to, and that no other replica uses.
+pub(super) fn has_own_files(key: &ServiceKey, service: &Service, desired: &Desired) -> bool {
+    let Some(node) = service.spec.files_node().filter(|_| service.replicas == 1) else {
+        return false;
+    };
+    let is_shared = |mount: &VolumeMount| {
+        let mut others = desired.services.iter().filter(|(other, _)| *other != key);
+        others.any(|(_, other)| {
+            other.spec.files_node() == Some(node) && other.spec.mounts_part_of(&mount.source)
+        })
+    };
+    let mut written = service
+        .spec
+        .host_files()
+        .filter(|m| !m.read_only)
+        .peekable();
+    written.peek().is_some() && !written.any(is_shared)
 }
 
 /// Services with movable replicas, including those that opt out; ordered.

@@ -21,6 +21,7 @@ use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{Claim, NodeId, ServiceKey, Slot, SlotId, Strategy};
 use serde::{Deserialize, Serialize};
 
+use super::ledger::{has_own_files, takes_data};
 use crate::placement::{Domains, NodeView, Verdict, fullness, preference_scores};
 use crate::planning::plan::room::FreeCapacity;
 
@@ -123,7 +124,12 @@ impl Search<'_, '_> {
     }
 
     fn targets(&self) -> Vec<Target<'_>> {
-        let spec = &self.service.spec;
+        let (key, service) = (self.key, self.service);
+        // The node that is named for the files changes with them.
+        let takes_files =
+            takes_data(key, service, self.desired) && has_own_files(key, service, self.desired);
+        let unpinned = takes_files.then(|| service.spec.with_files_node(None));
+        let spec = unpinned.as_ref().unwrap_or(&service.spec);
         let nodes = self.room.nodes().into_iter();
         let open = nodes.filter(|node| !self.busy.contains(node) && !(self.closed)(*node));
         let fits = open.filter_map(|node| {
