@@ -1,8 +1,11 @@
 //! Restores lost or removed data: from a backup, from the one-day retention, and in a new cluster.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use dunlin_api::client::Client;
 use dunlin_api::{Backup, BackupTargetAdded};
 
 use crate::daemon::{Daemon, until};
@@ -108,7 +111,26 @@ fn a_backup_is_neither_overlooked_nor_taken_for_the_newest() {
         one.ask(&["backup", "run", VOLUME, "--to", name])
             .expect(0, &[]);
     }
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let client = Client::from_host(&one.host()).expect("a client");
+    let service = "default/db".parse().expect("a name");
+    let spec = runtime
+        .block_on(client.inspect(&service))
+        .expect("it exists")
+        .spec;
+    let request = serde_json::json!({"services": [{"service": service, "spec": spec}]});
+    let request = serde_json::from_value(request).expect("a request");
     one.ask(&["down", "p", "-v", "-y", "--now"]).expect(0, &[]);
+    for refused in [
+        runtime.block_on(client.plan(&request)).map(drop),
+        runtime.block_on(client.deploy(&request)).map(drop),
+    ] {
+        let refused = refused.expect_err("the API refuses it too").to_string();
+        assert!(refused.contains("no node has volume"), "{refused}");
+    }
     one.deploy(file, &[])
         .expect(6, &["no node has volume", "dunlin backup restore"]);
     two.end();
@@ -150,6 +172,60 @@ fn a_backup_of_a_project_names_the_folders_that_it_leaves_out() {
         ],
     );
     one.ask(&["backup", "run", "shop/data"]).expect(0, &[]);
+}
+
+/// A host that returns may start a backup before it learns that another copy has taken over.
+#[test]
+fn data_that_is_replaced_during_its_backup_is_not_saved() {
+    let place = tempfile::tempdir().expect("a directory");
+    let one = Daemon::start("n1", &[]);
+    let two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    one.ask(&["volume", "create", VOLUME, "--node", "n1"])
+        .expect(0, &[]);
+    one.ask(&[
+        "backup",
+        "target",
+        "add",
+        "attic",
+        &place.path().to_string_lossy(),
+    ])
+    .expect(0, &[]);
+    one.ask(&["backup", "run", VOLUME]).expect(0, &[]);
+    // A pipe among the index files holds the next backup up; lists of backups do not read them.
+    let index = fs::read_dir(place.path().join("index"))
+        .expect("a folder")
+        .flatten()
+        .next();
+    let (index, aside) = (index.expect("an index").path(), place.path().join("aside"));
+    fs::rename(&index, &aside).expect("it is renamed");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&index)
+            .status()
+            .expect("it runs")
+            .success()
+    );
+    std::thread::scope(|scope| {
+        let saving = scope.spawn(|| one.ask(&["backup", "run", VOLUME]));
+        let mut pipe = fs::File::create(&index).expect("the daemon reads it");
+        two.ask(&["volume", "create", VOLUME, "--force", "--node", "n2"])
+            .expect(0, &[]);
+        until("word of the new copy", || {
+            one.ask(&["volume", "ls"]).text.contains("n2")
+        });
+        let content = fs::read(&aside).expect("the index");
+        fs::rename(&aside, &index).expect("it is renamed");
+        pipe.write_all(&content).expect("it is written");
+        drop(pipe);
+        saving
+            .join()
+            .expect("it ends")
+            .expect(6, &["another node has the active copy"]);
+    });
+    let listed = one.ask(&["--json", "backup", "ls"]).expect(0, &[]);
+    let listed: Vec<Backup> = serde_json::from_str(&listed.text).expect("backups");
+    assert_eq!(listed.len(), 1, "{listed:?}");
 }
 
 /// A new cluster recovers the old one's state.

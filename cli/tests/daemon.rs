@@ -188,6 +188,24 @@ impl Daemon {
         daemon
     }
 
+    /// Like `start`, but the daemon sees the folder `own` at the path `shared`, as if it ran on another host.
+    pub(crate) fn start_apart(name: &str, more: &[&str], own: &Path, shared: &Path) -> Self {
+        Self::start_with(name, more, |command| {
+            let mut apart = program("unshare");
+            if !rustix::process::geteuid().is_root() {
+                apart.arg("--map-root-user");
+            }
+            let script = r#"mount --bind "$0" "$1" && shift && exec "$@""#;
+            apart
+                .args(["--mount", "sh", "-c", script])
+                .args([own, shared]);
+            apart.arg(command.get_program()).args(command.get_args());
+            let log = File::create(own.with_extension("log")).expect("a log");
+            apart.stdout(Stdio::null()).stderr(log);
+            *command = apart;
+        })
+    }
+
     pub(crate) fn start_in(
         directory: PathBuf,
         home: Option<TempDir>,
@@ -265,8 +283,12 @@ impl Daemon {
 
     pub(crate) fn ticket(&self) -> String {
         // Tests may send changes to any daemon, so all need the operator role.
+        self.ticket_for("operator")
+    }
+
+    pub(crate) fn ticket_for(&self, role: &str) -> String {
         let said = self
-            .ask(&["ticket", "--role", "operator"])
+            .ask(&["ticket", "--role", role])
             .expect(0, &["dunlin2-"]);
         let ticket = said
             .text

@@ -12,6 +12,7 @@ mod documented;
 mod events;
 mod exec;
 mod failures;
+mod folders;
 mod habits;
 mod http_proxy;
 mod jobs;

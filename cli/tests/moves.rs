@@ -77,3 +77,34 @@ fn a_service_moves_with_its_data_and_back() {
     one.ask(&["volume", "rm", "--node", "n2", VOLUME])
         .expect(0, &["removed from n2"]);
 }
+
+#[test]
+fn a_drain_passes_over_older_data_and_explain_offers_what_the_move_left() {
+    let one = Daemon::start("n1", &[]);
+    let two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    for node in ["n2", "n1"] {
+        one.ask(&["volume", "create", VOLUME, "--force", "--node", node])
+            .expect(0, &[]);
+        until("word of the volume", || {
+            copies(&one).first() == Some(&(node.to_owned(), true))
+        });
+    }
+    one.deploy(COMPOSE, &["--timeout", "60s"]).expect(0, &[]);
+    one.ask(&["drain", "n1", "--timeout", "3s"]).expect(4, &[]);
+    let mut three = Daemon::start("n3", &["--join", &one.ticket()]);
+    // After an attempt with n2, the next one would wait for a minute.
+    one.ask(&["drain", "n1", "--timeout", "40s"]).expect(0, &[]);
+    until("the services on n3", || runs_on(&one, "n3"));
+    assert!(!one.ask(&["events"]).text.contains("data stays on"));
+
+    three.end();
+    let promote = ["volume", "promote", "default/p_data", "--node", "n1"];
+    until("the offer", || {
+        let why = one.ask(&["explain", "db"]).text;
+        why.contains("n1 still has the data") && why.contains(&promote.join(" "))
+    });
+    one.ask(&["uncordon", "n1"]).expect(0, &[]);
+    one.ask(&promote).expect(0, &["in use again"]);
+    until("the services on n1", || runs_on(&one, "n1"));
+}

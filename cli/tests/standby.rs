@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use dunlin_api::Volume;
 
@@ -72,4 +73,54 @@ fn a_service_goes_on_with_a_copy_of_its_data() {
         !left.contains("db.0")
     });
     assert!(!log(&one).contains("n2"), "the old data is kept as it was");
+}
+
+#[test]
+fn a_project_is_promoted_as_a_whole_and_its_copies_keep_their_limit() {
+    let mut one = Daemon::start("n1", &[]);
+    let two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    two.ask(&["cordon", "n2"]).expect(0, &[]);
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let text = "
+name: shop
+services:
+  a: {command: [sleep, '1000'], volumes: ['a:/data'], x-dunlin: {runtime: process}}
+  b: {command: [sleep, '1000'], volumes: ['b:/data'], x-dunlin: {runtime: process}}
+volumes:
+  a: {x-dunlin: {standby: {every: 5s, limit: 64k}}}
+  b: {x-dunlin: {standby: {every: 5s}}}
+";
+    fs::write(file.path(), text).expect("it is written");
+    one.ask(&["deploy", &file.path().display().to_string()])
+        .expect(0, &[]);
+    let rows = |daemon: &Daemon| daemon.directory.join("volumes/shop/shop_a/rows");
+    fs::write(rows(&one), vec![7; 400_000]).expect("it is written");
+    let begun = Instant::now();
+    two.ask(&["uncordon", "n2"]).expect(0, &[]);
+    until("both copies", || {
+        two.ask(&["volume", "ls"])
+            .text
+            .matches("standby copy")
+            .count()
+            == 2
+    });
+    assert!(begun.elapsed() > Duration::from_secs(5), "the limit holds");
+
+    one.end();
+    until("the loss of n1", || {
+        two.ask(&["nodes"]).text.contains("down")
+    });
+    two.ask(&["volume", "promote", "shop"]).expect(
+        0,
+        &["shop/shop_a: the copy on n2", "shop/shop_b: the copy on n2"],
+    );
+    until("both services", || {
+        two.ask(&["ps", "--node", "n2"])
+            .text
+            .matches("ready")
+            .count()
+            == 2
+    });
+    assert_eq!(fs::read(rows(&two)).expect("the file").len(), 400_000);
 }
