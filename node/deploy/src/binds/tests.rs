@@ -51,5 +51,5 @@ fn reports_where_the_files_are() {
     let home = "node.hostname == n1".parse().unwrap();
     spec.placement.constraints.push(home);
     let shown = files_of(&detail(&spec)).expect("a home");
-    assert!(shown.starts_with("/srv/pg on n1 (to move"), "{shown}");
+    assert_eq!(shown, "/srv/pg on n1 (its file names that node)");
 }

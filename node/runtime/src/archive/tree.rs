@@ -12,8 +12,8 @@ use std::path::Path;
 
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod,
-    fchown, fgetxattr, flistxattr, fsetxattr, futimens, linkat, mkdirat, mknodat, openat,
-    symlinkat, utimensat,
+    fchown, fgetxattr, flistxattr, flistxattr_query, fsetxattr, futimens, linkat, mkdirat, mknodat,
+    openat, symlinkat, utimensat,
 };
 use rustix::io::Errno;
 
@@ -73,8 +73,8 @@ impl Attributes {
 pub(super) fn extended(file: &File) -> io::Result<Vec<(String, Vec<u8>)>> {
     /// The most bytes that Linux stores for one file and returns in one call.
     const MAX: usize = 64 * 1024;
-    // An empty buffer asks for the length. Most files have no attributes, and some file systems support none.
-    if let Ok(0) | Err(Errno::NOTSUP) = flistxattr(file, &mut [0_u8; 0][..]) {
+    // Most files have no attributes, and some file systems support none.
+    if let Ok(0) | Err(Errno::NOTSUP) = flistxattr_query(file) {
         return Ok(Vec::new());
     }
     let mut names = vec![0; MAX];

@@ -41,6 +41,8 @@ pub struct Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Differences {
     pub bytes: u64,
+    /// Whether all entries of the directory matched the copy.
+    pub is_same: bool,
 }
 
 impl Source {
@@ -115,10 +117,10 @@ impl Source {
     ) -> io::Result<Differences> {
         let known = self.known.take();
         let known = known.ok_or_else(|| io::Error::other("the copy was not listed"))?;
-        let (known, bytes) = walk(self, known, frozen, limit, to)?;
+        let (known, differences) = walk(self, known, frozen, limit, to)?;
         self.arrived = None;
         self.known = Some(known);
-        Ok(Differences { bytes })
+        Ok(differences)
     }
 
     /// Like `write`, but without a deadline or cancellation.
@@ -145,7 +147,7 @@ pub(super) fn list(copy: &Path, given: Option<Directory>, to: impl Write) -> io:
     let found = source.known.unwrap_or_default();
     found.write(Stamps::Without, &mut to)?;
     to.flush()?;
-    Ok(is_known && differences.bytes == 0)
+    Ok(is_known && differences.is_same)
 }
 
 fn walk(
@@ -154,7 +156,7 @@ fn walk(
     frozen: bool,
     limit: &Limit,
     to: impl Write,
-) -> io::Result<(Directory, u64)> {
+) -> io::Result<(Directory, Differences)> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = File::from(rustix::fs::open(&source.from, flags, Mode::empty())?);
     let evidence = Evidence::of(&directory)?;
@@ -169,6 +171,7 @@ fn walk(
         buffer: vec![0; PIECE],
         path: Vec::new(),
         entered: 0,
+        steps: 0,
     };
     let arrived = source.arrived.filter(|_| evidence != Evidence::Never);
     let arrival = arrived.map(|at| Arrival {
@@ -176,7 +179,10 @@ fn walk(
         has_same_names: false,
     });
     let known = walk.directory(&directory.into(), known, arrival)?;
-    Ok((known, walk.out.finish()?))
+    // The last step always sets the attributes of the directory itself.
+    let is_same = walk.steps == 1;
+    let bytes = walk.out.finish()?;
+    Ok((known, Differences { bytes, is_same }))
 }
 
 /// Says that the copy of a directory is what the directory held when it arrived on this node.
@@ -231,6 +237,7 @@ struct Walk<'a, W> {
     path: Vec<CString>,
     /// How many of those directories the receiver has entered. It only enters directories that have differences.
     entered: usize,
+    steps: u64,
 }
 
 impl<W: Write> Walk<'_, W> {
@@ -239,6 +246,7 @@ impl<W: Write> Walk<'_, W> {
             self.out.write(&Step::Enter(name))?;
             self.entered += 1;
         }
+        self.steps += 1;
         self.out.write(step)
     }
 

@@ -311,9 +311,9 @@ fn a_move_back_reads_only_what_has_changed_since_the_arrival() {
     rewrite(lab.to.path().join("c/same"));
     lab.learn();
     lab.source.set_arrived(arrived);
-    let sent = lab.source.send(true, io::sink()).unwrap().bytes;
+    let sent = lab.source.send(true, io::sink()).unwrap();
     let is_reliable = crate::times_are_reliable(lab.from.path()).unwrap();
-    assert_eq!(sent == 0, is_reliable);
+    assert_eq!(sent.is_same, is_reliable);
 }
 
 #[test]
