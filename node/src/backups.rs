@@ -55,6 +55,7 @@ pub(crate) struct Backups {
     kept: PathBuf,
     long: Arc<Semaphore>,
     short: Arc<Semaphore>,
+    keys: dunlin_backup::Keys,
 }
 
 impl Target {
@@ -129,6 +130,7 @@ impl Backups {
             kept: data_dir.join(KEPT),
             long: Arc::new(Semaphore::new(LONG)),
             short: Arc::new(Semaphore::new(SHORT)),
+            keys: dunlin_backup::Keys::default(),
         }
     }
 
@@ -264,6 +266,7 @@ impl Backups {
             member,
             patient,
             stop: Stop::default(),
+            keys: self.keys.clone(),
         }
     }
 

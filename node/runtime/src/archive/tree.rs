@@ -12,8 +12,8 @@ use std::path::Path;
 
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod,
-    fchown, fgetxattr, flistxattr, fsetxattr, futimens, linkat, mkdirat, mknodat, openat,
-    symlinkat, utimensat,
+    fchown, fgetxattr, flistxattr, flistxattr_query, fsetxattr, futimens, linkat, mkdirat, mknodat,
+    openat, symlinkat, utimensat,
 };
 use rustix::io::Errno;
 
@@ -73,13 +73,12 @@ impl Attributes {
 pub(super) fn extended(file: &File) -> io::Result<Vec<(String, Vec<u8>)>> {
     /// The most bytes that Linux stores for one file and returns in one call.
     const MAX: usize = 64 * 1024;
+    // Most files have no attributes, and some file systems support none.
+    if let Ok(0) | Err(Errno::NOTSUP) = flistxattr_query(file) {
+        return Ok(Vec::new());
+    }
     let mut names = vec![0; MAX];
-    let count = match flistxattr(file, &mut names[..]) {
-        Ok(count) => count,
-        // The file system does not support extended attributes.
-        Err(Errno::NOTSUP) => 0,
-        Err(error) => return Err(error.into()),
-    };
+    let count = flistxattr(file, &mut names[..])?;
     let names = names[..count].split(|byte| *byte == 0);
     let mut extended = Vec::new();
     for name in names.filter_map(|name| std::str::from_utf8(name).ok()) {
