@@ -148,6 +148,33 @@ configs: {{c: {{file: ../content}}}}
 }
 
 #[test]
+fn a_plan_names_the_orphans_and_the_question_of_its_deploy() {
+    let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
+    node.ask(&["cordon", "n1"]).expect(0, &[]);
+    let file = |replicas: u32, other: &str| {
+        format!(
+            "name: shop
+services:
+  db: {{command: sleep 1, volumes: ['data:/data'], scale: {replicas}, x-dunlin: {{runtime: process}}}}
+  {other}: {{command: sleep 1, x-dunlin: {{runtime: process}}}}
+volumes: {{data: {{}}}}
+"
+        )
+    };
+    folders
+        .deploy(&node, "shop", &file(1, "old"), &["--detach"])
+        .expect(0, &[]);
+    folders
+        .deploy(&node, "shop", &file(2, "new"), &["--detach"])
+        .expect(6, &[]);
+    let path = folders.0.path().join("shop/compose.yaml");
+    let plan = |flag| node.ask(&["plan", path.to_str().expect("a path"), flag]);
+    plan("--remove-orphans").expect(0, &["old: would be removed", "would ask first"]);
+    let only = plan("--only=new").expect(0, &["new: would be created"]);
+    assert!(!only.text.contains("would ask"), "{}", only.text);
+}
+
+#[test]
 fn another_folder_does_not_cost_the_data() {
     let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
     let text = file("db", "");

@@ -17,6 +17,7 @@ mod serf;
 mod single;
 mod soak;
 mod swarm;
+mod update;
 
 use std::path::PathBuf;
 

@@ -40,9 +40,9 @@ pub(super) use orphans::ended;
 /// The most services in one request: few enough for one change of the document, unless they are very large.
 const MAX_PART: usize = 100;
 
-/// Arguments of `dunlin deploy`.
+/// What to deploy. `plan` takes the same arguments as `deploy`.
 #[derive(Debug, Args)]
-pub struct DeployArgs {
+pub struct ScopeArgs {
     /// The Compose file options.
     #[command(flatten)]
     pub file: FileArgs,
@@ -61,6 +61,34 @@ pub struct DeployArgs {
     /// The pull policy.
     #[command(flatten)]
     pub pull: images::PullArgs,
+}
+
+impl ScopeArgs {
+    fn chosen(&self) -> FileArgs {
+        self.file.only(&self.only, !self.no_deps)
+    }
+
+    pub(super) async fn decider(
+        &self,
+        options: Options,
+        context: &mut Context,
+    ) -> Result<Decider, Failure> {
+        let options = Options {
+            remove_orphans: self.remove_orphans,
+            canary: self.canary,
+            pull: self.pull.when(),
+            ..options
+        };
+        Decider::of_file(self.chosen(), options, context).await
+    }
+}
+
+/// Arguments of `dunlin deploy`.
+#[derive(Debug, Args)]
+pub struct DeployArgs {
+    /// The file and its services.
+    #[command(flatten)]
+    pub scope: ScopeArgs,
     /// Print the parsed file as JSON and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -106,15 +134,11 @@ pub async fn run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failu
 }
 
 async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let file = args.file.only(&args.only, !args.no_deps);
     let options = Options {
-        remove_orphans: args.remove_orphans,
-        canary: args.canary,
         share_data: args.share.yes,
-        pull: args.pull.when(),
         ..Options::default()
     };
-    let mut decider = Decider::of_file(file, options, context).await?;
+    let mut decider = args.scope.decider(options, context).await?;
     let deployment = decider.decide(context).await?;
     let known = (&args.takeover, &decider.snapshot);
     let docker = takeover::offer(&deployment.project, known, context).await?;
@@ -140,7 +164,7 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         .map(|one| one.new_unless_in(&decider.snapshot))
         .collect();
     let client = context.client.clone();
-    if !args.remove_orphans {
+    if !args.scope.remove_orphans {
         let (ended, kept) = tokio::join!(
             progress::wait(&targets, &args.wait, context),
             items::keep(deployment.files.as_ref(), &client)
@@ -219,14 +243,13 @@ async fn take_over(
 }
 
 fn dry_run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let file = args.file.only(&args.only, !args.no_deps);
-    let project = look(&file, context)?;
+    let project = look(&args.scope.chosen(), context)?;
     for warning in &project.warnings {
         context.out.note(warning.to_string())?;
     }
     let mut services = services_of(&project);
     for service in &mut services {
-        service.canary = args.canary;
+        service.canary = args.scope.canary;
     }
     match args.format {
         Format::Specs => context.out.json(&services)?,
@@ -256,14 +279,18 @@ fn targets(deployed: impl IntoIterator<Item = DeployedService>) -> Vec<Target> {
         .collect()
 }
 
-/// Fails if the daemon would refuse the request. Only the first change of a large deploy is checked, because the daemon
-/// limits the size of a request.
-async fn check(request: &DeployRequest, context: &Context) -> Result<(), Failure> {
+/// Fails if the daemon would refuse the request, and returns whether the user has agreed that replicas share data. Only
+/// the first change of a large deploy is checked, because the daemon limits the size of a request.
+async fn check(request: &DeployRequest, context: &mut Context) -> Result<bool, Failure> {
     let mut first = request.clone();
     first.services.truncate(MAX_PART);
-    match context.client.plan(&first).await {
-        Err(ClientError::Answered(body)) if body.code == ErrorCode::TooLarge => Ok(()),
-        planned => Ok(planned.map(drop)?),
+    let question = match context.client.plan(&first).await {
+        Err(ClientError::Answered(body)) if body.code == ErrorCode::TooLarge => None,
+        planned => planned?.question,
+    };
+    match question.filter(|_| !request.share_data) {
+        Some(body) => sharing::ask(body, context).map(|()| true),
+        None => Ok(request.share_data),
     }
 }
 

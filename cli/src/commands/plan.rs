@@ -8,7 +8,7 @@ use dunlin_compose::ProjectItem;
 use dunlin_deploy::Options;
 use dunlin_state::model::{ContentId, ItemKind};
 
-use super::deploy::{Decider, FileArgs};
+use super::deploy::ScopeArgs;
 use super::{diff, show};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -17,9 +17,9 @@ use crate::output::{Cell, Table, Tone};
 /// Arguments of `dunlin plan`.
 #[derive(Debug, Args)]
 pub struct PlanArgs {
-    /// The Compose file options.
+    /// The file and its services.
     #[command(flatten)]
-    pub file: FileArgs,
+    pub scope: ScopeArgs,
 }
 
 /// Shows what a deploy of the file would change, and where replicas would go, without doing it.
@@ -28,7 +28,7 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
         is_look: true,
         ..Options::default()
     };
-    let mut decider = Decider::of_file(args.file.clone(), options, context).await?;
+    let mut decider = args.scope.decider(options, context).await?;
     let deployment = decider.decide(context).await?;
     let mut plan = context.client.plan(&deployment.request).await?;
     if context.json {
@@ -47,7 +47,20 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
         }
         print(service, context)?;
     }
+    for orphan in deployment
+        .orphans
+        .iter()
+        .filter(|_| args.scope.remove_orphans)
+    {
+        let name = context.display(orphan);
+        context.out.line(format!("{name}: would be removed"))?;
+    }
     context.out.line(summary(&plan))?;
+    if let Some(question) = plan.question {
+        context
+            .out
+            .line(format!("the deploy would ask first: {question}"))?;
+    }
     Ok(Exit::Ok)
 }
 

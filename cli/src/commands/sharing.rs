@@ -55,7 +55,7 @@ pub(super) fn check_new(service: &DeployService, context: &mut Context) -> Resul
 }
 
 /// Fails unless the user confirms at a terminal.
-fn ask(body: ErrorBody, context: &mut Context) -> Result<(), Failure> {
+pub(super) fn ask(body: ErrorBody, context: &mut Context) -> Result<(), Failure> {
     if context.json || !context.out.look().live || !stdin().is_terminal() {
         return Err(ClientError::Answered(body).into());
     }

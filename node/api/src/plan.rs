@@ -11,6 +11,9 @@ use crate::NodeVerdict;
 pub struct DeployPlan {
     /// In the order of the request.
     pub services: Vec<PlannedService>,
+    /// The error that the deploy gets unless it sets `share_data`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub question: Option<crate::ErrorBody>,
 }
 
 /// The planned changes to one service.

@@ -14,7 +14,7 @@ use dunlin_state::model::NodeId;
 
 use super::body::Body;
 use super::failure::{Answer, Failure};
-use super::{Caller, Context, backups, services, views};
+use super::{Caller, Context, backups, scaling, services, views};
 use crate::daemon::handle::Unanswered;
 
 /// Answers like a deploy, but changes nothing.
@@ -34,6 +34,7 @@ pub(super) async fn plan_of(
     commands: Vec<Command>,
 ) -> Result<DeployPlan, Failure> {
     backups::check_deploy(context, &commands).await?;
+    let question = scaling::shared_data(context, &commands).await?;
     let confined = caller.confined().is_some();
     let services = context
         .engine
@@ -47,7 +48,7 @@ pub(super) async fn plan_of(
         })
         .await?
         .map_err(Unanswered::Rejected)?;
-    Ok(DeployPlan { services })
+    Ok(DeployPlan { services, question })
 }
 
 fn show(engine: &Engine, plan: ServicePlan) -> PlannedService {

@@ -10,18 +10,23 @@ use super::failure::Failure;
 
 /// Refuses changes after which several replicas would write to data that only one has used so far.
 pub(super) async fn keep_apart(context: &Context, commands: &[Command]) -> Result<(), Failure> {
+    let refusal = shared_data(context, commands).await?;
+    refusal.map_or(Ok(()), |body| Err(Failure(body)))
+}
+
+pub(super) async fn shared_data(
+    context: &Context,
+    commands: &[Command],
+) -> Result<Option<ErrorBody>, Failure> {
     let commands = commands.to_vec();
     let shared = move |engine: &Engine| {
         let of = |command| SharedData::by(command, engine.desired(), |key| engine.history(key));
         commands.iter().find_map(of)
     };
-    match context.engine.ask(shared).await? {
-        None => Ok(()),
-        Some(shared) => {
-            let body = ErrorBody::new(ErrorCode::SharedData, shared.to_string());
-            Err(Failure(body.with_hint(shared.fix())))
-        }
-    }
+    let shared = context.engine.ask(shared).await?;
+    Ok(shared.map(|shared| {
+        ErrorBody::new(ErrorCode::SharedData, shared.to_string()).with_hint(shared.fix())
+    }))
 }
 
 /// A service's autoscaling status, if it is autoscaled.

@@ -1,12 +1,13 @@
 //! The list of comparisons, their descriptions, and the code that runs one.
 
 use super::results::{Circumstances, Comparison};
-use super::{Bench, containers, idle, machine, members, scripts, single, soak};
+use super::{Bench, containers, idle, machine, members, scripts, single, soak, update};
 use crate::lab::{self, LabError};
 
 /// All comparisons, in the order of the page.
-pub const ALL: [Kind; 10] = [
+pub const ALL: [Kind; 12] = [
     Kind::Deploy,
+    Kind::Update,
     Kind::Loss,
     Kind::Detection,
     Kind::Spread,
@@ -15,6 +16,7 @@ pub const ALL: [Kind; 10] = [
     Kind::Start,
     Kind::Names,
     Kind::Proxy,
+    Kind::Http,
     Kind::Simulator,
 ];
 
@@ -22,6 +24,8 @@ pub const ALL: [Kind; 10] = [
 pub enum Kind {
     /// Time from the deploy command until all replicas run.
     Deploy,
+    /// How long a service is away while its container is replaced.
+    Update,
     /// From the loss of a host to its replicas running elsewhere.
     Loss,
     /// Time from a node's death until all other nodes have detected it.
@@ -34,6 +38,7 @@ pub enum Kind {
     /// Throughput and latency of DNS servers.
     Names,
     Proxy,
+    Http,
     Simulator,
 }
 
@@ -42,6 +47,7 @@ impl Kind {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Deploy => "deploy",
+            Self::Update => "update",
             Self::Loss => "loss",
             Self::Detection => "detection",
             Self::Spread => "spread",
@@ -50,6 +56,7 @@ impl Kind {
             Self::Start => "start",
             Self::Names => "names",
             Self::Proxy => "proxy",
+            Self::Http => "http",
             Self::Simulator => "simulator",
         }
     }
@@ -61,6 +68,7 @@ impl Kind {
     pub(super) const fn title(self) -> &'static str {
         match self {
             Self::Deploy => "Deploys, beside Docker Swarm",
+            Self::Update => "Updates, beside Docker Compose",
             Self::Loss => "Losing a host, beside Docker Swarm",
             Self::Detection => "Failure detection, beside serf",
             Self::Spread => "Spreading a write, beside serf",
@@ -69,6 +77,7 @@ impl Kind {
             Self::Start => "Start of a daemon",
             Self::Names => "DNS, beside unbound, knot and dnsmasq",
             Self::Proxy => "Proxy, beside haproxy, nginx and traefik",
+            Self::Http => "HTTP proxy, beside haproxy, nginx and caddy",
             Self::Simulator => "Simulated clusters",
         }
     }
@@ -80,6 +89,10 @@ impl Kind {
                 "Three hosts, each a network namespace with a dockerd of its own, a Dunlin daemon, and a Swarm of the three dockerds. `dunlin deploy --detach` and\n\
                  `docker service create -d` start the same image; the time ends when the dockerds have all containers running. For processes it ends when Dunlin reports\n\
                  all as ready, after a TCP connect to each."
+            }
+            Self::Update => {
+                "One host. `dunlin deploy` and `docker-compose up` replace the only container of a service, whose image is there; the old one stops first. A client\n\
+                 asks the published port every 5 ms."
             }
             Self::Loss => {
                 "The same lab with six containers. A host that is not Swarm's manager loses power or its cable, or is frozen (SIGSTOP). The time ends when the other\n\
@@ -110,6 +123,10 @@ impl Kind {
                 "`scripts/bench-proxy`: one thread for each node's proxy on one processor, clients and replica on the other; TCP. Between two nodes: QUIC, against two of\n\
                  the same proxy with TLS 1.3. Latencies are taken at the same load for all. Caddy forwards only HTTP, as released."
             }
+            Self::Http => {
+                "`scripts/bench-http`: one thread for each proxy on one processor, h2load and the replica on the other. HTTP/1.1 has 50 connections that stay;\n\
+                 HTTP/2 has 10 with TLS, and 20 requests at a time on each."
+            }
             Self::Simulator => {
                 "Membership at rest in a simulated network of 1 to 20 ms (`swim_figures size`). *Cold*: the processor's caches are dropped before each input, as they are\n\
                  after the pauses of a real daemon. `sim --scenario placement` awards ten replicas of as many services as nodes, on one core."
@@ -120,12 +137,13 @@ impl Kind {
     pub(super) const fn axis(self) -> &'static str {
         match self {
             Self::Deploy => "replicas",
+            Self::Update => "time",
             Self::Loss => "loss",
             Self::Detection | Self::Spread => "hosts",
             Self::Idle => "hosts / services",
             Self::Soak => "minutes",
             Self::Start => "start",
-            Self::Names | Self::Proxy => "load",
+            Self::Names | Self::Proxy | Self::Http => "load",
             Self::Simulator => "nodes",
         }
     }
@@ -141,6 +159,7 @@ impl Kind {
         );
         match self {
             Self::Deploy => containers::deploy(bench, &mut taken).await?,
+            Self::Update => update::run(bench, &mut taken).await?,
             Self::Loss => containers::loss(bench, &mut taken).await?,
             Self::Detection => members::detection(bench, &mut taken).await?,
             Self::Spread => members::spread(bench, &mut taken).await?,
@@ -149,6 +168,7 @@ impl Kind {
             Self::Start => single::run(bench, &mut taken).await?,
             Self::Names => scripts::names(bench, &mut taken)?,
             Self::Proxy => scripts::proxy(bench, &mut taken)?,
+            Self::Http => scripts::http(bench, &mut taken)?,
             Self::Simulator => scripts::simulator(bench, &mut taken)?,
         }
         taken.circumstances = Circumstances {

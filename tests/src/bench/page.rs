@@ -29,12 +29,18 @@ hosts of their own. *Waiting* is the share of time in which some thread waited f
 const BY_HAND: &str = include_str!("by_hand.md");
 
 /// The table at the top of the page: selected rows of comparisons, each with its label there.
-const HEADLINES: [(Kind, &str, &str, &str); 8] = [
+const HEADLINES: [(Kind, &str, &str, &str); 10] = [
     (
         Kind::Deploy,
         "from the command to the last container",
         "30",
         "30 containers started",
+    ),
+    (
+        Kind::Update,
+        "one container is replaced",
+        "no answer for",
+        "a service is away in an update",
     ),
     (
         Kind::Loss,
@@ -72,6 +78,12 @@ const HEADLINES: [(Kind, &str, &str, &str); 8] = [
         "a second",
         "requests, between two nodes",
         "the same between two nodes, encrypted",
+    ),
+    (
+        Kind::Http,
+        "processor time of each",
+        "HTTP/1.1",
+        "processor time of an HTTP request",
     ),
 ];
 

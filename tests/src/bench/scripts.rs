@@ -199,6 +199,45 @@ fn after_open(head: &str) -> String {
         .to_owned()
 }
 
+/// Compares HTTP proxies with `scripts/bench-http`.
+pub(super) fn http(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
+    if let Some(reason) = lacks(&["nginx", "haproxy", "h2load", "openssl"]) {
+        taken.skipped.push(reason);
+        return Ok(());
+    }
+    for (program, word) in [("haproxy", "-v"), ("nginx", "-v"), ("caddy", "version")] {
+        if lacks(&[program]).is_none() {
+            let version = machine::version(&found(program), &[word]);
+            taken.versions.insert(program.to_owned(), version);
+        }
+    }
+    let built = bench.built.join("examples").display().to_string();
+    let environment = [("DUNLIN_LB_EXAMPLES", built.as_str())];
+    let seconds = if bench.quick { "1" } else { "3" };
+    for _ in 0..bench.times(5, 1) {
+        let said = script(bench, "scripts/bench-http", &["1", seconds], &environment)?;
+        said.lines().for_each(|line| read_http(line, taken));
+        expect_some(taken, &said)?;
+    }
+    Ok(())
+}
+
+/// `requests by HTTP/2, 10 connections…: dunlin 41000/s, 21.5 us each (ratio 1.00); haproxy 45000/s, …`
+fn read_http(line: &str, taken: &mut Comparison) {
+    let (head, all) = line.split_once(": ").unwrap_or_default();
+    let loads = ["HTTP/1.1", "HTTP/2", "TLS 1.3 handshakes"];
+    let Some(load) = loads.into_iter().find(|load| head.contains(load)) else {
+        return;
+    };
+    for (who, rest) in all.split("; ").filter_map(|one| one.split_once(' ')) {
+        let rate = rest.split('/').next().and_then(|rate| rate.parse().ok());
+        if let Some((rate, cost)) = rate.zip(after(rest, ", ")) {
+            taken.add("a second", "1/s", who, load, rate);
+            taken.add("processor time of each", "us", who, load, cost);
+        }
+    }
+}
+
 /// Measures the cost of membership and the speed of placement in simulated clusters.
 pub(super) fn simulator(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     let members = if bench.quick {
@@ -305,7 +344,7 @@ fn expect_some(taken: &Comparison, said: &str) -> Result<(), LabError> {
 }
 
 /// Why the comparison cannot run: the first program that is missing.
-fn lacks(programs: &[&str]) -> Option<String> {
+pub(super) fn lacks(programs: &[&str]) -> Option<String> {
     let missing = programs.iter().find(|name| !found(name).exists());
     missing.map(|name| format!("{name} is not installed, and could not be"))
 }
@@ -346,6 +385,15 @@ mod tests {
             .map(|s| (s.subject.as_str(), s.at.as_str(), s.samples[0]))
             .collect();
         assert_eq!(read, [("dunlin", "25", 53.0), ("unbound", "25", 71.0)]);
+    }
+
+    #[test]
+    fn lines_of_the_http_proxy_are_read() {
+        let mut taken = Comparison::default();
+        let line = "full TLS 1.3 handshakes (P-256): dunlin 900/s, 210.5 us each (ratio 1.00); nginx 700/s, 421.0 us each (ratio 2.00)";
+        read_http(line, &mut taken);
+        let samples: Vec<f64> = taken.series.iter().map(|s| s.samples[0]).collect();
+        assert_eq!(samples, [900.0, 210.5, 700.0, 421.0]);
     }
 
     #[test]

@@ -99,13 +99,14 @@ impl Decider {
     /// Creates everything that must exist before the services do. The content of secrets may change the services.
     pub(in crate::commands) async fn prepare(
         &mut self,
-        deployment: Deployment,
+        mut deployment: Deployment,
         context: &mut Context,
     ) -> Result<Deployment, Failure> {
         let mut new = deployment.project.items.iter();
         if new.any(|item| items::may_replace(item, &self.snapshot)) {
             // Plan first, so that a refused deploy leaves the secrets and configs of running services as they are.
-            super::check(&deployment.request, context).await?;
+            self.options.share_data = super::check(&deployment.request, context).await?;
+            deployment.request.share_data = self.options.share_data;
         }
         for folder in &deployment.folders {
             // If the user may not create the folder, the engine does; it runs as root.

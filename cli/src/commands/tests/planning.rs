@@ -78,6 +78,7 @@ fn example_plan() -> DeployPlan {
     };
     DeployPlan {
         services: vec![changed, same],
+        question: None,
     }
 }
 
