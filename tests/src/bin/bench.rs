@@ -17,7 +17,7 @@ struct Args {
     /// Take few samples and write a separate page: `quick/benchmarks.md` beside the folder of `--built`
     #[arg(long)]
     quick: bool,
-    /// Only these: deploy, loss, detection, spread, idle, soak, start, names, proxy, simulator; the others
+    /// Only these: deploy, update, loss, detection, spread, idle, soak, start, names, proxy, http, simulator; the others
     /// stay on the page as they are
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
