@@ -56,7 +56,7 @@ fn command(lab: &Lab, who: &str, port: u16, version: usize) -> Result<Command, L
         "trap exit TERM; busybox mkdir /www; echo version-{version}. >/www/index.html; busybox httpd -f -h /www & wait"
     );
     let text = format!(
-        "name: p{port}\nservices:\n  web:\n    image: {IMAGE}\n    command: [sh, -c, '{serve}']\n    \
+        "name: p{port}\nservices:\n  web:\n    image: {IMAGE}\n    command: [bash, -c, '{serve}']\n    \
          ports: ['{port}:80']\n    deploy: {{update_config: {{order: stop-first}}}}\n"
     );
     let file = lab.folder().join(format!("{who}.yaml"));
