@@ -31,7 +31,7 @@ const OF_EVERY_HOST: [&str; 16] = [
     "/var/log",
 ];
 
-/// Further folders whose content belongs to the operating system, or tells it what to run.
+/// Other system folders. Files written there could change the host or make it run programs.
 const OF_SYSTEM: [&str; 17] = [
     "/bin",
     "/etc",

@@ -12,7 +12,7 @@ fn connect(node: &Node, host: [u8; 4]) -> DuplexStream {
     client
 }
 
-/// Waits for the node to close the carrier, and returns what it has sent.
+/// Reads from the connection until the node closes it, and returns the bytes.
 async fn closed(mut client: DuplexStream) -> Vec<u8> {
     let mut answer = Vec::new();
     let read = timeout(PATIENCE, client.read_to_end(&mut answer)).await;
