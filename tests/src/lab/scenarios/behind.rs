@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use dunlin_api::Replica;
+use dunlin_state::route::ZONE_LABEL;
 
 use super::{deploy, exactly, get, key, remove, whoami};
 use crate::lab::net::LabError;
@@ -33,7 +34,13 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
         })
         .await?;
     }
+    eventually("the router divides the hosts into sites", 20, async || {
+        is_apart(lab, last).await
+    })
+    .await?;
     let mut spec = whoami();
+    // By default, calls stay at the caller's site.
+    spec.traffic.all_zones = true;
     spec.ports[0].published = Some(PORT);
     spec.placement.max_per_node = Some(1);
     let replicas = u32::try_from(last + 1).unwrap_or(u32::MAX);
@@ -69,6 +76,18 @@ pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabE
     })
     .await?;
     remove(lab, "hidden").await
+}
+
+/// Whether the first host has a zone, and knows that this host is not in it.
+async fn is_apart(lab: &Lab, host: usize) -> Result<bool, LabError> {
+    let nodes = lab.hosts[0].client().nodes().await;
+    let nodes = nodes.map_err(|e| LabError::new("list nodes", e))?;
+    let zone = |host: usize| {
+        let name = lab.hosts[host].name();
+        let node = nodes.iter().find(|node| node.name == name)?;
+        node.labels.get(ZONE_LABEL)
+    };
+    Ok(zone(0).is_some() && zone(0) != zone(host))
 }
 
 async fn on(lab: &Lab, host: usize) -> Result<Replica, LabError> {
