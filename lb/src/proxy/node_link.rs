@@ -7,12 +7,14 @@
 //! use the node as an open relay.
 
 mod acceptor;
+mod dial;
 mod link;
 mod places;
 mod restart;
 mod serve;
 mod session;
 mod tls;
+mod transport;
 mod tunnel;
 mod used;
 mod wire;
@@ -27,15 +29,12 @@ use dunlin_clients::Transparent;
 use dunlin_model::route::RouteTable;
 use dunlin_model::{NodeId, Protocol, SlotId};
 use quinn::{ConnectionError, Endpoint, TokioRuntime, VarInt};
-use rustix::net::sockopt::{
-    set_socket_recv_buffer_size, set_socket_recv_buffer_size_force, set_socket_send_buffer_size,
-};
 use thiserror::Error;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use self::acceptor::Acceptor;
 pub(crate) use self::link::Inbox;
@@ -45,6 +44,7 @@ pub use self::restart::endpoint as lasting_endpoint;
 use self::serve::Server;
 pub(crate) use self::session::{FarSink, FarStream, far};
 use self::tls::Credentials;
+use self::transport::{enlarge, transport};
 use self::tunnel::Tunnel;
 pub use self::tunnel::{Addresses, TunnelConfig};
 use self::used::Used;
@@ -68,55 +68,8 @@ pub fn reread_request(bytes: &[u8]) -> Option<Vec<u8>> {
 /// Offset of the data plane's port from the membership port.
 pub const PORT_OFFSET: u16 = 2;
 
-/// Flow control window of a stream, in bytes. It fills one gigabit at 8 ms; two hosts in one data centre need a tenth.
-/// Data for a slow replica is buffered here and nowhere else.
-const STREAM_WINDOW: u32 = 1 << 20;
-
-/// Flow control window of a connection, in bytes. It takes 256 stalled streams to block the others.
-const CONNECTION_WINDOW: u32 = 256 << 20;
-
-/// Bytes that may be sent and not acknowledged on a connection.
-const SEND_WINDOW: u64 = 8 << 20;
-
-/// Streams of one peer at a time. Further ones wait at the peer.
-const STREAMS: u32 = 8_192;
-
-/// Bytes of datagrams that wait to be sent or read; further ones replace the oldest.
-const DATAGRAMS: usize = 1 << 20;
-
-/// Interval of keep-alive packets, so that middleboxes keep an idle connection.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
-
-/// Idle timeout of a connection. Membership detects a dead node much sooner; this covers a blocked port, which
-/// membership cannot see.
-const IDLE: Duration = Duration::from_secs(30);
-
-/// Bytes of the socket's buffers: bursts of a fast connection fit in (measured: without, a third of
-/// the throughput on loopback).
-const SOCKET_BUFFER: usize = 4 << 20;
-
-/// The largest packets that are tried, on networks with jumbo frames. quinn passes up to ten packets to the kernel as
-/// one datagram. With all headers that must stay below 64 kB, or the kernel splits it early instead of leaving that to
-/// the network device. Above 65,507 bytes the kernel drops all ten.
-const MAX_MTU: u16 = 6_540;
-
-/// The initial congestion window, in bytes. It holds an MTU probe and another packet: quinn sends no acknowledgements
-/// while the window is full, so a probe whose acknowledgement was lost would stall the peer's transfer.
-const INITIAL_WINDOW: u64 = 3 * MAX_MTU as u64;
-
-/// After a failed dial, further dials to that node fail immediately for this long. Otherwise each would delay a client
-/// for its whole timeout.
-const FAILED_PAUSE: Duration = Duration::from_millis(300);
-
 /// Capacity of the queues for new connections and for unreachable nodes.
 const NEW_LINKS: usize = 64;
-
-/// A node that has not answered within this time, several round trips, may not accept incoming connections.
-const ANSWER_SOON: Duration = Duration::from_millis(300);
-
-/// Time for an unreachable node to connect to this one instead.
-const CALL_TIME: Duration = Duration::from_secs(2);
-const LOOK_FOR_CALL: Duration = Duration::from_millis(20);
 
 const CLOSED: VarInt = VarInt::from_u32(0);
 
@@ -188,11 +141,6 @@ struct Peer {
 struct PeerState {
     link: Option<Arc<Link>>,
     failed: Option<Instant>,
-}
-
-enum Reached {
-    ByUs(quinn::Connection),
-    ByThem(Arc<Link>),
 }
 
 pub struct NodeLinkTask {
@@ -311,160 +259,6 @@ impl NodeLink {
             Some(Answer::Ready) => Ok((link, Wire::NodeLink(send, recv))),
             Some(other) => Err(NodeLinkError::Answer(other)),
             None => Err(NodeLinkError::Stream),
-        }
-    }
-
-    /// Returns the connection to a node, and opens one if needed.
-    async fn link(&self, node: NodeId) -> Result<Arc<Link>, NodeLinkError> {
-        let peer = Arc::clone(self.lock().entry(node).or_default());
-        match peer.live() {
-            // A plain connection does not survive a change of the path, and the tunnel is slower on one network.
-            Some(link) if !self.fits(&link) && (link.dialed || !link.is_tunnelled()) => {
-                link.retire()
-            }
-            Some(link) => return Ok(link),
-            None => {}
-        }
-        let _only_one = peer.dialing.lock().await;
-        if let Some(link) = peer.live() {
-            return Ok(link);
-        }
-        let failed = peer.lock().failed;
-        if failed.is_some_and(|at| at.elapsed() < FAILED_PAUSE) {
-            return Err(NodeLinkError::FailedBefore);
-        }
-        // Records the failure in advance, so that a dial cancelled by the caller's timeout counts as failed too.
-        peer.lock().failed = Some(Instant::now());
-        let connection = match self.connect_or_be_called(node, &peer).await? {
-            Reached::ByUs(connection) => connection,
-            Reached::ByThem(link) => return Ok(link),
-        };
-        peer.lock().failed = None;
-        let link = Link::new(node, connection, true);
-        self.register(&link);
-        if self.opened.send(Arc::clone(&link)).await.is_err() {
-            link.connection.close(CLOSED, b"stopping");
-            return Err(NodeLinkError::FailedBefore);
-        }
-        Ok(link)
-    }
-
-    /// Connects to a node. A node behind NAT or a firewall accepts no connections, so if it does not answer soon, it is
-    /// asked to connect to this node, and both use that connection.
-    async fn connect_or_be_called(
-        &self,
-        node: NodeId,
-        peer: &Peer,
-    ) -> Result<Reached, NodeLinkError> {
-        let dialing = self.connect(node);
-        tokio::pin!(dialing);
-        let failed = match timeout(ANSWER_SOON, &mut dialing).await {
-            Ok(Ok(connection)) => return Ok(Reached::ByUs(connection)),
-            Ok(Err(unknown @ NodeLinkError::UnknownNode)) => return Err(unknown),
-            Ok(Err(error)) => Some(error),
-            Err(_elapsed) => None,
-        };
-        if self.tunnelled(node).is_none() {
-            // If the queue is full, the node was asked just now.
-            let _asked = self.unreached.try_send(node);
-        }
-        let called = async {
-            loop {
-                if let Some(link) = peer.live() {
-                    return link;
-                }
-                tokio::time::sleep(LOOK_FOR_CALL).await;
-            }
-        };
-        let called = timeout(CALL_TIME, called);
-        let reached = |called: Result<Arc<Link>, _>, error| match called {
-            Ok(link) => Ok(Reached::ByThem(link)),
-            Err(_elapsed) => Err(error),
-        };
-        if let Some(error) = failed {
-            return reached(called.await, error);
-        }
-        tokio::pin!(called);
-        tokio::select! {
-            dialed = &mut dialing => match dialed {
-                Ok(connection) => Ok(Reached::ByUs(connection)),
-                Err(error) => reached(called.await, error),
-            },
-            Ok(link) = &mut called => Ok(Reached::ByThem(link)),
-        }
-    }
-
-    /// Connects to a node that has asked for it, unless there is a connection.
-    pub async fn call(&self, node: NodeId) {
-        if let Err(error) = self.link(node).await {
-            debug!(node = %node.short(), %error, "a node that asked for a connection is not reached");
-        }
-    }
-
-    /// The node's address in the tunnel, if connections to it must use the tunnel.
-    fn tunnelled(&self, node: NodeId) -> Option<SocketAddr> {
-        self.tunnel.as_ref()?.addresses.of(node)
-    }
-
-    fn fits(&self, link: &Link) -> bool {
-        link.is_tunnelled() == self.tunnelled(link.node).is_some()
-    }
-
-    /// Connects at the node's address, or through the tunnel as soon as the node turns out to need it.
-    async fn connect(&self, node: NodeId) -> Result<quinn::Connection, NodeLinkError> {
-        let address = {
-            let table = self.routes.borrow();
-            table.nodes.get(&node).and_then(|n| n.address)
-        };
-        let mut address = address.ok_or(NodeLinkError::UnknownNode)?;
-        address.set_port(address.port().saturating_add(PORT_OFFSET));
-        let plain = self.dial(&self.endpoint, Arc::new(transport()), (node, address));
-        let Some(tunnel) = &self.tunnel else {
-            return plain.await;
-        };
-        let address = tokio::select! {
-            biased;
-            address = tunnel.addresses.found(node) => address,
-            dialed = plain => return dialed,
-        };
-        let transport = Arc::clone(&tunnel.transport);
-        self.dial(&tunnel.endpoint, transport, (node, address))
-            .await
-    }
-
-    async fn dial(
-        &self,
-        endpoint: &Endpoint,
-        transport: Arc<quinn::TransportConfig>,
-        (node, address): (NodeId, SocketAddr),
-    ) -> Result<quinn::Connection, NodeLinkError> {
-        let crypto = self
-            .credentials
-            .client(node)
-            .map_err(NodeLinkError::Connect)?;
-        let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-        config.transport_config(transport);
-        // The name goes unused: the peer is identified by its key.
-        let connecting = endpoint.connect_with(config, address, "node");
-        let connecting = connecting.map_err(|error| NodeLinkError::Connect(error.to_string()))?;
-        debug!(node = %node.short(), %address, "connecting to a node");
-        Ok(connecting.await?)
-    }
-
-    /// Uses a new connection for future streams, unless an existing connection takes precedence.
-    fn register(&self, link: &Arc<Link>) {
-        let peer = Arc::clone(self.lock().entry(link.node).or_default());
-        let mut state = peer.lock();
-        let rank = |link: &Link| (self.fits(link), link.dialed == (self.node < link.node));
-        match &state.link {
-            Some(known) if known.is_live() && rank(known) > rank(link) => {
-                link.retire();
-            }
-            Some(known) => {
-                known.retire();
-                state.link = Some(Arc::clone(link));
-            }
-            None => state.link = Some(Arc::clone(link)),
         }
     }
 
@@ -592,37 +386,6 @@ impl NodeLinkTask {
             let _idle = timeout(Duration::from_millis(100), endpoint.wait_idle()).await;
         }
     }
-}
-
-/// Requests large buffers: beyond the system's limit if permitted, otherwise up to it. With smaller buffers, bursts
-/// lose packets, and each loss delays a stream by tens of milliseconds.
-fn enlarge(socket: &UdpSocket) {
-    if set_socket_recv_buffer_size_force(socket, SOCKET_BUFFER).is_err() {
-        let _granted = set_socket_recv_buffer_size(socket, SOCKET_BUFFER);
-    }
-    let _granted = set_socket_send_buffer_size(socket, SOCKET_BUFFER);
-}
-
-fn transport() -> quinn::TransportConfig {
-    let mut config = quinn::TransportConfig::default();
-    let idle = quinn::IdleTimeout::try_from(IDLE).ok();
-    let mut mtu = quinn::MtuDiscoveryConfig::default();
-    mtu.upper_bound(MAX_MTU);
-    let mut congestion = quinn::congestion::CubicConfig::default();
-    congestion.initial_window(INITIAL_WINDOW);
-    config
-        .congestion_controller_factory(Arc::new(congestion))
-        .max_concurrent_bidi_streams(STREAMS.into())
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .stream_receive_window(STREAM_WINDOW.into())
-        .receive_window(CONNECTION_WINDOW.into())
-        .send_window(SEND_WINDOW)
-        .datagram_receive_buffer_size(Some(DATAGRAMS))
-        .datagram_send_buffer_size(DATAGRAMS)
-        .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_idle_timeout(idle)
-        .mtu_discovery_config(Some(mtu));
-    config
 }
 
 fn is_stream(protocol: Protocol) -> bool {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
 
-use super::MAX_MTU;
+use super::transport::MAX_MTU;
 
 /// Contexts that separate these uses of the node's key from all others. With a shared key, one endpoint would give
 /// away the tokens of another.

@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
+use super::transport::MAX_MTU;
 use super::*;
 use crate::proxy::{Limits, Proxy};
 use crate::publish::room;

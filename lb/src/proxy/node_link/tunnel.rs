@@ -10,7 +10,8 @@ use std::time::Duration;
 use dunlin_model::NodeId;
 use quinn::{AsyncUdpSocket, Endpoint, TokioRuntime, TransportConfig};
 
-use super::{Credentials, NodeLinkSetupError, restart, transport};
+use super::transport::transport;
+use super::{Credentials, NodeLinkSetupError, restart};
 
 /// Finds nodes on the tunnel's socket.
 pub trait Addresses: Send + Sync + std::fmt::Debug {
