@@ -245,6 +245,11 @@ fn what_cannot_be_deployed_changes_nothing() {
     ));
     refused("project_name=a", "bad_request", "directory=/PATH");
     refused("", "bad_request", "the project has no name");
+    file(&format!(
+        "services: {{web: {{image: '{IMAGE}', volumes: ['./site.conf:/etc/site.conf']}}}}"
+    ));
+    let here = format!("project_name=a&directory={}", home.path().display());
+    refused(&here, "bad_request", "missing files of bind mounts");
     refused(
         "project_name=a&dry-run=true",
         "bad_request",

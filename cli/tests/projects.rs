@@ -148,6 +148,65 @@ configs: {{c: {{file: ../content}}}}
 }
 
 #[test]
+fn a_plan_knows_whether_a_secret_changes() {
+    let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
+    node.ask(&["cordon", "n1"]).expect(0, &[]);
+    let text = "name: shop
+services: {web: {command: sleep 1, secrets: [s], x-dunlin: {runtime: process}}}
+secrets: {s: {file: ../content}}
+";
+    let content =
+        |value| fs::write(folders.0.path().join("content"), value).expect("it is written");
+    let path = folders.0.path().join("shop/compose.yaml");
+    let plan = || node.ask(&["plan", path.to_str().expect("a path")]);
+    content("first");
+    folders.deploy(&node, "shop", text, &["-d"]).expect(0, &[]);
+    plan().expect(0, &["shop/s: unchanged", "web: unchanged"]);
+    content("second");
+    for _twice in 0..2 {
+        plan().expect(0, &["shop/s: would change\n", "web: would change"]);
+    }
+    folders.deploy(&node, "shop", text, &["-d"]).expect(0, &[]);
+    plan().expect(0, &["shop/s: unchanged", "web: unchanged"]);
+}
+
+#[test]
+fn an_overtaken_rename_is_refused_and_restarts_nothing() {
+    let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
+    // The old service ends only when this file exists.
+    let gate = folders.0.path().join("gate");
+    let waits = format!(
+        "trap \"until [ -e {} ]; do sleep 0.05; done; exit\" TERM",
+        gate.display()
+    );
+    let old = file("old", "    stop_grace_period: 5m").replace("trap exit TERM", &waits);
+    let named = ["-p", "shop", "-d"];
+    folders
+        .deploy(&node, "old", &old, &named[..2])
+        .expect(0, &[]);
+    until("it handles signals", || {
+        node.directory.join("volumes/shop/shop_data/rows").exists()
+    });
+    let slow = std::thread::scope(|scope| {
+        let slow = scope.spawn(|| folders.deploy(&node, "slow", &file("slow", ""), &named));
+        until("it is stopping", || {
+            node.ask(&["ps"]).text.contains("stopping")
+        });
+        // To this deploy the old service is stopped already.
+        folders
+            .deploy(&node, "fast", &file("fast", ""), &named)
+            .expect(0, &[]);
+        fs::write(&gate, "").expect("it is written");
+        slow.join().expect("it ends")
+    });
+    slow.expect(6, &["another change of 'shop/fast' came first"]);
+    assert_eq!(node.ask(&["ls", "-q"]).text, "fast\nold\n");
+    let listed = node.ask(&["ls"]).text;
+    let old = listed.lines().find(|line| line.starts_with("old "));
+    assert!(old.is_some_and(|line| line.contains("stopped")), "{listed}");
+}
+
+#[test]
 fn a_plan_names_the_orphans_and_the_question_of_its_deploy() {
     let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
     node.ask(&["cordon", "n1"]).expect(0, &[]);

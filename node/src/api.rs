@@ -133,20 +133,7 @@ fn router(context: Context, people: People) -> Router {
         .route(routes::QUOTA, put(namespaces::set_quota))
         .route(routes::REBALANCE, get(rebalance::plan).post(rebalance::set))
         .route(routes::JOBS, get(jobs::list))
-        .route(routes::SECRETS, get(items::secrets::list))
-        .route(
-            routes::SECRET,
-            get(items::secrets::inspect)
-                .put(items::secrets::put)
-                .delete(items::secrets::remove),
-        )
-        .route(routes::CONFIGS, get(items::configs::list))
-        .route(
-            routes::CONFIG,
-            get(items::configs::inspect)
-                .put(items::configs::put)
-                .delete(items::configs::remove),
-        )
+        .merge(of_items())
         .route(routes::IMAGES, post(images::contents))
         .route(routes::IMAGE_ARCHIVE, post(images::load))
         .route(routes::IMAGE_LAYERS, post(images::layers))
@@ -181,6 +168,25 @@ fn router(context: Context, people: People) -> Router {
         .layer(axum::middleware::from_fn(access::authorize))
         .layer(axum::Extension(people))
         .with_state(context)
+}
+
+fn of_items() -> Router<Context> {
+    Router::new()
+        .route(routes::SECRETS, get(items::secrets::list))
+        .route(
+            routes::SECRET,
+            get(items::secrets::inspect)
+                .put(items::secrets::put)
+                .delete(items::secrets::remove),
+        )
+        .route(routes::SECRET_PLAN, post(items::plan_secret))
+        .route(routes::CONFIGS, get(items::configs::list))
+        .route(
+            routes::CONFIG,
+            get(items::configs::inspect)
+                .put(items::configs::put)
+                .delete(items::configs::remove),
+        )
 }
 
 fn of_backups() -> Router<Context> {

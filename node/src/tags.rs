@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{Context, pushed_image};
 use crate::daemon::clock::wall_millis;
-use crate::daemon::handle::{EngineHandle, Revisions};
+use crate::daemon::handle::{Assumed, EngineHandle};
 use crate::registry;
 use crate::streams::frames::Frames;
 use crate::streams::{Destination, Opening, StreamRequest};
@@ -218,7 +218,10 @@ async fn update(
     }
     let service = follower.service.clone();
     let tag = ImageRef::shown(&spec.image).to_owned();
-    let decided_on = Revisions::from([(service.clone(), Some(follower.revision.clone()))]);
+    let decided_on = Assumed {
+        revisions: BTreeMap::from([(service.clone(), Some(follower.revision.clone()))]),
+        project: None,
+    };
     let deploy = Command::Deploy {
         service: service.clone(),
         spec: Box::new(spec),
@@ -327,7 +330,7 @@ pub(crate) async fn look_here(
             }
             let run = RunId::Asked(wall_millis());
             let run = Command::AskRun { service, run };
-            let asked = engine.propose_on(Revisions::new(), vec![run], author);
+            let asked = engine.propose_on(Assumed::default(), vec![run], author);
             asked.await.map_err(|error| error.to_string())?;
             Ok(Looked::Runs)
         }

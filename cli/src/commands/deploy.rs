@@ -22,7 +22,7 @@ use clap::{Args, ValueEnum};
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{DeployRequest, DeployService, DeployedService, ErrorCode, Exit};
 use dunlin_compose as compose;
-use dunlin_deploy::{Deployment, Options, services_of};
+use dunlin_deploy::{Deployment, Options, not_replaced, services_of};
 use dunlin_state::model::ServiceKey;
 
 use super::sharing::{self, ShareArgs};
@@ -218,6 +218,12 @@ async fn replace(
                 .cloned()
                 .collect()
         }
+        Err(Failure::Client(ClientError::Answered(body)))
+            if body.code == ErrorCode::Conflict && !stops.is_empty() =>
+        {
+            let now = snapshot::take(&deployment.project.namespace, context).await?;
+            not_replaced(&stops, request, &now)
+        }
         Err(_) => stops,
     };
     orphans::start(&left, context).await?;
@@ -309,12 +315,15 @@ pub(super) async fn send_all(
         let decided_on = request.decided_on.iter().filter(|(key, _)| of_part(key));
         let decided_on = decided_on.map(|(key, revision)| (key.clone(), revision.clone()));
         let decided_on: BTreeMap<ServiceKey, Option<String>> = decided_on.collect();
+        let is_first = deployed.is_empty();
         let send = async |client: &Client, share_data| {
             let services = services.clone();
             let request = DeployRequest {
                 services,
                 share_data,
                 decided_on: decided_on.clone(),
+                // Once a part is written, the rest must follow.
+                project: request.project.clone().filter(|_| is_first),
             };
             client.deploy(&request).await
         };

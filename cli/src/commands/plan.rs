@@ -1,14 +1,12 @@
 //! `dunlin plan`
 
 use clap::Args;
-use dunlin_api::{
-    DeployPlan, Exit, PlannedChange, PlannedService, PlannedSlot, PlannedStep, Snapshot,
-};
+use dunlin_api::{DeployPlan, Exit, PlannedChange, PlannedService, PlannedSlot, PlannedStep};
 use dunlin_compose::ProjectItem;
 use dunlin_deploy::Options;
-use dunlin_state::model::{ContentId, ItemKind};
+use dunlin_state::model::ItemKind;
 
-use super::deploy::ScopeArgs;
+use super::deploy::{Decider, ScopeArgs};
 use super::{diff, show};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -30,6 +28,7 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
     };
     let mut decider = args.scope.decider(options, context).await?;
     let deployment = decider.decide(context).await?;
+    let deployment = decider.foresee(deployment, context).await?;
     let mut plan = context.client.plan(&deployment.request).await?;
     if context.json {
         context.out.json(&plan)?;
@@ -37,7 +36,7 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
     }
     plan.services.iter_mut().for_each(pass_over_project);
     for item in &deployment.project.items {
-        let change = change_of(item, &decider.snapshot);
+        let change = change_of(item, &decider);
         let line = format!("{} {}: {change}", item.kind, item.key);
         context.out.line(line)?;
     }
@@ -64,19 +63,20 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
     Ok(Exit::Ok)
 }
 
-fn change_of(item: &ProjectItem, snapshot: &Snapshot) -> &'static str {
+fn change_of(item: &ProjectItem, decider: &Decider) -> &'static str {
     let known = match item.kind {
-        ItemKind::Secret => &snapshot.secrets,
-        ItemKind::Config => &snapshot.configs,
+        ItemKind::Secret => &decider.snapshot.secrets,
+        ItemKind::Config => &decider.snapshot.configs,
     };
-    match known.iter().find(|known| known.name == item.key) {
-        None => "would be created",
-        // A secret is encrypted, so its content cannot be compared.
-        Some(_) if item.kind == ItemKind::Secret => {
+    let known = known.iter().find(|known| known.name == item.key);
+    match (known, decider.content_of(item)) {
+        (None, _) => "would be created",
+        // A node of an earlier release does not compare secrets.
+        (Some(_), None) => {
             "would change if its content differs, and so would services that read it at startup"
         }
-        Some(known) if known.content == ContentId::of(&item.value) => "unchanged",
-        Some(_) => "would change",
+        (Some(known), Some(content)) if known.content == content => "unchanged",
+        (Some(_), Some(_)) => "would change",
     }
 }
 

@@ -291,6 +291,17 @@ impl Client {
         self.call("PUT", &routes::item(kind, key), Some(body)).await
     }
 
+    /// Says whether this value would change a secret.
+    pub async fn plan_secret(
+        &self,
+        key: &ItemKey,
+        request: &ItemRequest,
+    ) -> Result<ChangeResponse, ClientError> {
+        let body = serde_json::to_vec(request).map_err(ClientError::Unwritable)?;
+        let path = format!("{}/plan", routes::item(ItemKind::Secret, key));
+        self.call("POST", &path, Some(body)).await
+    }
+
     /// Removes a secret or config that no service uses.
     pub async fn remove_item(
         &self,

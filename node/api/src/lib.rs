@@ -106,9 +106,9 @@ pub use rebalance::{NodeUse, PlannedMove, RebalancePlan, RebalanceRequest, Stayi
 pub use role::{RoleRequest, RoleResponse};
 pub use service::{
     AutoscaleStatus, ChangeResponse, DeployRequest, DeployResponse, DeployService, DeployedService,
-    RemoveRequest, Replica, ReplicaList, ReplicaQuery, RevisionEntry, RevisionList, RolloutRequest,
-    RolloutStatus, RolloutStep, ScaleRequest, ServiceDetail, ServiceList, ServiceQuery,
-    ServiceSummary, UndoRequest, Undone, WaitingService,
+    KnownProject, RemoveRequest, Replica, ReplicaList, ReplicaQuery, RevisionEntry, RevisionList,
+    RolloutRequest, RolloutStatus, RolloutStep, ScaleRequest, ServiceDetail, ServiceList,
+    ServiceQuery, ServiceSummary, UndoRequest, Undone, WaitingService,
 };
 pub use snapshot::{KnownService, Snapshot, SnapshotQuery};
 pub use state::{SavedItem, SavedService, SavedState, StateImported};

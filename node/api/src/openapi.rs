@@ -58,6 +58,7 @@ pub fn openapi() -> utoipa::openapi::OpenApi {
         items::secret,
         items::put_secret,
         items::remove_secret,
+        items::plan_secret,
         items::configs,
         items::config,
         items::put_config,

@@ -74,6 +74,8 @@ pub const REBALANCE: &str = "/v1/rebalance";
 pub const SECRETS: &str = "/v1/secrets";
 /// `GET` → [`crate::ItemDetail`]; `PUT` [`crate::ItemRequest`], `DELETE` → [`crate::ChangeResponse`].
 pub const SECRET: &str = "/v1/secrets/{namespace}/{name}";
+/// `POST` [`crate::ItemRequest`] → [`crate::ChangeResponse`].
+pub const SECRET_PLAN: &str = "/v1/secrets/{namespace}/{name}/plan";
 /// `GET` [`crate::ItemQuery`] → [`crate::ItemList`].
 pub const CONFIGS: &str = "/v1/configs";
 /// `GET` → [`crate::ItemDetail`]; `PUT` [`crate::ItemRequest`], `DELETE` → [`crate::ChangeResponse`].
@@ -153,7 +155,7 @@ pub const STATS: &str = "/v1/stats";
 pub const EVENTS: &str = "/v1/events";
 
 /// Every operation, as method and template. The OpenAPI document and the tests rely on this list.
-pub const ALL: [(&str, &str); 85] = [
+pub const ALL: [(&str, &str); 86] = [
     ("POST", REDEEM),
     ("GET", VERSION),
     ("GET", OPENAPI),
@@ -196,6 +198,7 @@ pub const ALL: [(&str, &str); 85] = [
     ("GET", SECRET),
     ("PUT", SECRET),
     ("DELETE", SECRET),
+    ("POST", SECRET_PLAN),
     ("GET", CONFIGS),
     ("GET", CONFIG),
     ("PUT", CONFIG),

@@ -1,6 +1,6 @@
 //! Services and their replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use dunlin_model::{
@@ -29,6 +29,30 @@ pub struct DeployRequest {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Option<String>>))]
     pub decided_on: BTreeMap<ServiceKey, Option<String>>,
+    /// The project that this request was planned for. If it has got another service by now, nothing changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<KnownProject>,
+}
+
+/// A project's services in one namespace, as a deploy knew them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct KnownProject {
+    /// The project's name.
+    pub name: String,
+    /// The namespace of its services.
+    pub namespace: String,
+    /// The services of its file, and its orphans.
+    pub services: BTreeSet<ServiceKey>,
+}
+
+impl KnownProject {
+    /// Whether the service belongs to the project, but the deploy did not know it.
+    pub fn lacks(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
+        service.namespace() == self.namespace
+            && spec.policy.project.as_ref() == Some(&self.name)
+            && !self.services.contains(service)
+    }
 }
 
 /// One service of a [`DeployRequest`].

@@ -32,13 +32,9 @@ impl Contents {
             changed: BTreeSet::new(),
         };
         for item in &project.items {
-            let content = match item.kind {
-                ItemKind::Config => Some(ContentId::of(&item.value)),
-                // A secret counts as unchanged until it is sealed.
-                ItemKind::Secret => facts.sealed.get(&item.key).copied(),
-            };
             let name = (item.kind, item.key.clone());
-            if let Some(content) = content
+            // A secret counts as unchanged until it is sealed.
+            if let Some(content) = facts.content_of(item)
                 && contents.now.insert(name.clone(), content) != Some(content)
             {
                 contents.changed.insert(name);

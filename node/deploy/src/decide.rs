@@ -180,6 +180,7 @@ fn request(
         decided_on: services.iter().map(revision).collect(),
         services,
         share_data: options.share_data,
+        project: matches!(options.kind, Kind::Project).then(|| orphans.with(project)),
     }
 }
 

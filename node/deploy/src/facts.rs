@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use dunlin_api::{ImageContent, ImageQuestion};
-use dunlin_compose::RegularFile;
-use dunlin_state::model::{ContentId, ItemKey, NodeId, ServiceKey};
+use dunlin_compose::{ProjectItem, RegularFile};
+use dunlin_state::model::{ContentId, ItemKey, ItemKind, NodeId, ServiceKey};
 
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
@@ -55,6 +55,14 @@ pub enum Built {
 }
 
 impl Facts {
+    /// The content that an item has after the deploy; `None` for a secret that is not sealed yet.
+    pub fn content_of(&self, item: &ProjectItem) -> Option<ContentId> {
+        match item.kind {
+            ItemKind::Config => Some(ContentId::of(&item.value)),
+            ItemKind::Secret => self.sealed.get(&item.key).copied(),
+        }
+    }
+
     pub(crate) fn at(&self, path: &str) -> Option<&OnDisk> {
         self.paths.get(path)
     }

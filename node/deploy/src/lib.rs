@@ -37,5 +37,5 @@ pub use images::pin;
 pub use kept::Kept;
 pub use once::Once;
 pub use options::{Kind, Options, Pull};
-pub use orphans::VolumeCopy;
+pub use orphans::{VolumeCopy, not_replaced};
 pub use refusal::{Choice, Refusal, Setting};

@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use dunlin_api::{DeployService, Snapshot};
+use dunlin_api::{DeployRequest, DeployService, KnownProject, Snapshot};
 use dunlin_compose::Project;
 use dunlin_state::model::{PortSpec, ServiceKey, ServiceSpec, VolumeMount, VolumeScope};
 
@@ -56,6 +56,24 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
         orphans.services.push(orphan.service.clone());
     }
     orphans
+}
+
+/// The stopped services that may start again after their deploy has failed. Those whose data another deploy of the
+/// project has given to a new service stay stopped.
+pub fn not_replaced(
+    stopped: &[ServiceKey],
+    request: &DeployRequest,
+    now: &Snapshot,
+) -> Vec<ServiceKey> {
+    let is_new = |key, spec| (request.project.iter()).any(|known| known.lacks(key, spec));
+    let new = now.services.iter().filter(|s| is_new(&s.service, &s.spec));
+    let taken: Vec<&VolumeMount> = new.flat_map(|s| &s.spec.volumes).collect();
+    let is_replaced = |key: &ServiceKey| {
+        let mut mounts = now.service(key).into_iter().flat_map(|s| &s.spec.volumes);
+        mounts.any(|mount| taken.iter().any(|other| both_write(mount, other)))
+    };
+    let left = stopped.iter().filter(|key| !is_replaced(key));
+    left.cloned().collect()
 }
 
 /// Determines the ports and data that an orphan gives up to the file's services. The flag marks new services.
@@ -149,6 +167,17 @@ impl Orphans {
                 "not in the file any more, and left as they are: {}; `--remove-orphans` removes them",
                 others.join(", ")
             ));
+        }
+    }
+
+    /// All services that the project has after this deploy, unless another deploy adds one.
+    pub(crate) fn with(&self, project: &Project) -> KnownProject {
+        let named = project.services.iter().map(|service| &service.key);
+        let services = named.chain(&project.origin.left_out).chain(&self.services);
+        KnownProject {
+            name: project.name.clone(),
+            namespace: project.namespace.clone(),
+            services: services.cloned().collect(),
         }
     }
 

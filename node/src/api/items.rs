@@ -127,18 +127,7 @@ async fn put(
     request: ItemRequest,
 ) -> Answer<ChangeResponse> {
     let item = key(path)?;
-    let value = data_encoding::BASE64.decode(request.value.as_bytes());
-    let value = value.map_err(|_malformed| {
-        // The error does not quote the input, which may be a secret.
-        Failure::new(ErrorCode::BadRequest, "the value is not in base 64")
-    })?;
-    if value.len() > MAX_ITEM_BYTES {
-        let text = format!(
-            "{kind} '{item}' takes {} bytes, at most {MAX_ITEM_BYTES} are allowed",
-            value.len()
-        );
-        return Err(Failure::new(ErrorCode::TooLarge, text));
-    }
+    let value = value_of(kind, &item, &request)?;
     let new = match kind {
         ItemKind::Config => NewItem {
             stored: value.into(),
@@ -158,6 +147,34 @@ async fn put(
         },
     };
     super::services::change(context, caller, command).await
+}
+
+/// Says whether a value differs from the secret's. This confirms a guess, so only those who may write the secret ask.
+pub(super) async fn plan_secret(
+    State(context): State<Context>,
+    path: ItemPath,
+    Body(request): Body<ItemRequest>,
+) -> Answer<ChangeResponse> {
+    let item = key(path)?;
+    let value = value_of(ItemKind::Secret, &item, &request)?;
+    let changed = !context.vault.has_value(&item, &value);
+    Ok(Json(ChangeResponse { changed }))
+}
+
+fn value_of(kind: ItemKind, item: &ItemKey, request: &ItemRequest) -> Result<Vec<u8>, Failure> {
+    let value = data_encoding::BASE64.decode(request.value.as_bytes());
+    let value = value.map_err(|_malformed| {
+        // The error does not quote the input, which may be a secret.
+        Failure::new(ErrorCode::BadRequest, "the value is not in base 64")
+    })?;
+    if value.len() > MAX_ITEM_BYTES {
+        let text = format!(
+            "{kind} '{item}' takes {} bytes, at most {MAX_ITEM_BYTES} are allowed",
+            value.len()
+        );
+        return Err(Failure::new(ErrorCode::TooLarge, text));
+    }
+    Ok(value)
 }
 
 /// Seals the value. If it is unchanged, returns the stored ciphertext instead.

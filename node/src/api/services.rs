@@ -15,7 +15,7 @@ use dunlin_state::model::ServiceKey;
 use super::body::Body;
 use super::failure::{Answer, Failure, Query};
 use super::{Caller, Context, backups, nodes, rollouts, scaling, views};
-use crate::daemon::handle::{Revisions, Unanswered};
+use crate::daemon::handle::{Assumed, Unanswered};
 
 /// Namespace and service name from the URL path.
 pub(super) type ServicePath = Result<Path<(String, String)>, PathRejection>;
@@ -29,7 +29,7 @@ pub(super) async fn deploy(
     Body(request): Body<DeployRequest>,
 ) -> Answer<DeployResponse> {
     let keys: Vec<ServiceKey> = request.services.iter().map(|s| s.service.clone()).collect();
-    let (share_data, decided_on) = (request.share_data, request.decided_on.clone());
+    let (share_data, decided_on) = (request.share_data, Assumed::by(&request));
     let commands = commands(request, &caller)?;
     if !share_data {
         scaling::keep_apart(&context, &commands).await?;
@@ -79,7 +79,7 @@ async fn retry(
     });
     let resume: Vec<Command> = resume.collect();
     if !resume.is_empty() {
-        propose(context, caller, resume, Revisions::new()).await?;
+        propose(context, caller, resume, Assumed::default()).await?;
     }
     Ok(())
 }
@@ -319,18 +319,18 @@ pub(super) async fn change(
     caller: Caller,
     command: Command,
 ) -> Answer<ChangeResponse> {
-    let changed = propose(context, caller, vec![command], Revisions::new()).await?;
+    let changed = propose(context, caller, vec![command], Assumed::default()).await?;
     Ok(Json(ChangeResponse { changed }))
 }
 
 /// Proposes a change. This node signs it and may have more rights than the caller, so the restrictions on callers that
-/// are confined to namespaces are enforced here. The change is refused if a service in `decided_on` has a different
-/// revision by then.
+/// are confined to namespaces are enforced here. The change is refused if the state is no longer as in
+/// `decided_on`.
 pub(super) async fn propose(
     context: &Context,
     caller: Caller,
     commands: Vec<Command>,
-    decided_on: Revisions,
+    decided_on: Assumed,
 ) -> Result<bool, Unanswered> {
     if caller.confined().is_some() {
         let asked = commands.clone();

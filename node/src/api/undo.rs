@@ -21,7 +21,7 @@ use super::failure::{Answer, Failure};
 use super::services::propose;
 use super::volumes::place;
 use super::{Caller, Context, backups};
-use crate::daemon::handle::Revisions;
+use crate::daemon::handle::Assumed;
 use crate::streams::frames::Frames;
 use crate::streams::{BackupRequest, Destination, Opening, StreamRequest, unreachable};
 
@@ -62,7 +62,7 @@ pub(super) async fn undo(
         commands.extend(again(removed));
     }
     backups::check_deploy(&context, &commands).await?;
-    propose(&context, caller, commands, Revisions::new()).await?;
+    propose(&context, caller, commands, Assumed::default()).await?;
     Ok(Json(undone))
 }
 

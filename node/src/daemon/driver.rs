@@ -349,7 +349,7 @@ impl Driver {
                 basis,
                 reply,
             } => {
-                if basis.is_some_and(|basis| !basis.holds(&self.engine)) {
+                if !basis.holds(&self.engine) {
                     return Ok(());
                 }
                 let id = ProposalId(self.next_proposal);

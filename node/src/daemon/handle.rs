@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use dunlin_api::{DeployRequest, KnownProject};
 use dunlin_core::engine::Engine;
 use dunlin_core::handover::Change;
 use dunlin_core::io::VolumeEvent;
 use dunlin_runtime::MemberAddresses;
-use dunlin_state::desired::{Command, Rejection};
+use dunlin_state::desired::{Command, Desired, Rejection};
 use dunlin_state::model::{Load, Problem, ServiceKey, StandbyCopy};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -32,7 +33,7 @@ pub(crate) enum Request {
         commands: Vec<Command>,
         author: String,
         /// The precondition of the change. The change is dropped if it no longer holds.
-        basis: Option<Basis>,
+        basis: Basis,
         reply: oneshot::Sender<Result<bool, Rejection>>,
     },
     Ask(Question),
@@ -55,27 +56,53 @@ pub(crate) enum Request {
     Pause,
 }
 
-/// The revisions of services at some moment; `None` for a service that did not exist.
-pub(crate) type Revisions = BTreeMap<ServiceKey, Option<String>>;
+/// What a change assumes about the desired state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Assumed {
+    /// The revisions of services; `None` for a service that does not exist.
+    pub(crate) revisions: BTreeMap<ServiceKey, Option<String>>,
+    /// A project that has no other services than these.
+    pub(crate) project: Option<KnownProject>,
+}
 
-/// The revisions on which a change was decided.
+impl Assumed {
+    pub(crate) fn by(request: &DeployRequest) -> Self {
+        Self {
+            revisions: request.decided_on.clone(),
+            project: request.project.clone(),
+        }
+    }
+
+    /// The first service that is not as assumed.
+    fn broken_by(&self, desired: &Desired) -> Option<ServiceKey> {
+        let known = &desired.services;
+        let mut revisions = self.revisions.iter();
+        let changed = revisions.find_map(|(key, revision)| {
+            (known.get(key).map(|service| &service.revision) != revision.as_ref()).then_some(key)
+        });
+        let new = || {
+            let project = self.project.as_ref()?;
+            let mut known = known.iter();
+            known.find_map(|(key, service)| project.lacks(key, &service.spec).then_some(key))
+        };
+        changed.or_else(new).cloned()
+    }
+}
+
+/// The state on which a change was decided.
 #[derive(Debug)]
 pub(crate) struct Basis {
-    revisions: Revisions,
+    assumed: Assumed,
     /// Receives the key of a service that has changed since.
     outdated: oneshot::Sender<ServiceKey>,
 }
 
 impl Basis {
-    /// Whether all services still have these revisions. If not, sends the first changed service to the caller.
+    /// Whether the state is still as assumed. If not, sends the first changed service to the caller.
     pub(super) fn holds(self, engine: &Engine) -> bool {
-        let known = &engine.desired().services;
-        let is_other = |(key, revision): &(ServiceKey, Option<String>)| {
-            known.get(key).map(|service| &service.revision) != revision.as_ref()
-        };
-        let other = self.revisions.into_iter().find(is_other);
+        let other = self.assumed.broken_by(engine.desired());
         let holds = other.is_none();
-        if let Some((key, _)) = other {
+        if let Some(key) = other {
             // The caller may have gone.
             let _gone = self.outdated.send(key);
         }
@@ -122,22 +149,19 @@ impl EngineHandle {
         commands: Vec<Command>,
         author: String,
     ) -> Result<bool, Unanswered> {
-        self.propose_on(Revisions::new(), commands, author).await
+        self.propose_on(Assumed::default(), commands, author).await
     }
 
-    /// Like [`Self::propose`], but fails if one of these services has a different revision by then.
+    /// Like [`Self::propose`], but fails if the state is no longer as assumed.
     pub(crate) async fn propose_on(
         &self,
-        revisions: Revisions,
+        assumed: Assumed,
         commands: Vec<Command>,
         author: String,
     ) -> Result<bool, Unanswered> {
         let (reply, answer) = oneshot::channel();
         let (outdated, mut other) = oneshot::channel();
-        let basis = (!revisions.is_empty()).then_some(Basis {
-            revisions,
-            outdated,
-        });
+        let basis = Basis { assumed, outdated };
         self.send(Request::Propose {
             commands,
             author,

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::Snapshot;
-use dunlin_compose::Project;
+use dunlin_compose::{Project, ProjectItem};
 use dunlin_deploy::{Deployment, Facts, Kind, Options, Undecided, decide};
+use dunlin_state::model::ContentId;
 
 use super::file::{self, FileArgs};
 use super::{build, files, images, items, logins, snapshot};
@@ -122,6 +123,25 @@ impl Decider {
         }
         self.facts.sealed = sealed;
         self.settle(context).await
+    }
+
+    /// Decides like [`Self::prepare`], but creates nothing.
+    pub(in crate::commands) async fn foresee(
+        &mut self,
+        deployment: Deployment,
+        context: &mut Context,
+    ) -> Result<Deployment, Failure> {
+        let items = &deployment.project.items;
+        self.facts.sealed = items::foresee(items, &self.snapshot, &context.client).await?;
+        match self.facts.sealed.is_empty() {
+            true => Ok(deployment),
+            false => self.settle(context).await,
+        }
+    }
+
+    /// The content that a secret or config has after the deploy, if it is known.
+    pub(in crate::commands) fn content_of(&self, item: &ProjectItem) -> Option<ContentId> {
+        self.facts.content_of(item)
     }
 
     /// Decides again on a fresh snapshot of the cluster.

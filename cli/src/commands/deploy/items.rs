@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::client::{Client, ClientError};
-use dunlin_api::{ItemQuery, ItemRequest, Snapshot};
+use dunlin_api::{ErrorCode, ItemQuery, ItemRequest, Snapshot};
 use dunlin_compose::ProjectItem;
 use dunlin_state::model::{ContentId, ItemKey, ItemKind};
 
@@ -42,14 +42,42 @@ pub(super) async fn put(
     Ok(ours.map(|secret| (secret.name, secret.content)).collect())
 }
 
-async fn put_one(item: &ProjectItem, client: &Client) -> Result<(), ClientError> {
-    let request = ItemRequest {
+/// The content ids that [`put`] would return, without its changes. A new value gets its id only when it is sealed, so a
+/// placeholder stands for it. Empty if the node is of an earlier release.
+pub(super) async fn foresee(
+    items: &[ProjectItem],
+    snapshot: &Snapshot,
+    client: &Client,
+) -> Result<BTreeMap<ItemKey, ContentId>, ClientError> {
+    let mut contents = BTreeMap::new();
+    for item in items.iter().filter(|item| item.kind == ItemKind::Secret) {
+        let mut content = ContentId::of(&[]);
+        if let Some(known) = snapshot.secrets.iter().find(|known| known.name == item.key) {
+            match client.plan_secret(&item.key, &request(item)).await {
+                Ok(answer) if answer.changed => {}
+                Ok(_) => content = known.content,
+                Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchRoute => {
+                    return Ok(BTreeMap::new());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        contents.insert(item.key.clone(), content);
+    }
+    Ok(contents)
+}
+
+fn request(item: &ProjectItem) -> ItemRequest {
+    ItemRequest {
         value: data_encoding::BASE64.encode(&item.value),
         labels: Some(item.labels.clone()),
         existing: None,
-    };
-    client.put_item(item.kind, &item.key, &request).await?;
-    Ok(())
+    }
+}
+
+async fn put_one(item: &ProjectItem, client: &Client) -> Result<(), ClientError> {
+    let put = client.put_item(item.kind, &item.key, &request(item)).await;
+    put.map(drop)
 }
 
 /// Stores the project's files in the cluster, so that users can open them in the panel.

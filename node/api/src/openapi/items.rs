@@ -25,6 +25,14 @@ operation! {
 }
 
 operation! {
+    /// Says whether this value would change a secret, and changes nothing. Needs the right to change the secret.
+    plan_secret: post SECRET_PLAN in "secrets",
+    params(("namespace" = String, Path, description = "Its namespace"), ("name" = String, Path, description = "Its name")),
+    takes ItemRequest
+    => ChangeResponse
+}
+
+operation! {
     /// Removes a secret that no service uses.
     remove_secret: delete SECRET in "secrets",
     params(("namespace" = String, Path, description = "Its namespace"), ("name" = String, Path, description = "Its name"))

@@ -124,8 +124,8 @@ async fn deploy(api: &Api, key: &ServiceKey, spec: ServiceSpec, revision: String
             stopped: false,
             runs_on: false,
         }],
-        share_data: false,
         decided_on: BTreeMap::from([(key.clone(), Some(revision))]),
+        ..DeployRequest::default()
     };
     let deployed: Result<DeployResponse, _> = api.post(routes::DEPLOY, &request).await;
     deployed.map(drop)

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use dunlin_api::{DeployedService, ErrorCode, NodeState};
 use dunlin_core::engine::Engine;
-use dunlin_deploy::VolumeCopy;
+use dunlin_deploy::{Deployment, VolumeCopy, not_replaced};
 use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Caller, Context, Failure, services, views, volumes};
-use crate::daemon::handle::{Revisions, Unanswered};
+use crate::api::{Caller, Context, Failure, services, snapshot, views, volumes};
+use crate::daemon::handle::{Assumed, Unanswered};
 
 /// Time for replicas to stop. Their own grace period is 10 s unless the file sets another.
 const END_WITHIN: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 pub(super) struct Pause<'c> {
     context: &'c Context,
     caller: &'c Caller,
-    stopped: Vec<ServiceKey>,
+    deployment: &'c Deployment,
 }
 
 impl<'c> Pause<'c> {
@@ -33,17 +33,17 @@ impl<'c> Pause<'c> {
     pub(super) async fn begin(
         context: &'c Context,
         caller: &'c Caller,
-        services: &[ServiceKey],
+        deployment: &'c Deployment,
     ) -> Result<Self, Failure> {
         let pause = Self {
             context,
             caller,
-            stopped: services.to_vec(),
+            deployment,
         };
-        if services.is_empty() {
+        if deployment.stops.is_empty() {
             return Ok(pause);
         }
-        pause.run(false).await?;
+        pause.run(deployment.stops.clone(), false).await?;
         let began = Instant::now();
         while let Some(still) = pause.first_running().await? {
             if began.elapsed() > END_WITHIN {
@@ -72,25 +72,29 @@ impl<'c> Pause<'c> {
 
     /// Starts the services again, because they will not be replaced.
     pub(super) async fn end(&self) -> Result<(), Failure> {
-        Ok(self.run(true).await?)
+        let Deployment { stops, request, .. } = self.deployment;
+        if stops.is_empty() {
+            return Ok(());
+        }
+        let now = snapshot::take(self.context, self.caller, None).await?;
+        Ok(self.run(not_replaced(stops, request, &now), true).await?)
     }
 
-    async fn run(&self, running: bool) -> Result<(), Unanswered> {
-        let stopped = self.stopped.iter().cloned();
-        let commands: Vec<Command> = stopped
+    async fn run(&self, services: Vec<ServiceKey>, running: bool) -> Result<(), Unanswered> {
+        let commands: Vec<Command> = (services.into_iter())
             .map(|service| Command::SetRunning { service, running })
             .collect();
         if commands.is_empty() {
             return Ok(());
         }
         let caller = self.caller.clone();
-        let proposed = services::propose(self.context, caller, commands, Revisions::new());
+        let proposed = services::propose(self.context, caller, commands, Assumed::default());
         proposed.await.map(drop)
     }
 
     /// The first of the services that still has a replica on a reachable node.
     async fn first_running(&self) -> Result<Option<ServiceKey>, Unanswered> {
-        let services = self.stopped.clone();
+        let services = self.deployment.stops.clone();
         let running = move |engine: &Engine| {
             services.into_iter().find(|service| {
                 let wanted = views::Wanted {
@@ -129,7 +133,12 @@ pub(super) async fn remove_orphans(
     }
     let remove = orphans.iter().cloned();
     let remove = remove.map(|service| Command::Remove { service });
-    let proposed = services::propose(context, caller.clone(), remove.collect(), Revisions::new());
+    let proposed = services::propose(
+        context,
+        caller.clone(),
+        remove.collect(),
+        Assumed::default(),
+    );
     match proposed.await {
         Ok(_) => Ok(()),
         Err(error) => Err(error.into()),

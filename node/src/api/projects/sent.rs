@@ -148,7 +148,13 @@ impl Sent {
     }
 
     fn at(&self, path: &str) -> Option<OnDisk> {
-        Some(match self.files.get(Path::new(path))? {
+        let Some(packed) = self.files.get(Path::new(path)) else {
+            // No file of this host is read, and only its own users learn whether one exists.
+            let is_missing =
+                self.facts.is_node && matches!(Path::new(path).try_exists(), Ok(false));
+            return is_missing.then_some(OnDisk::Missing);
+        };
+        Some(match packed {
             Packed::File(file) if file.bytes.len() <= MAX_ITEM_BYTES => OnDisk::File(file.clone()),
             Packed::File(_) | Packed::TooLarge | Packed::Folder | Packed::Other => OnDisk::Other,
         })

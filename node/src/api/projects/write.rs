@@ -1,7 +1,5 @@
 //! Writes a decided deploy, as a single change unless it is too large.
 
-use std::collections::BTreeMap;
-
 use dunlin_api::{
     AnswerChoice, DeployedItem, DeployedProject, DeployedService, ErrorCode, PlannedChange,
 };
@@ -11,7 +9,7 @@ use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
 use super::decide::Decided;
 use super::handing::{Pause, remove_orphans};
 use crate::api::{Caller, Context, Failure, plan, scaling, services};
-use crate::daemon::handle::{Revisions, Unanswered};
+use crate::daemon::handle::{Assumed, Unanswered};
 
 /// Maximum services, secrets and configs in one change. This many fit unless they are very large.
 const MAX_PART: usize = 100;
@@ -79,19 +77,11 @@ pub(super) async fn write(
     }
     // Validate first, so that a refused deploy does not stop a running service.
     plan::plan_of(context, caller, units.concat()).await?;
-    let pause = Pause::begin(context, caller, &deployment.stops).await?;
+    let pause = Pause::begin(context, caller, deployment).await?;
     let handed_on = pause.hand_on(&deployment.copies).await;
     let written = match handed_on {
         // Stopping a service does not change its revision, so `decided_on` still holds.
-        Ok(()) => {
-            propose(
-                context,
-                caller,
-                units,
-                deployment.request.decided_on.clone(),
-            )
-            .await
-        }
+        Ok(()) => propose(context, caller, units, Assumed::by(&deployment.request)).await,
         Err(failure) => Err(failure.into()),
     };
     let changed = match written {
@@ -108,7 +98,7 @@ pub(super) async fn write(
     sweep(context, caller, &deployment.outdated).await;
     if let Some(files) = decided.files.clone() {
         // The deploy has succeeded even if its files cannot be stored.
-        let kept = services::propose(context, caller.clone(), vec![files], BTreeMap::new());
+        let kept = services::propose(context, caller.clone(), vec![files], Assumed::default());
         if let Err(error) = kept.await {
             tracing::warn!(%error, "the files of a project are not kept");
         }
@@ -184,7 +174,7 @@ async fn propose(
     context: &Context,
     caller: &Caller,
     units: Vec<Vec<Command>>,
-    decided_on: Revisions,
+    decided_on: Assumed,
 ) -> Result<bool, NotWritten> {
     let all = units.len();
     // A stack: the last element is proposed next.
@@ -194,7 +184,7 @@ async fn propose(
         // Only the first part is conditional. Once it is written, the rest must follow.
         let basis = match done {
             0 => decided_on.clone(),
-            _ => Revisions::new(),
+            _ => Assumed::default(),
         };
         let proposed = services::propose(context, caller.clone(), part.concat(), basis);
         match proposed.await.map_err(NotWritten::from) {
@@ -229,7 +219,7 @@ async fn sweep(context: &Context, caller: &Caller, outdated: &[ItemKey]) {
         };
         if caller.may_write(item.namespace()).is_ok()
             && let Err(error) =
-                services::propose(context, caller.clone(), vec![command], BTreeMap::new()).await
+                services::propose(context, caller.clone(), vec![command], Assumed::default()).await
         {
             tracing::debug!(%item, %error, "an earlier content of a file stays");
         }
