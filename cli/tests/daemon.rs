@@ -190,20 +190,16 @@ impl Daemon {
 
     /// Like `start`, but the daemon sees the folder `own` at the path `shared`, as if it ran on another host.
     pub(crate) fn start_apart(name: &str, more: &[&str], own: &Path, shared: &Path) -> Self {
-        Self::start_with(name, more, |command| {
-            let mut apart = program("unshare");
-            if !rustix::process::geteuid().is_root() {
-                apart.arg("--map-root-user");
-            }
-            let script = r#"mount --bind "$0" "$1" && shift && exec "$@""#;
-            apart
-                .args(["--mount", "sh", "-c", script])
-                .args([own, shared]);
-            apart.arg(command.get_program()).args(command.get_args());
-            let log = File::create(own.with_extension("log")).expect("a log");
-            apart.stdout(Stdio::null()).stderr(log);
-            *command = apart;
-        })
+        Self::start_with(name, more, |command| set_apart(command, own, shared))
+    }
+
+    /// Like `restart`, for a daemon of `start_apart`.
+    pub(crate) fn restart_apart(&mut self, own: &Path, shared: &Path) {
+        self.end();
+        let mut command = daemon(&self.directory, &self.name, &self.address, &[]);
+        set_apart(&mut command, own, shared);
+        self.child = command.spawn().expect("it starts");
+        self.wait_until_it_answers();
     }
 
     pub(crate) fn start_in(
@@ -335,6 +331,21 @@ pub(crate) fn end_supervisors(directory: &Path) {
             let _ended_meanwhile = kill_process(pid, Signal::KILL);
         }
     }
+}
+
+fn set_apart(command: &mut Command, own: &Path, shared: &Path) {
+    let mut apart = program("unshare");
+    if !rustix::process::geteuid().is_root() {
+        apart.arg("--map-root-user");
+    }
+    let script = r#"mount --bind "$0" "$1" && shift && exec "$@""#;
+    apart
+        .args(["--mount", "sh", "-c", script])
+        .args([own, shared]);
+    apart.arg(command.get_program()).args(command.get_args());
+    let log = File::create(own.with_extension("log")).expect("a log");
+    apart.stdout(Stdio::null()).stderr(log);
+    *command = apart;
 }
 
 fn log_of(directory: &Path) -> PathBuf {

@@ -3,10 +3,11 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Stdio;
 
 use tempfile::TempDir;
 
-use crate::daemon::{Daemon, Said, until};
+use crate::daemon::{Daemon, Said, base, until};
 
 /// `db` and `side` share files, and `reader` only reads them.
 const COMPOSE: &str = "
@@ -213,4 +214,80 @@ fn rebalancing_brings_folders_along() {
         hosts.ready_on("n2") == 1
     });
     assert_eq!(hosts.read("n2/a/rows") + &hosts.read("n2/b/rows"), "rows");
+}
+
+/// Each row goes to the folder, then to the volume, and then to a file that both hosts see.
+const WRITER: &str = "
+name: shop
+services:
+  db:
+    command: [sh, -c, 'trap exit TERM; while :; do row=$$DUNLIN_NODE-$$(date +%s%N); for file in PLACE/data/log $$DUNLIN_VOLUME_SHOP_NAMED/log PLACE/../written; do echo $$row >> $$file; done; sleep 0.02; done']
+    volumes: ['./data:/data', 'named:/named']
+    x-dunlin: {runtime: process}
+volumes:
+  named:
+";
+
+impl Hosts {
+    /// Kills the daemon of `victim` during a move to `to` as soon as `is_time` holds, and starts it again.
+    fn crash(&mut self, (victim, to): (&str, &str), is_time: impl Fn(&Self) -> bool) {
+        let host = self.one.host();
+        let mut moving = base(&["-H", &host, "volume", "move", "db", "--node", to]);
+        let mut moving = moving
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("it runs");
+        while !is_time(self) && moving.try_wait().expect("a child").is_none() {
+            std::thread::yield_now();
+        }
+        let (own, shared) = (self.at("n2"), self.at("n1"));
+        match victim {
+            "n1" => self.one.restart(|_| {}, &[]),
+            _ => self.two.restart_apart(&own, &shared),
+        }
+        moving.wait().expect("it ends");
+    }
+
+    /// The node that writes now. Its folder and its volume have every row that was written anywhere.
+    fn writer(&self) -> String {
+        until("a cluster of two", || {
+            self.one.sees(2) && self.two.sees(2) && self.one.ask(&["nodes"]).text.contains("n2")
+        });
+        until("one replica", || {
+            self.ready_on("n1") + self.ready_on("n2") == 1
+        });
+        let before = self.read("written").len();
+        until("another row", || self.read("written").len() > before);
+        let written = self.read("written");
+        let node = &written.lines().last().expect("a row")[..2];
+        let daemon = if node == "n1" { &self.one } else { &self.two };
+        let volume = daemon.directory.join("volumes/shop/shop_named/log");
+        for path in [self.at(&format!("{node}/data/log")), volume] {
+            let rows = fs::read_to_string(&path).expect("rows");
+            let mut rows = rows.lines();
+            let lost = written.lines().find(|row| !rows.any(|has| has == *row));
+            assert_eq!(lost, None, "{}", path.display());
+        }
+        node.to_owned()
+    }
+}
+
+#[test]
+fn a_crash_of_either_daemon_in_a_move_loses_no_row() {
+    let mut hosts = Hosts::new();
+    hosts.deploy(WRITER).expect(0, &[]);
+    for (kills_sender, is_late) in [(true, false), (false, false), (true, true), (false, true)] {
+        let from = hosts.writer();
+        let to = if from == "n1" { "n2" } else { "n1" };
+        let victim = if kills_sender { &from } else { to };
+        let log = format!("{to}/data/log");
+        let before = hosts.read(&log);
+        let is_copying = |name: &String| name.starts_with(".dunlin-move-");
+        hosts.crash((victim, to), |hosts| match is_late {
+            true => hosts.read(&log) != before,
+            false => hosts.names(to).iter().any(is_copying),
+        });
+    }
+    hosts.writer();
 }

@@ -1,12 +1,14 @@
 //! Projects with a real daemon: side by side, from other folders, with services that come and go.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
+use std::process::Stdio;
 
 use dunlin_api::client::Client;
 use dunlin_api::{DeployRequest, DeployService, Replica};
 
-use crate::daemon::{Daemon, Said, until};
+use crate::daemon::{Daemon, Said, base, until};
 
 struct Folders(tempfile::TempDir);
 
@@ -171,7 +173,7 @@ secrets: {s: {file: ../content}}
 }
 
 #[test]
-fn an_overtaken_rename_is_refused_and_restarts_nothing() {
+fn two_renames_at_once_leave_one_writer() {
     let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
     // The old service ends only when this file exists.
     let gate = folders.0.path().join("gate");
@@ -180,27 +182,40 @@ fn an_overtaken_rename_is_refused_and_restarts_nothing() {
         gate.display()
     );
     let old = file("old", "    stop_grace_period: 5m").replace("trap exit TERM", &waits);
-    let named = ["-p", "shop", "-d"];
     folders
-        .deploy(&node, "old", &old, &named[..2])
+        .deploy(&node, "old", &old, &["-p", "shop"])
         .expect(0, &[]);
     until("it handles signals", || {
         node.directory.join("volumes/shop/shop_data/rows").exists()
     });
-    let slow = std::thread::scope(|scope| {
-        let slow = scope.spawn(|| folders.deploy(&node, "slow", &file("slow", ""), &named));
-        until("it is stopping", || {
-            node.ask(&["ps"]).text.contains("stopping")
-        });
-        // To this deploy the old service is stopped already.
-        folders
-            .deploy(&node, "fast", &file("fast", ""), &named)
-            .expect(0, &[]);
-        fs::write(&gate, "").expect("it is written");
-        slow.join().expect("it ends")
+    let rename = |name: &str| {
+        let path = folders.0.path().join(format!("{name}.yaml"));
+        fs::write(&path, file(name, "")).expect("it is written");
+        let mut command = base(&["-H", &node.host(), "deploy", "-p", "shop", "-d"]);
+        let command = command
+            .arg(path)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        let mut deploy = command.spawn().expect("it runs");
+        let notes = BufReader::new(deploy.stderr.take().expect("a pipe"));
+        let mut notes = notes.lines().map_while(Result::ok);
+        assert!(notes.any(|note| note.contains("continues with")));
+        (deploy, notes)
+    };
+    let first = rename("first");
+    until("it is stopping", || {
+        node.ask(&["ps"]).text.contains("stopping")
     });
-    slow.expect(6, &["another change of 'shop/fast' came first"]);
-    assert_eq!(node.ask(&["ls", "-q"]).text, "fast\nold\n");
+    let second = rename("second");
+    assert_eq!(node.ask(&["ls", "-q"]).text, "old\n");
+    fs::write(&gate, "").expect("it is written");
+    let mut ends = [first, second].map(|(mut deploy, notes)| {
+        let is_overtaken = notes.filter(|note| note.contains("came first")).count() > 0;
+        (deploy.wait().expect("it ends").code(), is_overtaken)
+    });
+    ends.sort_unstable();
+    assert_eq!(ends, [(Some(0), false), (Some(6), true)]);
+    assert_eq!(node.ask(&["ls", "-q"]).text.lines().count(), 2);
     let listed = node.ask(&["ls"]).text;
     let old = listed.lines().find(|line| line.starts_with("old "));
     assert!(old.is_some_and(|line| line.contains("stopped")), "{listed}");

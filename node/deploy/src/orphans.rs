@@ -51,7 +51,9 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
         let is_new = |key: &ServiceKey| snapshot.service(key).is_none();
         let new = project.services.iter();
         let new = new.map(|s| (&s.key, &s.spec, is_new(&s.key)));
-        let leaving = leave(&orphan.service, orphan.spec.clone(), orphan.running, new);
+        // The replicas of a stopped service write until they have ended.
+        let runs = orphan.running || !orphan.nodes.is_empty();
+        let leaving = leave(&orphan.service, orphan.spec.clone(), runs, new);
         orphans.leaving.extend(leaving);
         orphans.services.push(orphan.service.clone());
     }
