@@ -16,6 +16,7 @@ pub mod balance;
 pub mod http;
 pub mod proxy;
 pub mod publish;
+pub mod unverified;
 
 pub use balance::{Balancer, Policy, Target};
 pub use proxy::{LATENCY_BUCKETS, Limits, PortKey, PortView, Proxy, Tally};
