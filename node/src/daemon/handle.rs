@@ -82,7 +82,8 @@ impl Assumed {
         });
         let new = || {
             let project = self.project.as_ref()?;
-            let mut known = known.iter();
+            // The cluster adds runs of hooks and jobs by itself, and a snapshot does not list them.
+            let mut known = known.iter().filter(|(_, known)| known.jobs.run.is_none());
             known.find_map(|(key, service)| project.lacks(key, &service.spec).then_some(key))
         };
         changed.or_else(new).cloned()

@@ -161,6 +161,7 @@ async fn ask_about_what_is_kept(client: &Client) {
         let _ = client.put_item(kind, &item, &request).await;
         let _ = client.remove_item(kind, &item).await;
     }
+    let _ = client.plan_secret(&item, &request).await;
     let _ = client.alerts().await;
     let receiver = "default/alert.web".parse().unwrap();
     let _ = client.test_alert(&receiver).await;
