@@ -249,3 +249,11 @@ fn people_hear_of_every_loss_whichever_node_dies_next() {
     assert!(doubled <= 2, "{doubled} came twice");
     assert!(latest < Some(15_000), "{latest:?}");
 }
+
+/// A service is scaled down during a start-first update, and its first surplus replica looks like a surge.
+#[test]
+fn scaling_down_during_an_update_still_starts_first() {
+    for seed in [36, 88] {
+        assert_holds(Scenario::Rollout, seed);
+    }
+}

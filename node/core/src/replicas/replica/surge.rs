@@ -90,7 +90,11 @@ pub(super) fn step(
     if !is_outdated(held, service) {
         return None;
     }
-    let mut claims = view.cluster.claims_of(key, surge).peekable();
+    // Scaling down leaves an outdated replica in that slot. It is no reason to stop first if other nodes have room.
+    let is_surge =
+        |c: &Claim| c.revision == service.revision || no_other_replica(key, service, view);
+    let claims = view.cluster.claims_of(key, surge);
+    let mut claims = claims.filter(|(_, claim)| is_surge(claim)).peekable();
     if claims.peek().is_some() {
         let stands_in = |c: &Claim| c.ready && c.trial == Trial::Proven;
         return Some(match claims.any(|(_, claim)| stands_in(claim)) {
