@@ -21,6 +21,9 @@ const ENDLESS: Duration = Duration::from_secs(180);
 /// Longest wait for workloads to end before their daemon is killed.
 const CLEANING: Duration = Duration::from_secs(5);
 
+/// Lines of each list and log that a failed test prints.
+const TOLD_LINES: usize = 40;
+
 #[derive(Debug)]
 pub(crate) struct Said {
     pub(crate) code: Option<i32>,
@@ -177,6 +180,7 @@ impl Daemon {
         let address = address();
         let mut command = daemon(&directory, name, &address, more);
         configure(&mut command);
+        log_to(&mut command, &directory);
         let mut daemon = Self {
             directory,
             name: name.to_owned(),
@@ -198,6 +202,7 @@ impl Daemon {
         self.end();
         let mut command = daemon(&self.directory, &self.name, &self.address, &[]);
         set_apart(&mut command, own, shared);
+        log_to(&mut command, &self.directory);
         self.child = command.spawn().expect("it starts");
         self.wait_until_it_answers();
     }
@@ -298,8 +303,27 @@ impl Daemon {
     }
 }
 
+impl Daemon {
+    /// Prints what this daemon knows and has logged, because its directory is gone when somebody reads the failure.
+    fn tell(&self) {
+        for words in [&["nodes"][..], &["ps"], &["volume", "ls"], &["events"]] {
+            let text = self.ask(words).text;
+            println!("{} {}:\n{}", self.name, words[0], last_lines(&text));
+        }
+        println!("{} log:\n{}", self.name, last_lines(&self.log()));
+    }
+}
+
+fn last_lines(text: &str) -> String {
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(TOLD_LINES)..].join("\n")
+}
+
 impl Drop for Daemon {
     fn drop(&mut self) {
+        if thread::panicking() {
+            self.tell();
+        }
         // Workloads outlive their daemon: only removing the services ends them.
         let listed = self.ask(&["ls", "-q"]);
         let names: Vec<&str> = listed.text.lines().collect();
@@ -343,8 +367,6 @@ fn set_apart(command: &mut Command, own: &Path, shared: &Path) {
         .args(["--mount", "sh", "-c", script])
         .args([own, shared]);
     apart.arg(command.get_program()).args(command.get_args());
-    let log = File::create(own.with_extension("log")).expect("a log");
-    apart.stdout(Stdio::null()).stderr(log);
     *command = apart;
 }
 
@@ -352,20 +374,23 @@ fn log_of(directory: &Path) -> PathBuf {
     directory.with_extension("log")
 }
 
-fn spawn(directory: &Path, name: &str, address: &str, more: &[&str]) -> Child {
-    let mut command = daemon(directory, name, address, more);
-    command.spawn().expect("it starts")
-}
-
-fn daemon(directory: &Path, name: &str, address: &str, more: &[&str]) -> Command {
+fn log_to(command: &mut Command, directory: &Path) {
     let log = File::options()
         .create(true)
         .append(true)
         .open(log_of(directory))
         .expect("a log");
+    command.stdout(Stdio::null()).stderr(log);
+}
+
+fn spawn(directory: &Path, name: &str, address: &str, more: &[&str]) -> Child {
+    let mut command = daemon(directory, name, address, more);
+    log_to(&mut command, directory);
+    command.spawn().expect("it starts")
+}
+
+fn daemon(directory: &Path, name: &str, address: &str, more: &[&str]) -> Command {
     let words = up(directory, name, address);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let mut command = base(&[&words[..], more].concat());
-    command.stdout(Stdio::null()).stderr(log);
-    command
+    base(&[&words[..], more].concat())
 }
