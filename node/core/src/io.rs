@@ -452,6 +452,8 @@ pub struct Adopted {
     pub revision: String,
     /// If it has exited meanwhile, its exit code and whether it ran out of memory.
     pub exited: Option<(i32, bool)>,
+    /// Whether an earlier run of the daemon has asked it to stop.
+    pub was_stopped: bool,
     /// Its outputs, or why they are invalid.
     pub outputs: Result<Outputs, BadOutputs>,
 }

@@ -311,6 +311,7 @@ impl Shared {
         signal: Option<String>,
         grace_ms: u64,
     ) {
+        self.stops.record(id).await;
         // A frozen replica could not use its grace period.
         self.freezer.release(id).await;
         runtime.stop(id, signal, grace_ms).await;

@@ -227,6 +227,7 @@ impl Dispatch {
                 let mut found = runtime.adopt().await;
                 for found in &mut found {
                     let adopted = &mut found.adopted;
+                    adopted.was_stopped = shared.stops.has(&adopted.running.id).await;
                     if adopted.exited.is_some() {
                         adopted.outputs = shared.read_outputs(&adopted.running.id).await;
                     }
@@ -248,10 +249,11 @@ impl Dispatch {
         let living = living.chain(self.entries.keys().cloned()).collect();
         let known = list.iter().map(|a| a.running.id.clone());
         let known = known.chain(self.entries.keys().cloned()).collect();
-        let (files, outputs) = (self.shared.files.clone(), self.shared.outputs.clone());
+        let shared = self.shared.clone();
         let sweep = move || {
-            files.sweep(&living);
-            outputs.sweep(&known);
+            shared.files.sweep(&living);
+            shared.outputs.sweep(&known);
+            shared.stops.sweep(&known);
         };
         self.tasks.spawn(async move {
             // A failed sweep leaves files until the next start.
@@ -328,6 +330,7 @@ impl Dispatch {
                 runtime.remove(&id).await;
             }
             shared.remove_outputs(&id).await;
+            shared.stops.forget(&id).await;
             Finished::Side
         });
     }

@@ -55,6 +55,7 @@ pub mod secrets;
 mod select;
 mod signal;
 mod snapshot;
+mod stops;
 pub mod supervisor;
 pub mod transfer;
 mod usage;
@@ -87,6 +88,7 @@ pub use secrets::SecretVault;
 use select::Choice;
 use snapshot::{Freezer, Freezes};
 pub use snapshot::{NoSnapshot, Snapshot, Writers, disk_usage, times_are_reliable};
+use stops::Stops;
 use supervisor::freezer::Target;
 use transfer::{Source, Spool};
 pub use volumes::VolumeRoot;
@@ -299,6 +301,7 @@ struct Shared {
     docker: Option<Arc<DockerRuntime>>,
     files: Files,
     outputs: OutputFiles,
+    stops: Stops,
     kept_logs: KeptLogs,
     offer: watch::Sender<Offer>,
     freezer: Arc<Freezer>,
@@ -340,6 +343,7 @@ impl Runtimes {
         };
         let shared = Arc::new(Shared {
             outputs: OutputFiles::below(&config.data_dir),
+            stops: Stops::below(&config.data_dir),
             kept_logs: KeptLogs::below(&config.data_dir, config.keep_logs),
             config,
             process,

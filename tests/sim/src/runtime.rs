@@ -79,6 +79,7 @@ struct Process {
     /// Whether it never accepts connections.
     deaf: bool,
     exited: Option<i32>,
+    was_stopped: bool,
     /// The outputs that the workload wrote before it exited.
     outputs: Result<Outputs, BadOutputs>,
     /// Whether the runtime reports the workload's outputs.
@@ -392,6 +393,7 @@ impl Runtime {
                 running: running(id, process),
                 revision: process.revision.clone(),
                 exited: process.exited.map(|code| (code, false)),
+                was_stopped: process.was_stopped,
                 outputs: process.outputs.clone(),
             })
             .collect()
@@ -500,6 +502,7 @@ impl Runtime {
             answers_at: now + delay + rng.random_range(1_000..100_000),
             deaf: workload.spec.image.starts_with(DEAF_IMAGE),
             exited: None,
+            was_stopped: false,
             outputs: Ok(Outputs::default()),
             reports_outputs: workload.reports_outputs,
             dies_at: workload.lease_ms.map(|ms| now + lasts(ms, self.drift)),
@@ -528,6 +531,7 @@ impl Runtime {
             Some(process) => {
                 // The runtime serialises operations on the same workload.
                 let delay = delay + process.started_at.saturating_sub(now);
+                process.was_stopped |= process.exited.is_none();
                 let code = *process.exited.get_or_insert(143);
                 vec![(
                     delay,

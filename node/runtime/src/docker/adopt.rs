@@ -76,6 +76,7 @@ impl Inner {
             running,
             revision: labelled.revision,
             exited,
+            was_stopped: false,
             outputs: Ok(Outputs::default()),
         };
         match ending(&state) {

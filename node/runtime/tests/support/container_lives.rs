@@ -98,6 +98,29 @@ async fn an_orderly_end_counts_only_when_it_came_by_itself() {
     assert_eq!(found.unwrap().exited, Some((143, false)));
 }
 
+/// A database may take longer to stop than a daemon takes to restart.
+#[tokio::test]
+async fn the_next_daemon_learns_which_containers_were_asked_to_stop() {
+    let Some(mut lab) = lab().await else { return };
+    let _clean = CleanUp(lab.config.node);
+    let slow = container("trap 'echo asked' TERM; echo up; while :; do sleep 0.05; done");
+    let asked = lab.start(0, slow.clone()).await;
+    lab.start(1, slow).await;
+    lab.wait_for_line(&asked.id, "up").await;
+    let stop = RuntimeCommand::Stop {
+        id: asked.id.clone(),
+        signal: None,
+        grace_ms: 600_000,
+    };
+    lab.send(stop).await;
+    lab.wait_for_line(&asked.id, "asked").await;
+    let mut lab = lab.restart().await;
+    let adopted = lab.adopt().await;
+    let stopped = adopted.iter().filter(|found| found.was_stopped);
+    let stopped: Vec<_> = stopped.map(|found| &found.running.id).collect();
+    assert_eq!((adopted.len(), stopped), (2, vec![&asked.id]));
+}
+
 /// The kernel shows the exit at once, but only the engine knows the exit code.
 #[tokio::test]
 async fn an_engine_that_tells_late_how_a_container_has_ended_is_waited_for() {

@@ -372,6 +372,7 @@ impl Net {
                     running: running(workload),
                     revision: revision.clone(),
                     exited: None,
+                    was_stopped: false,
                     outputs: Ok(dunlin_state::model::Outputs::default()),
                 });
                 RuntimeEvent::Adopted(found.collect())

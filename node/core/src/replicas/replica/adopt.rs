@@ -1,13 +1,14 @@
 //! Recovers a replica's state after a restart of the daemon.
 //!
 //! Claims come from the disk and running replicas from the runtimes, and the two are matched by attempt. A running
-//! replica keeps running. Any other waits until peers have had a chance to report that they have taken over its slot.
+//! replica keeps running, unless it had been asked to stop. Any other waits until peers have had a chance to report
+//! that they have taken over its slot.
 
 use std::sync::Arc;
 
 use dunlin_state::model::{ExitReport, Phase, RunId};
 
-use super::{End, LocalReplica, Next, Stage, Surroundings, remove, stop_stray};
+use super::{End, LocalReplica, Next, Stage, Surroundings, Then, remove, stop_stray};
 use crate::cluster::ClusterView;
 use crate::io::{Adopted, Outbox, RuntimeCommand, WorkloadId};
 
@@ -18,8 +19,11 @@ impl LocalReplica {
             running,
             revision,
             exited,
+            was_stopped,
             outputs,
         } = found;
+        // A part of a run must not begin again beyond its retries, so its end counts in any case.
+        let was_stopped = was_stopped && RunId::of_service(&self.claim.slot.service).is_none();
         let id = running.id.clone();
         let newer = id.epoch > self.claim.epoch;
         // Adopt a running attempt even if the next attempt was about to replace it.
@@ -35,6 +39,11 @@ impl LocalReplica {
             self.claim.revision = revision;
             self.spec = None;
             self.find_spec(around.view);
+        }
+        if was_stopped && exited.is_some() {
+            self.residue = Some(id);
+            self.park();
+            return Next::Nothing;
         }
         if let Some((code, oom)) = exited {
             let exit = Some(ExitReport {
@@ -52,6 +61,10 @@ impl LocalReplica {
         // Secrets and configs may have changed while the daemon was down.
         self.refresh(around.out);
         self.use_volumes(around);
+        if was_stopped {
+            // The program may have closed its ports already. The review decides whether it starts again.
+            self.stop(Then::Restart, around);
+        }
         self.run_due(around);
         Next::Review
     }
@@ -102,6 +115,10 @@ impl LocalReplica {
             self.wait_for_engine(around.now);
             return around.look(&self.claim.slot, around.now.mono);
         }
+        self.park();
+    }
+
+    fn park(&mut self) {
         self.stage = Stage::Parked;
         self.attempt = self.attempt.saturating_add(1);
         self.set_dead();

@@ -57,6 +57,26 @@ fn it_is_not_done_again_by_nodes_that_are_back_first() {
     assert_eq!(cluster.started.len(), 1);
 }
 
+/// A database ends with code 0 when it is asked to, before the daemon is back or after it.
+#[test]
+fn a_stop_by_a_daemon_that_then_crashed_is_no_completion() {
+    for has_ended in [true, false] {
+        let mut cluster = TestCluster::new(3);
+        cluster.deploy("seed", seed(), 1);
+        cluster.run(5_000);
+        let (node, workload) = cluster.running().remove(0);
+        cluster.kill_daemon(node);
+        cluster.signal_unseen(node, &workload);
+        if has_ended {
+            cluster.exit_unseen(node, &workload, 0);
+        }
+        cluster.boot(node);
+        cluster.run(10_000);
+        assert_eq!((cluster.started.len(), records(&cluster)), (2, 0));
+        assert!(cluster.is_exact("seed"), "{has_ended}");
+    }
+}
+
 #[test]
 fn a_failure_is_tried_again_and_not_recorded() {
     let (mut cluster, node, _) = run_once(1);

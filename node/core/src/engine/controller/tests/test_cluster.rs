@@ -58,6 +58,8 @@ pub(crate) struct Node {
     pub(crate) running: BTreeSet<WorkloadId>,
     /// Attempts that ended while the daemon was down, with their exit codes.
     ended: BTreeMap<WorkloadId, i32>,
+    /// Attempts that an earlier run of the daemon has asked to stop.
+    stopped: BTreeSet<WorkloadId>,
     revisions: BTreeMap<WorkloadId, String>,
     side: u32,
 }
@@ -200,6 +202,7 @@ impl TestCluster {
                 saved_notices: Vec::new(),
                 running: BTreeSet::new(),
                 ended: BTreeMap::new(),
+                stopped: BTreeSet::new(),
                 revisions: BTreeMap::new(),
                 side: 0,
             };

@@ -28,6 +28,7 @@ impl TestCluster {
                     running: self.describe(w),
                     revision: node.revisions[w].clone(),
                     exited,
+                    was_stopped: node.stopped.contains(w),
                     outputs: Ok(Outputs::default()),
                 });
                 RuntimeEvent::Adopted(found.collect())
@@ -294,6 +295,12 @@ impl TestCluster {
         let node = self.nodes.get_mut(&id).unwrap();
         assert!(node.controller.is_none() && node.running.remove(workload));
         node.ended.insert(workload.clone(), code);
+    }
+
+    /// Records that a daemon has asked a replica to stop just before it went down.
+    pub(crate) fn signal_unseen(&mut self, id: NodeId, workload: &WorkloadId) {
+        let node = self.nodes.get_mut(&id).unwrap();
+        node.stopped.insert(workload.clone());
     }
 
     /// Leaves an ended attempt for a starting daemon to find.
