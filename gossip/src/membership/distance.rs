@@ -16,6 +16,8 @@ const NEAR: u64 = 30;
 const ENOUGH: u8 = 8;
 /// Recent answers, of which the fastest counts as the time that the path takes.
 const RECENT: usize = 4;
+/// Answers are steady if they differ by at most one part in this many. Those of a busy host differ by more.
+const STEADY: u64 = 10;
 /// Bounds of the extra time for a member at another site, in ms. The least covers the change to another relay.
 const LAG: (u64, u64) = (150, 2_000);
 
@@ -67,6 +69,12 @@ impl RoundTrips {
         let known = self.recent.iter().take(self.count.into());
         known.min().copied().unwrap_or(0).into()
     }
+
+    /// Whether the member has never been fast, and its last two answers took about as long as each other.
+    fn are_steadily_slow(&self) -> bool {
+        let (last, before) = (u64::from(self.recent[0]), u64::from(self.recent[1]));
+        self.is_near != Some(true) && last.abs_diff(before) <= last / STEADY
+    }
 }
 
 impl Distance {
@@ -93,9 +101,12 @@ impl Membership {
     }
 
     /// The time that the path to a member at another site takes, in ms; 0 for other members, whose delays are load.
+    /// Steady delays count as the path before the sites are known, or a host alone at its site would take itself for
+    /// overloaded during its first minutes.
     pub(super) fn path_time(&self, member: &WireId) -> u64 {
         let peer = self.peers.get(&member.member.node);
-        let far = peer.filter(|peer| self.distance(peer).is_some());
+        let far = peer
+            .filter(|peer| self.distance(peer).is_some() || peer.round_trips.are_steadily_slow());
         far.map_or(0, |peer| peer.round_trips.fastest())
     }
 
