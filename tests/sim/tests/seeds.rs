@@ -179,6 +179,24 @@ fn data_has_one_writer_although_copies_take_over() {
     }
 }
 
+/// In 543 the new host lost power just after the takeover, and then no longer reported the lost writes. In 2389 a user
+/// promotes the copy that a node is about to take.
+#[test]
+fn a_takeover_survives_a_power_cut_and_a_user() {
+    for seed in [543, 2389] {
+        assert_holds(Scenario::Standby, seed);
+    }
+}
+
+/// The host that watched the lost one was alone at its site. It took its slow answers for an overload, and waited three
+/// times as long.
+#[test]
+fn a_far_host_notices_the_loss_of_another_in_time() {
+    for seed in [414, 466, 1896] {
+        assert_holds(Scenario::Far, seed);
+    }
+}
+
 /// Slots stay with their data, also when it moves, and no node starts with an empty volume instead, even after a total
 /// power loss.
 #[test]

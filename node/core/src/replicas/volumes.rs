@@ -36,6 +36,8 @@ pub(crate) struct Volumes {
     own: BTreeMap<VolumeId, Own>,
     /// Slots that have started without data that is on another node, with the messages to report.
     left_behind: BTreeMap<SlotId, Vec<String>>,
+    /// Volumes from before this run of the daemon, whose messages about lost writes went with the previous run.
+    recovered: BTreeSet<VolumeId>,
     /// Volumes for which the local copy was authoritative.
     counted: BTreeSet<VolumeId>,
     has_changed: bool,
@@ -77,6 +79,8 @@ impl Volumes {
             (own.held.volume.clone(), own)
         });
         self.own = own.collect();
+        let used = self.held().filter(|held| held.used);
+        self.recovered = used.map(|held| held.volume.clone()).collect();
         // It is not in the state file yet.
         self.has_changed = !self.own.is_empty();
     }

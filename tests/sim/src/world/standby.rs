@@ -135,12 +135,25 @@ impl Simulation {
         self.deliver(host, Input::Volume(event));
     }
 
+    /// Whether this host takes its own data of the volume for the current one.
+    fn is_home(&self, host: usize, volume: &VolumeId) -> bool {
+        let host = &self.hosts[host];
+        let mut copies = host.engine.iter().flat_map(|engine| engine.volumes());
+        copies.any(|copy| {
+            copy.node == host.id && copy.held.volume == *volume && copy.counts && copy.held.used
+        })
+    }
+
     pub(super) fn take_over(&mut self, host: usize, boot: u64, volume: VolumeId, generation: u64) {
         if self.hosts[host].boot != boot || !self.hosts[host].is_up() {
             return;
         }
         let key = (host, volume.clone());
         let Some(copy) = self.standby.0.get(&key) else {
+            // A user may have promoted the copy meanwhile.
+            if self.is_home(host, &volume) {
+                return;
+            }
             let text = format!("n{host} is to go on with {volume}, of which it has no copy");
             return self.violation(text);
         };
@@ -149,16 +162,9 @@ impl Simulation {
         let event = VolumeEvent::TakenOver(volume.clone(), generation);
         self.deliver(host, Input::Volume(event));
         // A copy becomes active once the copies of all the slot's volumes are in place.
-        let id = self.hosts[host].id;
-        let engine = self.hosts[host].engine.iter();
-        let own = engine.flat_map(|engine| engine.volumes());
-        let own = own.filter(|copy| copy.node == id && copy.counts && copy.held.used);
-        let own: Vec<VolumeId> = own.map(|copy| copy.held.volume).collect();
-        let counting = own.into_iter().filter(|volume| {
-            let copy = self.standby.0.get(&(host, volume.clone()));
-            copy.is_some()
-        });
-        let counting: Vec<VolumeId> = counting.collect();
+        let copies = self.standby.0.keys();
+        let counting = copies.filter(|(at, volume)| *at == host && self.is_home(host, volume));
+        let counting: Vec<VolumeId> = counting.map(|(_, volume)| volume.clone()).collect();
         for volume in counting {
             self.note(format!("n{host} goes on with its copy of {volume}"));
             self.outcome.inherited += 1;

@@ -212,6 +212,9 @@ impl LocalReplica {
     /// Reports once that it has started without its old data.
     fn report_left_behind(&mut self, around: &mut Surroundings<'_>) {
         let slot = &self.claim.slot;
+        if let Some(spec) = &self.spec {
+            around.shared.volumes.recall_losses(slot, spec, around.view);
+        }
         for text in around.shared.volumes.take_left_behind(slot) {
             around.event(slot, true, format!("{slot} {text}"));
             self.left_behind = Some(text);

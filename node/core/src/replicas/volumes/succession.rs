@@ -83,10 +83,36 @@ impl Volumes {
         own.held.backup = view.cluster.atlas().newest_backup(volume);
         own.written = false;
         self.has_changed = true;
+        self.recovered.remove(volume);
         if let Some(text) = left_behind(volume, view) {
             self.left_behind.entry(slot.clone()).or_default().push(text);
         }
         true
+    }
+
+    /// Reports again, once after a restart, that the slot runs with a copy while the node that it replaced has newer
+    /// writes.
+    pub(in crate::replicas) fn recall_losses(
+        &mut self,
+        slot: &SlotId,
+        spec: &ServiceSpec,
+        view: &ClusterView,
+    ) {
+        if spec.policy.standby.is_empty() {
+            return;
+        }
+        let (me, atlas) = (view.me(), view.cluster.atlas());
+        for volume in spec.volumes.iter().filter_map(|mount| mount.pinning(slot)) {
+            let is_here = atlas.home(&volume).is_some_and(|(home, _)| home == me);
+            let replaced = atlas.kept_on(&volume).find(|node| *node != me);
+            if let Some(node) = replaced.filter(|_| is_here && self.recovered.remove(&volume)) {
+                let name = atlas.name(node).unwrap_or_default();
+                let text = format!(
+                    "continues with a copy of volume {volume} from {name}, which keeps what was written since"
+                );
+                self.left_behind.entry(slot.clone()).or_default().push(text);
+            }
+        }
     }
 
     /// Reports local data that is no longer authoritative because another node has taken over.
