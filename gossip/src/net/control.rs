@@ -271,14 +271,19 @@ impl Control {
         deadline: Duration,
     ) -> Result<PeerStream, RpcError> {
         let (reply, answer) = oneshot::channel();
-        self.command(Command::Open {
+        let open = Command::Open {
             node,
             address,
             reply,
-        });
+        };
+        if self.commands.try_send(open).is_err() {
+            self.counters.commands_dropped.add_one();
+            return Err(RpcError::Unavailable);
+        }
         match timeout(deadline.min(MAX_RPC_TIME), answer).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_dropped)) => Err(RpcError::Unavailable),
+            // A connection that ends drops the streams that it was opening.
+            Ok(Err(_dropped)) => Err(RpcError::Disconnected),
             Err(_elapsed) => Err(RpcError::TimedOut),
         }
     }
