@@ -271,7 +271,6 @@ impl Streams {
         match self.control.open_stream(to.node, address, OPEN).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error @ RpcError::Disconnected) => Err(NotOpened::Lost(unreachable(to, &error))),
-            // This also happens if the connection closes while the stream is being opened.
             Err(error @ RpcError::Unavailable) => {
                 let failure = Failure::new(ErrorCode::Busy, error.to_string());
                 Err(NotOpened::Lost(failure))
