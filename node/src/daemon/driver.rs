@@ -5,6 +5,7 @@
 
 mod discovery;
 mod perform;
+mod proposals;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +22,7 @@ use dunlin_core::io::{Effect, Event, Input, RuntimeCommand, RuntimeEvent};
 use dunlin_gossip::membership;
 use dunlin_gossip::net::{Control, ControlEvent, Datagram, DatagramSender, Reaches, TrustEvent};
 use dunlin_gossip::paths::Reach;
-use dunlin_gossip::replication::{PersistId, ProposalId};
-use dunlin_state::desired::Rejection;
+use dunlin_gossip::replication::PersistId;
 use dunlin_state::model::{ContainerOptions, NodeId, SlotId};
 use dunlin_state::route::{LastingPorts, ReplicaNumbers, RouteTable, SavedPorts};
 use thiserror::Error;
@@ -120,8 +120,7 @@ pub(crate) struct Driver {
     clock: Clock,
     inbox: Inbox,
     outbox: Outbox,
-    waiting: BTreeMap<ProposalId, oneshot::Sender<Result<bool, Rejection>>>,
-    next_proposal: u64,
+    proposals: proposals::Proposals,
     probes: JoinSet<(NodeId, bool)>,
     sources: Sources,
     /// The members at other sites, as reported last.
@@ -158,8 +157,7 @@ impl Driver {
             clock,
             inbox,
             outbox,
-            waiting: BTreeMap::new(),
-            next_proposal: 0,
+            proposals: proposals::Proposals::default(),
             probes: JoinSet::new(),
             sources,
             remote: BTreeSet::new(),
@@ -234,6 +232,9 @@ impl Driver {
         let mut trust_tick = interval(TRUST_TICK);
         trust_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            while let Some(proposal) = self.proposals.pop(self.engine.desired()) {
+                self.input(proposal)?;
+            }
             self.look_at_desired()?;
             let due = self.due();
             tokio::select! {
@@ -343,23 +344,9 @@ impl Driver {
 
     fn request(&mut self, request: Request) -> Result<(), DriverError> {
         match request {
-            Request::Propose {
-                commands,
-                author,
-                basis,
-                reply,
-            } => {
-                if !basis.holds(&self.engine) {
-                    return Ok(());
-                }
-                let id = ProposalId(self.next_proposal);
-                self.next_proposal += 1;
-                self.waiting.insert(id, reply);
-                self.input(Input::Propose {
-                    id,
-                    commands,
-                    author,
-                })
+            Request::Propose(proposal) => {
+                self.proposals.push(proposal);
+                Ok(())
             }
             Request::Ask(question) => {
                 self.look_at_ports()?;
@@ -394,8 +381,7 @@ impl Driver {
             match action {
                 TrustAction::Rules(rules) => self.input(Input::Rules(rules))?,
                 TrustAction::Propose(command) => {
-                    let id = ProposalId(self.next_proposal);
-                    self.next_proposal += 1;
+                    let id = self.proposals.new_id();
                     self.input(Input::Propose {
                         id,
                         commands: vec![command],

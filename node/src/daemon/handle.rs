@@ -28,14 +28,18 @@ const PROPOSE_DEADLINE: Duration = Duration::from_secs(15);
 /// A query that runs on the engine's state in place, without copying all of it.
 pub(crate) type Question = Box<dyn FnOnce(&Engine) + Send>;
 
+/// A change of desired state that a client waits for.
+#[derive(Debug)]
+pub(crate) struct Proposal {
+    pub(super) commands: Vec<Command>,
+    pub(super) author: String,
+    /// The precondition of the change. The change is dropped if it no longer holds.
+    pub(super) basis: Basis,
+    pub(super) reply: oneshot::Sender<Result<bool, Rejection>>,
+}
+
 pub(crate) enum Request {
-    Propose {
-        commands: Vec<Command>,
-        author: String,
-        /// The precondition of the change. The change is dropped if it no longer holds.
-        basis: Basis,
-        reply: oneshot::Sender<Result<bool, Rejection>>,
-    },
+    Propose(Proposal),
     Ask(Question),
     Volume(VolumeEvent),
     Handover(Change),
@@ -99,9 +103,18 @@ pub(crate) struct Basis {
 }
 
 impl Basis {
+    pub(super) fn new(assumed: Assumed) -> (Self, oneshot::Receiver<ServiceKey>) {
+        let (outdated, other) = oneshot::channel();
+        (Self { assumed, outdated }, other)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.assumed.revisions.is_empty() && self.assumed.project.is_none()
+    }
+
     /// Whether the state is still as assumed. If not, sends the first changed service to the caller.
-    pub(super) fn holds(self, engine: &Engine) -> bool {
-        let other = self.assumed.broken_by(engine.desired());
+    pub(super) fn holds(self, desired: &Desired) -> bool {
+        let other = self.assumed.broken_by(desired);
         let holds = other.is_none();
         if let Some(key) = other {
             // The caller may have gone.
@@ -161,14 +174,13 @@ impl EngineHandle {
         author: String,
     ) -> Result<bool, Unanswered> {
         let (reply, answer) = oneshot::channel();
-        let (outdated, mut other) = oneshot::channel();
-        let basis = Basis { assumed, outdated };
-        self.send(Request::Propose {
+        let (basis, mut other) = Basis::new(assumed);
+        self.send(Request::Propose(Proposal {
             commands,
             author,
             basis,
             reply,
-        })?;
+        }))?;
         match tokio::time::timeout(PROPOSE_DEADLINE, answer).await {
             Ok(Ok(Err(Rejection::NotAllowed { what, .. }))) => Err(self.not_allowed(what).await),
             Ok(Ok(result)) => Ok(result?),

@@ -62,12 +62,7 @@ impl Driver {
                     .spawn(async move { (node, control.probe(node, address).await) });
             }
             Effect::Persist { .. } | Effect::Secret(_) => {}
-            Effect::Proposed { id, result } => {
-                if let Some(reply) = self.waiting.remove(&id) {
-                    // The caller may have gone; the change stands.
-                    let _gone = reply.send(result);
-                }
-            }
+            Effect::Proposed { id, result } => self.proposals.answer(id, result),
             Effect::Runtime(command) => {
                 // Update the vault first: a start or a refresh is about to read it.
                 out.vault.set_items(&self.engine.desired().items);
