@@ -304,7 +304,7 @@ impl Daemon {
 }
 
 impl Daemon {
-    /// Prints what this daemon knows and has logged, because its directory is gone when somebody reads the failure.
+    /// Prints the daemon's nodes, replicas, volumes, events and log, because a failed test deletes its directory.
     fn tell(&self) {
         for words in [&["nodes"][..], &["ps"], &["volume", "ls"], &["events"]] {
             let text = self.ask(words).text;
