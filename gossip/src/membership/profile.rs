@@ -117,6 +117,13 @@ const LOCAL: Timing = Timing {
     stall_memory: 600_000,
 };
 
+impl Profile {
+    /// Milliseconds that a probe stays unanswered, at least, before any node suspects its target.
+    pub const fn unanswered_ms(self) -> u64 {
+        2 * Timing::of(self).probe_rtt
+    }
+}
+
 impl Timing {
     pub(super) const fn of(profile: Profile) -> Self {
         match profile {

@@ -3,8 +3,8 @@
 //! Membership's *down* is unreliable: it also covers a peer that only some nodes cannot reach, or that was suspended
 //! for two seconds. Starting its replicas a second time is costly, so this state machine requires three signals before
 //! it marks a node [`NodeHealth::Gone`]: membership reports it down, this node's own probe over the reliable path has
-//! failed, and nothing was received from it for [`SILENCE_MS`] after the first suspicion. A graceful leave
-//! ([`NodeHealth::Left`]) needs no confirmation, and any sign of life reverts a verdict at once.
+//! failed, and nothing was received from it for [`SILENCE_MS`] after membership's first unanswered probe. A graceful
+//! leave ([`NodeHealth::Left`]) needs no confirmation, and any sign of life reverts a verdict at once.
 //!
 //! To a process that was itself suspended, all peers look silent. After such a stall ([`Liveness::stalled`]) all
 //! evidence of silence is discarded and gathered again.
@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dunlin_gossip::membership::{MemberEvent, MemberId, MemberState};
+use dunlin_gossip::membership::{MemberEvent, MemberId, MemberState, Profile};
 use dunlin_state::model::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +25,9 @@ mod tests;
 /// Milliseconds of silence before a node that membership reports down is marked gone. Longer than any scheduling hiccup
 /// of a healthy host, and short compared with the seconds that a start elsewhere takes.
 pub const SILENCE_MS: u64 = 2_000;
+
+/// Milliseconds for the answer of a node that was suspended for all of `SILENCE_MS`.
+const ANSWER_MS: u64 = 100;
 
 /// Milliseconds between two probes of a suspect node. Two probes fit into `SILENCE_MS`.
 const PROBE_INTERVAL_MS: u64 = 800;
@@ -90,6 +93,8 @@ pub type Heard<'a> = &'a dyn Fn(NodeId) -> Option<u64>;
 #[derive(Debug)]
 pub struct Liveness {
     me: NodeId,
+    /// How much of [`SILENCE_MS`] has passed when membership reports a suspect.
+    head_start: u64,
     nodes: BTreeMap<NodeId, Entry>,
     /// The earliest [`Entry::due`], so that a quiet cluster costs nothing.
     next_due: Option<u64>,
@@ -102,9 +107,11 @@ struct Entry {
     address: Option<SocketAddr>,
     /// When the node was last heard, or when the silence timer was reset.
     heard: u64,
-    /// When membership began to suspect the node. Members of a quiet cluster exchange nothing for seconds, so earlier
-    /// silence is no evidence.
+    /// When membership began to suspect the node.
     doubted: u64,
+    /// Since when the node owes an answer. Members of a quiet cluster exchange nothing for seconds, so earlier silence
+    /// is no evidence.
+    asked: u64,
     /// When the outstanding probe was sent.
     probing: Option<u64>,
     /// Whether a probe has failed since it was last heard.
@@ -125,9 +132,10 @@ enum Belief {
 
 impl Liveness {
     /// Creates the tracker for node `me`, which always considers itself alive.
-    pub fn new(me: NodeId) -> Self {
+    pub fn new(me: NodeId, profile: Profile) -> Self {
         Self {
             me,
+            head_start: profile.unanswered_ms().saturating_sub(ANSWER_MS),
             nodes: BTreeMap::new(),
             next_due: None,
         }
@@ -169,6 +177,7 @@ impl Liveness {
             .or_insert_with(|| Entry::new(Belief::Member(state), now));
         if entry.belief == Belief::Member(MemberState::Alive) && state != MemberState::Alive {
             entry.doubted = now;
+            entry.asked = now.saturating_sub(self.head_start);
         }
         entry.belief = Belief::Member(state);
         entry.address = Some(id.address);
@@ -309,6 +318,7 @@ impl Entry {
             address: None,
             heard: now,
             doubted: now,
+            asked: now,
             probing: None,
             unreachable: false,
             last_probe: None,
@@ -350,7 +360,7 @@ impl Entry {
 
     /// When the suspected node will have been silent for long enough.
     fn silent_at(&self) -> u64 {
-        self.heard.max(self.doubted).saturating_add(SILENCE_MS)
+        self.heard.max(self.asked).saturating_add(SILENCE_MS)
     }
 
     fn probe_interval(&self) -> u64 {

@@ -98,7 +98,7 @@ impl Controller {
         view.desired_known = start.desired_known;
         let mut controller = Self {
             view,
-            liveness: Liveness::new(me),
+            liveness: Liveness::new(me, config.profile),
             distrusted: Timers::default(),
             services: Services::new(&start.claims),
             auctioneer: Auctioneer::new(me, boot, seed ^ 1),

@@ -19,7 +19,7 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let mut bench = Self {
-            judge: Liveness::new(id(0).node),
+            judge: Liveness::new(id(0).node, Profile::Lan),
             now: 10_000,
             probes: Vec::new(),
         };
@@ -84,11 +84,11 @@ fn gone_needs_down_a_failed_probe_and_silence() {
     bench.wait(100);
     bench.event(MemberEvent::Down(id(1)));
     assert_eq!(bench.health(), NodeHealth::Suspect);
-    bench.wait(1_399);
+    bench.wait(1_199);
     assert_eq!(
         bench.health(),
         NodeHealth::Suspect,
-        "silent for 1,999 ms only since it was doubted"
+        "the first probe was sent 2,099 ms ago, and the answer to it may be on its way"
     );
     bench.wait(1);
     assert_eq!(bench.health(), NodeHealth::Gone);
@@ -107,7 +107,7 @@ fn a_suspect_alone_is_never_gone() {
 fn an_unanswered_probe_fails_by_itself() {
     let mut bench = Bench::new();
     bench.event(MemberEvent::Down(id(1)));
-    bench.wait(1_999);
+    bench.wait(1_799);
     assert_eq!(bench.health(), NodeHealth::Suspect);
     bench.wait(1);
     assert_eq!(bench.health(), NodeHealth::Gone);
