@@ -200,7 +200,8 @@ impl DatagramTask {
             Dropped::Limited => self.counters.datagrams_limited.add_one(),
             Dropped::Removed | Dropped::Unopened(_) => self.counters.datagrams_refused.add_one(),
         }
-        tracing::trace!(?by, %error, "datagram dropped");
+        // A target of its own, so that only the level `trace` shows it: anyone can send many.
+        tracing::debug!(target: "datagrams", ?by, %error, "datagram dropped");
         true
     }
 

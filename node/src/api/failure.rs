@@ -3,11 +3,13 @@
 use axum::Json;
 use axum::extract::FromRequestParts;
 use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_state::desired::Rejection;
 use dunlin_state::model::{BadName, ServiceKey};
+use serde::de::DeserializeOwned;
 
 use crate::daemon::handle::Unanswered;
 
@@ -116,9 +118,15 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
 }
 
 /// A query string extractor that reports errors in the API's error format.
-#[derive(FromRequestParts)]
-#[from_request(via(axum::extract::Query), rejection(Failure))]
 pub(crate) struct Query<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Query<T> {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Failure> {
+        Ok(Self(axum::extract::Query::try_from_uri(&parts.uri)?.0))
+    }
+}
 
 pub(super) async fn no_such_route(uri: Uri) -> Failure {
     let path: String = uri.path().chars().take(200).collect();
