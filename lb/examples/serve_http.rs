@@ -1,7 +1,7 @@
 //! Runs the HTTP proxy alone on one thread, for `scripts/bench-http`:
 //!
 //! ```text
-//! serve_http HTTP HTTPS PEM BACKEND…   PEM holds a chain and its key; every host leads to the backends
+//! serve_http HTTP HTTPS PEM BACKEND…   PEM holds a chain and its key; the host bench.test leads to the backends
 //! ```
 
 use std::error::Error;
@@ -44,6 +44,8 @@ fn main() -> Result<(), Failure> {
     let [http, https, pem, backends @ ..] = arguments.as_slice() else {
         return Err(USAGE.into());
     };
+    // As in the daemon: without a subscriber, `tracing` offers each span of h2 to the `log` crate.
+    tracing::subscriber::set_global_default(tracing::subscriber::NoSubscriber::new())?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -59,7 +61,10 @@ fn table(backends: &[String]) -> Result<RouteTable, Failure> {
         }],
         ..ServiceRoute::default()
     };
-    web.traffic.http = vec![HttpRoute::default()];
+    web.traffic.http = vec![HttpRoute {
+        host: "bench.test".to_owned(),
+        ..HttpRoute::default()
+    }];
     for (number, address) in (1..).zip(backends) {
         web.backends.push(Backend {
             slot: Slot::Replica(number),

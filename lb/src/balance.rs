@@ -245,16 +245,19 @@ impl Balancer {
         }
     }
 
-    /// A connection is over: it ended, failed, or was given up before its outcome was known.
-    pub fn closed(&mut self, target: &Target) {
+    /// A connection is over: it ended, failed, or was given up before its outcome was known. Returns whether the
+    /// target is still listed or in use.
+    pub fn closed(&mut self, target: &Target) -> bool {
         let Some(state) = self.targets.get_mut(target) else {
-            return;
+            return false;
         };
         state.health.closed();
         state.open = state.open.saturating_sub(1);
-        if !state.listed && state.open == 0 {
+        let stays = state.listed || state.open > 0;
+        if !stays {
             self.targets.remove(target);
         }
+        stays
     }
 
     /// Whether one more connection may wait. If so, it counts as pending until [`Self::waited`].

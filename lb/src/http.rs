@@ -6,6 +6,7 @@
 //!
 //! Bodies are streamed, never buffered whole, and a slow reader applies backpressure to the writer.
 
+mod batch;
 mod begun;
 mod body;
 mod counters;
@@ -297,6 +298,7 @@ impl HttpProxy {
         let serving = builder.serve_connection_with_upgrades(TokioIo::new(begun), service);
         let mut serving = std::pin::pin!(serving);
         let ended = tokio::select! {
+            biased;
             ended = &mut serving => ended,
             () = async {
                 stop.cancelled().await;

@@ -2,7 +2,7 @@
 //!
 //! The first bytes need a timeout, because hyper starts its own only once it knows the protocol. At the end, a client
 //! may still be sending a refused request. If the connection closed at once, the client's kernel might discard the
-//! answer unread.
+//! answer unread. In between, small writes join their thread's batch.
 
 use std::io;
 use std::pin::Pin;
@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
+use super::batch::Turn;
 use super::{Client, HEAD};
 use crate::proxy::with_shared;
 
@@ -23,9 +24,13 @@ const PREFACE: usize = 24;
 /// How long a client may go on sending after the last answer. nginx waits for 5 s.
 const LINGER: Duration = Duration::from_secs(2);
 
+/// Most bytes of a small write. Its parts are joined, because the kernel takes one part faster than several.
+const SMALL: usize = 4 * 1024;
+
 pub(super) struct Begun {
     stream: Box<dyn Client>,
     seen: usize,
+    turn: Turn,
     limit: Option<Pin<Box<Sleep>>>,
     /// Whether the client has sent a request with a body.
     uploads: Arc<AtomicBool>,
@@ -36,6 +41,7 @@ impl Begun {
         Self {
             stream,
             seen: 0,
+            turn: Turn::default(),
             limit: None,
             uploads,
         }
@@ -86,7 +92,7 @@ impl AsyncWrite for Begun {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write(cx, bytes)
+        self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -94,7 +100,17 @@ impl AsyncWrite for Begun {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write_vectored(cx, slices)
+        let this = self.get_mut();
+        let stream = Pin::new(&mut this.stream);
+        if slices.iter().map(|slice| slice.len()).sum::<usize>() > SMALL {
+            return stream.poll_write_vectored(cx, slices);
+        }
+        ready!(this.turn.poll(cx));
+        with_shared(|shared| {
+            let mut joined = ReadBuf::new(shared);
+            slices.iter().for_each(|slice| joined.put_slice(slice));
+            stream.poll_write(cx, joined.filled())
+        })
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -5,26 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use dunlin_model::Cidr;
 use hyper::Request;
 use hyper::header::{
-    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, FORWARDED, HOST, HeaderMap, HeaderName,
-    HeaderValue, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, HeaderMap, HeaderName, HeaderValue, TE,
+    UPGRADE,
 };
 
 use super::Arrival;
 use super::router::Headers;
-
-/// Hop-by-hop headers (RFC 9110, 7.6.1), and others that a proxy does not forward.
-static OF_CONNECTION: [HeaderName; 10] = [
-    CONNECTION,
-    EXPECT,
-    HeaderName::from_static("keep-alive"),
-    PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION,
-    HeaderName::from_static("proxy-connection"),
-    TE,
-    TRAILER,
-    TRANSFER_ENCODING,
-    UPGRADE,
-];
 
 /// The request names no host, or more than one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,10 +29,7 @@ pub(super) fn host<B>(request: &Request<B>) -> Result<(String, HeaderValue), NoH
         (None, Some(header), None) => header.clone(),
     };
     let text = written.to_str().map_err(|_bad| NoHost)?;
-    let name = match text.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,
-        Some(_) | None => text,
-    };
+    let (name, _port) = split_port(text);
     let name = name.trim_end_matches('.').to_ascii_lowercase();
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"-._[]:".contains(&b);
     match !name.is_empty() && name.bytes().all(allowed) {
@@ -55,40 +38,79 @@ pub(super) fn host<B>(request: &Request<B>) -> Result<(String, HeaderValue), NoH
     }
 }
 
-/// Whether the client asks for another protocol, such as WebSocket.
-pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
-    let mut options = headers.get_all(CONNECTION).iter();
-    headers.contains_key(UPGRADE)
-        && options.any(|value| {
-            let words = value.to_str().unwrap_or_default().split(',');
-            words
-                .into_iter()
-                .any(|w| w.trim().eq_ignore_ascii_case("upgrade"))
-        })
+/// A host's name and the digits of its port, which may be none.
+pub(super) fn split_port(host: &str) -> (&str, &str) {
+    let digits = host.bytes().rev().take_while(u8::is_ascii_digit).count();
+    let (name, port) = host.split_at(host.len() - digits);
+    name.strip_suffix(':')
+        .map_or((host, ""), |name| (name, port))
+}
+
+/// Whether a header is hop-by-hop (RFC 9110, 7.6.1), or another that a proxy does not forward.
+fn is_of_connection(name: &HeaderName) -> bool {
+    matches!(
+        name.as_str(),
+        "connection"
+            | "expect"
+            | "keep-alive"
+            | "proxy-authenticate"
+            | "proxy-authorization"
+            | "proxy-connection"
+            | "te"
+            | "trailer"
+            | "transfer-encoding"
+            | "upgrade"
+    )
 }
 
 /// Removes hop-by-hop headers.
 pub(super) fn strip(headers: &mut HeaderMap) {
-    if headers.contains_key(CONNECTION) {
-        let words = headers.get_all(CONNECTION).iter();
-        let words = words.filter_map(|value| value.to_str().ok());
-        let words = words.flat_map(|value| value.split(',')).map(str::trim);
-        // These are the usual values, and the headers that they name are removed anyway.
-        let named = words.filter(|word| !matches!(*word, "keep-alive" | "close" | "Keep-Alive"));
-        let named = named.filter_map(|name| name.parse().ok());
-        // A peer must not be able to remove the headers that this proxy sets.
-        let named: Vec<HeaderName> = named
-            .filter(|name| *name != HOST && *name != CONTENT_LENGTH)
-            .collect();
-        for name in &named {
-            headers.remove(name);
+    if headers.keys().any(is_of_connection) {
+        take_hop(headers, |_| false);
+    }
+}
+
+/// What a client's hop-by-hop headers asked for.
+#[derive(Debug, Default)]
+pub(super) struct Hop {
+    pub(super) trailers: bool,
+    /// Another protocol, such as WebSocket.
+    pub(super) upgrade: Option<HeaderValue>,
+}
+
+/// Removes hop-by-hop headers and the client's claims about itself.
+pub(super) fn take_from_client(headers: &mut HeaderMap) -> Hop {
+    take_hop(headers, |name| name == FORWARDED || is_client_header(name))
+}
+
+/// Removes hop-by-hop headers, and those for which `also` holds. One scan costs less than a lookup for each name.
+fn take_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> bool) -> Hop {
+    let (mut hop, mut upgrades, mut gone) = (Hop::default(), false, Vec::new());
+    for (name, value) in &*headers {
+        if !is_of_connection(name) && !also(name) {
+            continue;
+        }
+        gone.push(name.clone());
+        if name == TE {
+            hop.trailers |= value == "trailers";
+        } else if name == UPGRADE {
+            hop.upgrade.get_or_insert_with(|| value.clone());
+        } else if name == CONNECTION && value != "keep-alive" {
+            let words = value.as_bytes().split(|byte| *byte == b',');
+            for named in words.filter_map(|word| HeaderName::from_bytes(word.trim_ascii()).ok()) {
+                upgrades |= named == UPGRADE;
+                // A peer must not be able to remove the headers that this proxy sets.
+                if named != HOST && named != CONTENT_LENGTH {
+                    gone.push(named);
+                }
+            }
         }
     }
-    // Scanning the headers is faster than a hash lookup for each name.
-    while let Some(name) = headers.keys().find(|name| OF_CONNECTION.contains(name)) {
-        let name = name.clone();
+    for name in gone {
         headers.remove(name);
     }
+    hop.upgrade = hop.upgrade.filter(|_| upgrades);
+    hop
 }
 
 /// Joins cookie headers into one. Browsers send each cookie separately over HTTP/2 and 3, and HTTP/1 servers may read
@@ -110,19 +132,10 @@ pub(super) fn is_client_header(name: &HeaderName) -> bool {
     let text = name.as_str();
     text.starts_with("x-forwarded")
         || text == "x-real-ip"
-        || text.contains('_') && {
+        || text.bytes().any(|byte| byte == b'_') && {
             let dashes = text.replace('_', "-");
             dashes.starts_with("x-forwarded") || dashes == "x-real-ip" || dashes == "forwarded"
         }
-}
-
-/// Drops the headers in which a client claims an identity.
-pub(super) fn remove_client(headers: &mut HeaderMap) {
-    let is_claim = |name: &&HeaderName| **name == FORWARDED || is_client_header(name);
-    while let Some(name) = headers.keys().find(is_claim) {
-        let name = name.clone();
-        headers.remove(name);
-    }
 }
 
 /// The real client, as reported by an upstream proxy. Only proxies that the operator configured are trusted. Each
@@ -220,7 +233,7 @@ mod tests {
             secure: true,
         };
         let host = HeaderValue::from_static("a.org");
-        remove_client(request.headers_mut());
+        take_from_client(request.headers_mut());
         Identity::new(&arrival, &host).insert(request.headers_mut());
         let mut all: Vec<(&str, &str)> = request
             .headers()
@@ -252,8 +265,8 @@ mod tests {
                 ("upgrade", "h2c"),
             ],
         );
-        assert!(!is_upgrade(request.headers()));
-        strip(request.headers_mut());
+        let hop = take_from_client(request.headers_mut());
+        assert_eq!((hop.trailers, hop.upgrade), (true, None));
         let left: Vec<&str> = request.headers().keys().map(HeaderName::as_str).collect();
         assert_eq!(left, ["host"]);
     }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 
 use super::Arrival;
+use super::headers::split_port;
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -40,9 +41,11 @@ impl<'a> Identity<'a> {
     /// Appends the same headers to an HTTP/1 head, which costs much less than a detour through a map.
     pub(super) fn write(self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"X-Forwarded-For: ");
+        let start = out.len();
         write_address(out, self.arrival.from.ip());
+        let address = start..out.len();
         out.extend_from_slice(b"\r\nX-Real-Ip: ");
-        write_address(out, self.arrival.from.ip());
+        out.extend_from_within(address);
         out.extend_from_slice(b"\r\nX-Forwarded-Proto: ");
         out.extend_from_slice(self.scheme().as_bytes());
         out.extend_from_slice(b"\r\nX-Forwarded-Port: ");
@@ -59,7 +62,7 @@ impl<'a> Identity<'a> {
     /// The port that the client requested. A router may have mapped it to another port on this host.
     fn port(self) -> u16 {
         let named = self.host.to_str().ok();
-        let named = named.and_then(|host| host.rsplit_once(':')?.1.parse().ok());
+        let named = named.and_then(|host| split_port(host).1.parse().ok());
         named.unwrap_or(if self.arrival.secure { 443 } else { 80 })
     }
 }
@@ -81,8 +84,10 @@ fn write_address(out: &mut Vec<u8>, ip: IpAddr) {
 }
 
 fn write_number(out: &mut Vec<u8>, number: u16) {
-    if number >= 10 {
-        write_number(out, number / 10);
+    for place in [10_000, 1_000, 100, 10] {
+        if number >= place {
+            out.push(b'0' + (number / place % 10) as u8);
+        }
     }
     out.push(b'0' + (number % 10) as u8);
 }

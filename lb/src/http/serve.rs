@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dunlin_model::PanelSite;
 use hyper::body::Body as _;
-use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderMap, HeaderValue, TE, UPGRADE};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, TE, UPGRADE};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper_util::rt::TokioIo;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tracing::{Level, debug, enabled};
 
 use super::body::{Answer, Fault, Upload};
-use super::headers::{self, NoHost};
+use super::headers::{self, Hop, NoHost};
 use super::identity::Identity;
 use super::router::{AmbiguousPath, Asked, Entry, Found};
 use super::steps::{self, ClientRequest, StepResults};
@@ -170,8 +170,11 @@ impl HttpProxy {
             return Box::pin(self.answer_itself(take(request), *incoming.arrival)).await;
         }
         let pool = self.pool(entry, incoming)?;
-        let takes_over = takes_over(request);
-        let trailers = take_over_headers(request.headers_mut(), incoming);
+        let hop = take_over_headers(request, incoming);
+        let upgrade = hop
+            .upgrade
+            .filter(|_| request.version() == Version::HTTP_11);
+        let takes_over = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut *request)));
         let mut identity = Some(Identity::new(incoming.arrival, incoming.written));
         if !state.steps.is_empty() {
             // Steps read these headers, and may replace them.
@@ -179,6 +182,9 @@ impl HttpProxy {
                 identity.insert(request.headers_mut());
             }
             Box::pin(state.steps.take(self, request, incoming, taken)).await?;
+            // A step may have removed `Host`, which every request needs.
+            let host = request.headers_mut().entry(HOST);
+            host.or_insert_with(|| incoming.written.clone());
         }
         let sticky = Sticky::new(&entry.route.sticky, request.headers());
         let entropy = sticky.as_ref().map_or_else(rand::random, Sticky::entropy);
@@ -199,7 +205,7 @@ impl HttpProxy {
             && request.method() != Method::HEAD
             && gzip::takes(request.headers());
         request.body_mut().limit(taken.most.unwrap_or(u64::MAX));
-        for_service(request, incoming, call.speech, trailers);
+        for_service(request, call.speech, hop.trailers);
         let (mut response, slot) = match takes_over {
             Some((protocol, client)) => {
                 let headers = request.headers_mut();
@@ -312,30 +318,18 @@ fn speech<B>(request: &Request<B>) -> Speech {
     }
 }
 
-/// The protocol that a client wants to upgrade to, such as WebSocket, and its upgraded connection.
-fn takes_over(request: &mut Request<Upload>) -> Option<(HeaderValue, OnUpgrade)> {
-    let wants = request.version() == Version::HTTP_11 && headers::is_upgrade(request.headers());
-    let protocol = request.headers().get(UPGRADE).filter(|_| wants).cloned()?;
-    Some((protocol, hyper::upgrade::on(request)))
-}
-
 /// Removes hop-by-hop headers and the client's claims about itself. The steps run afterwards, so that their headers
-/// survive. Returns whether the client accepts trailers.
-fn take_over_headers(headers: &mut HeaderMap, incoming: ClientRequest<'_>) -> bool {
-    let trailers = headers.get(TE).is_some_and(|te| te == "trailers");
-    headers::strip(headers);
-    headers::join_cookies(headers);
-    headers.insert(HOST, incoming.written.clone());
-    headers::remove_client(headers);
-    trailers
+/// survive.
+fn take_over_headers(request: &mut Request<Upload>, incoming: ClientRequest<'_>) -> Hop {
+    let hop = headers::take_from_client(request.headers_mut());
+    headers::join_cookies(request.headers_mut());
+    if request.uri().authority().is_some() {
+        request.headers_mut().insert(HOST, incoming.written.clone());
+    }
+    hop
 }
 
-fn for_service(
-    request: &mut Request<Upload>,
-    incoming: ClientRequest<'_>,
-    speech: Speech,
-    trailers: bool,
-) {
+fn for_service(request: &mut Request<Upload>, speech: Speech, trailers: bool) {
     if speech == Speech::Two {
         // HTTP/2 servers need these fields, which HTTP/1 conveys in other ways.
         if trailers {
@@ -354,11 +348,6 @@ fn for_service(
         }
         *request.version_mut() = Version::HTTP_2;
     } else {
-        // A step may have removed `Host`, which every request needs.
-        let headers = request.headers_mut();
-        headers
-            .entry(HOST)
-            .or_insert_with(|| incoming.written.clone());
         if request.uri().authority().is_some() {
             let path = request.uri().path_and_query().cloned();
             *request.uri_mut() = path.map(Uri::from).unwrap_or_default();

@@ -205,7 +205,7 @@ impl Download {
         };
         let target = lease.target;
         drop(lease);
-        if self.lasts && !names_client(&self.lent.pool) {
+        if self.lasts && !self.lent.pool.names_client() {
             line.shrink();
             self.lent.upstreams.plain.keep(target, self.lent.way, line);
         }
@@ -218,11 +218,6 @@ impl Upstreams {
     fn lasts(&self, target: &Target) -> bool {
         self.shared.link_to(target.node).is_none()
     }
-}
-
-/// Whether replicas identify clients by the PROXY protocol. If so, clients cannot share a connection.
-fn names_client(pool: &Pool) -> bool {
-    pool.policy().proxy_protocol.is_some()
 }
 
 impl Call<'_> {
@@ -379,7 +374,7 @@ impl Upstreams {
     }
 
     fn reuse<L: Line>(&self, call: &Call<'_>, lease: &Lease) -> Option<L> {
-        match names_client(call.pool) {
+        match call.pool.names_client() {
             true => None,
             false => L::idle(self).take(&lease.target, call.way()),
         }
@@ -438,7 +433,7 @@ impl Upstreams {
     async fn open<L: Line>(&self, call: &Call<'_>, lease: &Lease) -> io::Result<L> {
         // One connection serves many clients, which headers identify, so it uses this host's address.
         let own = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let ends = match names_client(call.pool) {
+        let ends = match call.pool.names_client() {
             true => (call.ends.from, call.ends.to),
             false => (own, own),
         };

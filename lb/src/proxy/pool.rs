@@ -267,6 +267,11 @@ impl Pool {
         Arc::clone(&self.lock().policy)
     }
 
+    /// Whether replicas identify clients by the PROXY protocol. If so, clients cannot share a connection.
+    pub(crate) fn names_client(&self) -> bool {
+        self.lock().policy.proxy_protocol.is_some()
+    }
+
     /// How long the connections of a removed replica may continue.
     pub(crate) fn drain(&self) -> Duration {
         Duration::from_millis(self.policy().drain_ms())
@@ -440,7 +445,11 @@ impl Lease {
 
     /// Reports to the balancer whether the replica answered.
     pub(crate) fn judged(&self, answered: bool) {
-        let (entropy, now) = (rand::random(), self.pool.now());
+        // Only an ejection needs them.
+        let (entropy, now) = match answered {
+            true => (0, 0),
+            false => (rand::random(), self.pool.now()),
+        };
         let mut inner = self.pool.lock();
         inner.balancer.judged(&self.target, answered, entropy, now);
     }
@@ -449,11 +458,10 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let mut inner = self.pool.lock();
-        inner.balancer.closed(&self.target);
-        let waiting = inner.balancer.pending() > 0;
-        if !inner.balancer.is_listed(&self.target) && inner.balancer.open(&self.target) == 0 {
+        if !inner.balancer.closed(&self.target) {
             inner.cuts.remove(&self.target);
         }
+        let waiting = inner.balancer.pending() > 0;
         drop(inner);
         if waiting {
             self.pool.changed.notify_waiters();

@@ -21,6 +21,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio_util::io::poll_read_buf;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use super::super::batch::Turn;
 use super::super::body::{BodyError, Upload};
 use super::super::identity::Identity;
 use super::super::tasks::Tasks;
@@ -133,6 +134,8 @@ impl Connection {
         let _reclaimed = self.buffer.try_reclaim(2 * ROOM);
         self.request.clear();
         write_head(&mut self.request, request, identity);
+        let mut turn = Turn::default();
+        std::future::poll_fn(|cx| turn.poll(cx)).await;
         self.stream.write_all(&self.request).await?;
         self.stream.flush().await?;
         for _interim in 0..MAX_INTERIM {
@@ -379,6 +382,7 @@ fn read_head(
         at..at + part.len()
     };
     let mut places = Vec::with_capacity(parsed.headers.len());
+    let mut framing = Framing::default();
     for header in parsed.headers.iter() {
         let name = HeaderName::from_bytes(header.name.as_bytes());
         let name = name.map_err(|_bad| broken("it has an invalid header name"))?;
@@ -386,6 +390,7 @@ fn read_head(
         if name == CONNECTION && header.value == b"keep-alive" {
             continue;
         }
+        framing.note(&name, header.value);
         places.push((name, place(header.value)));
     }
     let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok());
@@ -402,54 +407,66 @@ fn read_head(
         let value = HeaderValue::from_maybe_shared(bytes.slice(place));
         headers.append(name, value.map_err(|_bad| broken("a header has no text"))?);
     }
-    let rest = body_of(status, headers, of_head)?;
+    let rest = framing.body(status, of_head)?;
     if rest == Rest::ChunkSize {
         headers.remove(CONTENT_LENGTH);
     }
-    let lasts = is_new && rest != Rest::UntilClosed && !says_close(headers);
+    let lasts = is_new && rest != Rest::UntilClosed && !framing.closes;
     Ok(Some(Answered { head, rest, lasts }))
 }
 
-fn says_close(headers: &HeaderMap) -> bool {
-    let words = headers.get_all(CONNECTION).iter();
-    let mut words = words.flat_map(|value| value.as_bytes().split(|b| *b == b','));
-    words.any(|word| word.trim_ascii().eq_ignore_ascii_case(b"close"))
+/// What the headers of an answer say about its end, and about the end of its connection.
+#[derive(Debug, Default)]
+struct Framing {
+    /// Whether the last transfer coding is `chunked`.
+    chunked: Option<bool>,
+    length: Option<u64>,
+    /// What is wrong with the length. That matters only if nothing else ends the body.
+    fault: Option<&'static str>,
+    closes: bool,
 }
 
-/// How an answer's body ends (RFC 9112, 6.3).
-fn body_of(status: StatusCode, headers: &HeaderMap, of_head: bool) -> io::Result<Rest> {
-    let none = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED];
-    if of_head || status.is_informational() || none.contains(&status) {
-        return Ok(Rest::Nothing);
-    }
-    if let Some(last) = headers.get_all(TRANSFER_ENCODING).iter().next_back() {
-        let last = last.as_bytes().rsplit(|b| *b == b',').next();
-        let last = last.unwrap_or_default().trim_ascii();
-        return Ok(match last.eq_ignore_ascii_case(b"chunked") {
-            true => Rest::ChunkSize,
-            false => Rest::UntilClosed,
-        });
-    }
-    let mut length = None;
-    let said = headers.get_all(CONTENT_LENGTH).iter();
-    for said in said.flat_map(|value| value.as_bytes().split(|b| *b == b',')) {
-        let said = said.trim_ascii();
-        let digits = !said.is_empty() && said.iter().all(u8::is_ascii_digit);
-        let said = std::str::from_utf8(said).ok().filter(|_| digits);
-        let said = said.and_then(|text| text.parse::<u64>().ok());
-        match (said, length) {
-            (None, _) => return Err(broken("the length of its answer is not a number")),
-            (Some(said), Some(before)) if said != before => {
-                return Err(broken("its answer has two lengths"));
-            }
-            (said, _) => length = said,
+impl Framing {
+    fn note(&mut self, name: &HeaderName, value: &[u8]) {
+        let mut words = value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+        if name == CONTENT_LENGTH {
+            words.for_each(|word| self.note_length(word));
+        } else if name == TRANSFER_ENCODING {
+            let last = words.next_back().unwrap_or_default();
+            self.chunked = Some(last.eq_ignore_ascii_case(b"chunked"));
+        } else if name == CONNECTION {
+            self.closes |= words.any(|word| word.eq_ignore_ascii_case(b"close"));
         }
     }
-    Ok(match length {
-        Some(0) => Rest::Nothing,
-        Some(length) => Rest::Bytes(length),
-        None => Rest::UntilClosed,
-    })
+
+    fn note_length(&mut self, digits: &[u8]) {
+        let length = digits.iter().try_fold(0_u64, |length, digit| {
+            let digit = char::from(*digit).to_digit(10)?;
+            length.checked_mul(10)?.checked_add(digit.into())
+        });
+        match length.filter(|_| !digits.is_empty()) {
+            None => self.fault = Some("the length of its answer is not a number"),
+            Some(length) if *self.length.get_or_insert(length) != length => {
+                self.fault = Some("its answer has two lengths");
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// How the body ends (RFC 9112, 6.3).
+    fn body(&self, status: StatusCode, of_head: bool) -> io::Result<Rest> {
+        let none = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED];
+        if of_head || status.is_informational() || none.contains(&status) {
+            return Ok(Rest::Nothing);
+        }
+        Ok(match (self.chunked, self.fault, self.length) {
+            (Some(true), ..) => Rest::ChunkSize,
+            (Some(false), ..) | (None, None, None) => Rest::UntilClosed,
+            (None, Some(fault), _) => return Err(broken(fault)),
+            (None, None, Some(0)) => Rest::Nothing,
+            (None, None, Some(length)) => Rest::Bytes(length),
+        })
+    }
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use super::super::tasks::Tasks;
 use super::idle::Idle;
 use super::refused::Refusable;
 use super::stream::Stream;
-use super::{Lent, Line, Speech, Upstreams, Way, names_client};
+use super::{Lent, Line, Speech, Upstreams, Way};
 use crate::proxy::TargetEnds;
 
 pub(in super::super) enum Sender {
@@ -108,7 +108,7 @@ impl Lent<Sender> {
         };
         let (target, way) = (lease.target, self.way);
         drop(lease);
-        if names_client(&self.pool) || !self.upstreams.lasts(&target) {
+        if self.pool.names_client() || !self.upstreams.lasts(&target) {
             return;
         }
         let upstreams = Arc::clone(&self.upstreams);
