@@ -13,7 +13,6 @@ use crate::lab::{IMAGE, Lab, LabError, Workloads, eventually, within};
 const HOSTS: usize = 3;
 const SIZES: [u32; 3] = [1, 6, 30];
 const FEW: u32 = 6;
-const PEER: &str = "swarm";
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -28,23 +27,24 @@ struct Pair {
 #[derive(Debug, Clone, Copy)]
 enum Who {
     Own,
+    /// Swarm with `docker service create`.
     Peer,
+    /// Swarm with the Compose file that Dunlin gets.
+    Stack,
 }
 
 impl Who {
-    /// Both systems; the one that goes first alternates with each round.
-    const fn in_turn(round: usize) -> [Self; 2] {
-        if round.is_multiple_of(2) {
-            [Self::Own, Self::Peer]
-        } else {
-            [Self::Peer, Self::Own]
-        }
+    /// The one that goes first changes with each round.
+    fn in_turn<const N: usize>(mut all: [Self; N], round: usize) -> [Self; N] {
+        all.rotate_left(round % N);
+        all
     }
 
     const fn name(self) -> &'static str {
         match self {
             Self::Own => OWN,
-            Self::Peer => PEER,
+            Self::Peer => "swarm",
+            Self::Stack => "swarm stack",
         }
     }
 }
@@ -71,9 +71,9 @@ pub(super) async fn deploy(bench: &Bench, taken: &mut Comparison) -> Result<(), 
     let Some(pair) = Pair::start(bench, taken).await? else {
         return Ok(());
     };
-    for round in 0..bench.times(8, 1) {
+    for round in 0..bench.times(6, 1) {
         for size in SIZES {
-            for who in Who::in_turn(round) {
+            for who in Who::in_turn([Who::Own, Who::Stack, Who::Peer], round) {
                 let start = Instant::now();
                 pair.deploy(who, size)?;
                 pair.wait_for(size as usize, &[]).await?;
@@ -101,7 +101,7 @@ pub(super) async fn loss(bench: &Bench, taken: &mut Comparison) -> Result<(), La
     let losses = &all[..bench.times(3, 1)];
     for round in 0..bench.times(3, 1) {
         for kind in losses {
-            for who in Who::in_turn(round) {
+            for who in Who::in_turn([Who::Own, Who::Peer], round) {
                 let taken_s = pair.lose(who, *kind).await?;
                 taken.add(
                     "from the loss to six containers elsewhere",
@@ -138,17 +138,15 @@ impl Pair {
     }
 
     fn deploy(&self, who: Who, replicas: u32) -> Result<(), LabError> {
+        let text = format!(
+            "version: '3.8'\nservices:\n  t:\n    image: {IMAGE}\n    command: [sleep, '10000']\n    \
+             stop_grace_period: 1s\n    deploy: {{replicas: {replicas}}}\n"
+        );
+        fs::write(&self.file, text).map_err(|e| LabError::new("write a Compose file", e))?;
+        let file = self.file.display().to_string();
         match who {
-            Who::Own => {
-                let text = format!(
-                    "services:\n  t:\n    image: {IMAGE}\n    command: [sleep, '10000']\n    \
-                     stop_grace_period: 1s\n    deploy: {{replicas: {replicas}}}\n"
-                );
-                fs::write(&self.file, text)
-                    .map_err(|e| LabError::new("write a Compose file", e))?;
-                let file = self.file.display().to_string();
-                self.dunlin(&["deploy", "--detach", "--file", &file])
-            }
+            Who::Own => self.dunlin(&["deploy", "--detach", "--file", &file]),
+            Who::Stack => self.swarm.deploy_stack("s", &file),
             Who::Peer => self.swarm.deploy("t", replicas),
         }
     }
@@ -158,6 +156,7 @@ impl Pair {
         match who {
             Who::Own => self.dunlin(&["rm", "t"])?,
             Who::Peer => self.swarm.remove("t")?,
+            Who::Stack => self.swarm.remove_stack("s").await?,
         }
         within("the engines have no container left", PATIENCE, async || {
             let engines = self.lab.hosts.iter().filter_map(|h| h.engine_address());

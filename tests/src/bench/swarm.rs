@@ -42,7 +42,33 @@ impl Swarm {
         Ok(swarm)
     }
 
-    /// Requests the replicas and returns before they run.
+    /// Deploys a Compose file, whose services get a network, and returns before they run.
+    pub(super) fn deploy_stack(&self, name: &str, file: &str) -> Result<(), LabError> {
+        let words = [
+            "stack",
+            "deploy",
+            "--resolve-image",
+            "never",
+            "-c",
+            file,
+            name,
+        ];
+        self.docker(0, &words).map(|_report| ())
+    }
+
+    /// Removes a stack, and waits until its network has gone too.
+    pub(super) async fn remove_stack(&self, name: &str) -> Result<(), LabError> {
+        self.docker(0, &["stack", "rm", name])?;
+        let filter = format!("label=com.docker.stack.namespace={name}");
+        eventually("Swarm has removed a stack's network", 60, async || {
+            let left = self.docker(0, &["network", "ls", "--quiet", "--filter", &filter])?;
+            Ok(left.is_empty())
+        })
+        .await
+        .map(|_| ())
+    }
+
+    /// Requests replicas that have no network and no name in DNS, and returns before they run.
     pub(super) fn deploy(&self, name: &str, replicas: u32) -> Result<(), LabError> {
         let count = replicas.to_string();
         let words = [
