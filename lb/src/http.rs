@@ -19,6 +19,7 @@ mod path;
 mod replay;
 mod router;
 mod serve;
+mod simple;
 mod site;
 mod steps;
 mod sticky;
@@ -56,6 +57,7 @@ pub use self::counters::{ANSWER_BUCKETS, RouteTally};
 use self::password::Passwords;
 pub use self::router::{AmbiguousPath, Asked, Entry, Found, Headers, Router};
 pub use self::serve::Arrival;
+use self::simple::Next;
 pub use self::site::{Site, SiteAnswer, SiteBody};
 use self::steps::Steps;
 use self::tasks::Tasks;
@@ -267,17 +269,39 @@ impl HttpProxy {
         arrival: Arrival,
         stop: CancellationToken,
     ) {
+        let uploads = Arc::new(AtomicBool::new(false));
+        let mut begun = Begun::new(stream, Arc::clone(&uploads));
+        let next = {
+            let mut serving = std::pin::pin!(simple::serve(&self, &mut begun, &arrival, &stop));
+            tokio::select! {
+                biased;
+                next = &mut serving => next,
+                () = stop.cancelled() => timeout(DRAIN, serving).await.unwrap_or(Ok(Next::Nobody)),
+            }
+        };
+        match next {
+            Ok(Next::Hyper) => self.serve_by_hyper(begun, &uploads, arrival, &stop).await,
+            Ok(Next::Nobody) => {}
+            Err(error) => debug!(%error, client = %arrival.from, "a client's connection broke"),
+        }
+    }
+
+    async fn serve_by_hyper(
+        self: &Arc<Self>,
+        begun: Begun,
+        uploads: &AtomicBool,
+        arrival: Arrival,
+        stop: &CancellationToken,
+    ) {
         // Clients retry a request when a reused connection closes, but not when a new one does.
         let asked = Notify::new();
-        let uploads = Arc::new(AtomicBool::new(false));
-        let begun = Begun::new(stream, Arc::clone(&uploads));
         let service = service_fn(|request: Request<Incoming>| {
             asked.notify_one();
             let mut request = request.map(Upload::from);
             if !request.body().is_nothing() {
                 uploads.store(true, Ordering::Relaxed);
             }
-            let proxy = Arc::clone(&self);
+            let proxy = Arc::clone(self);
             // Boxed, because the future is large and HTTP/2 moves it several times.
             Box::pin(async move { proxy.answer_at_port(&mut request, &arrival).await })
         });

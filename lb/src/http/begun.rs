@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
@@ -25,10 +26,12 @@ const PREFACE: usize = 24;
 const LINGER: Duration = Duration::from_secs(2);
 
 /// Most bytes of a small write. Its parts are joined, because the kernel takes one part faster than several.
-const SMALL: usize = 4 * 1024;
+pub(super) const SMALL: usize = 4 * 1024;
 
 pub(super) struct Begun {
     stream: Box<dyn Client>,
+    /// Bytes to be read again.
+    unread: Bytes,
     seen: usize,
     turn: Turn,
     limit: Option<Pin<Box<Sleep>>>,
@@ -40,11 +43,19 @@ impl Begun {
     pub(super) fn new(stream: Box<dyn Client>, uploads: Arc<AtomicBool>) -> Self {
         Self {
             stream,
+            unread: Bytes::new(),
             seen: 0,
             turn: Turn::default(),
             limit: None,
             uploads,
         }
+    }
+
+    /// Lets the connection begin again with these bytes.
+    pub(super) fn unread(&mut self, bytes: Bytes) {
+        self.seen = bytes.len();
+        self.limit = None;
+        self.unread = bytes;
     }
 
     /// Reads and discards the client's remaining data until EOF or the timeout.
@@ -70,6 +81,11 @@ impl AsyncRead for Begun {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if !this.unread.is_empty() {
+            let count = this.unread.len().min(buffer.remaining());
+            buffer.put_slice(&this.unread.split_to(count));
+            return Poll::Ready(Ok(()));
+        }
         let before = buffer.filled().len();
         let polled = Pin::new(&mut this.stream).poll_read(cx, buffer);
         if this.seen >= PREFACE {

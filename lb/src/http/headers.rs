@@ -167,6 +167,41 @@ pub(super) fn behind_proxy(headers: &HeaderMap, arrival: Arrival, trusted: &[Cid
     Arrival { from, to, secure }
 }
 
+/// Takes the memory of headers that are no longer needed, unless it is too much for an idle connection to keep.
+pub(super) fn emptied(headers: &mut HeaderMap) -> HeaderMap {
+    const MOST: usize = 24;
+    if headers.capacity() > MOST {
+        return HeaderMap::new();
+    }
+    headers.clear();
+    std::mem::take(headers)
+}
+
+/// Writes a header of HTTP/1. Its name is in title case, as Go's servers and proxies write it, since some programs
+/// compare names case-sensitively.
+pub(super) fn write_line(out: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
+    let mut first = true;
+    out.extend(name.as_str().bytes().map(|letter| {
+        match std::mem::replace(&mut first, letter == b'-') {
+            true => letter.to_ascii_uppercase(),
+            false => letter,
+        }
+    }));
+    out.extend_from_slice(b": ");
+    out.extend_from_slice(value.as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+/// `write!` takes ten times as long.
+pub(super) fn write_number(out: &mut Vec<u8>, mut number: u64) {
+    let start = out.len();
+    while number > 0 || out.len() == start {
+        out.push(b'0' + (number % 10) as u8);
+        number /= 10;
+    }
+    out[start..].reverse();
+}
+
 impl Headers for HeaderMap {
     fn has(&self, name: &str, value: &str) -> bool {
         self.get_all(name)

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 
 use super::Arrival;
-use super::headers::split_port;
+use super::headers::{split_port, write_number};
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -49,7 +49,7 @@ impl<'a> Identity<'a> {
         out.extend_from_slice(b"\r\nX-Forwarded-Proto: ");
         out.extend_from_slice(self.scheme().as_bytes());
         out.extend_from_slice(b"\r\nX-Forwarded-Port: ");
-        write_number(out, self.port());
+        write_number(out, self.port().into());
         out.extend_from_slice(b"\r\nX-Forwarded-Host: ");
         out.extend_from_slice(self.host.as_bytes());
         out.extend_from_slice(b"\r\n");
@@ -69,7 +69,6 @@ impl<'a> Identity<'a> {
 
 fn write_address(out: &mut Vec<u8>, ip: IpAddr) {
     match ip.to_canonical() {
-        // `write!` takes ten times as long.
         IpAddr::V4(ip) => {
             for octet in ip.octets() {
                 write_number(out, octet.into());
@@ -81,15 +80,6 @@ fn write_address(out: &mut Vec<u8>, ip: IpAddr) {
             let _never_fails = write!(out, "{ip}");
         }
     }
-}
-
-fn write_number(out: &mut Vec<u8>, number: u16) {
-    for place in [10_000, 1_000, 100, 10] {
-        if number >= place {
-            out.push(b'0' + (number / place % 10) as u8);
-        }
-    }
-    out.push(b'0' + (number % 10) as u8);
 }
 
 #[cfg(test)]

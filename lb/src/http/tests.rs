@@ -4,6 +4,7 @@ mod hostile;
 mod labels;
 mod losses;
 mod quic;
+mod simple;
 
 use std::net::SocketAddr;
 

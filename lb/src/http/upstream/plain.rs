@@ -23,6 +23,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::super::batch::Turn;
 use super::super::body::{BodyError, Upload};
+use super::super::headers;
 use super::super::identity::Identity;
 use super::super::tasks::Tasks;
 use super::idle::Idle;
@@ -33,9 +34,6 @@ use crate::proxy::TargetEnds;
 /// Largest response head in bytes, and most headers in it. nginx accepts 8 kB by default.
 const MAX_HEAD: usize = 64 * 1024;
 const MAX_HEADERS: usize = 128;
-
-/// Most headers for which an idle connection keeps room.
-const SPARE_HEADERS: usize = 24;
 
 /// Read size in bytes: initially, and at most for long responses.
 const ROOM: usize = 8 * 1024;
@@ -146,10 +144,7 @@ impl Connection {
                 ));
             }
             if !answered.head.status().is_informational() {
-                if request.headers().capacity() <= SPARE_HEADERS {
-                    self.spare = std::mem::take(request.headers_mut());
-                    self.spare.clear();
-                }
+                self.spare = headers::emptied(request.headers_mut());
                 return Ok(answered);
             }
         }
@@ -321,8 +316,6 @@ impl Rest {
     }
 }
 
-/// Writes header names in title case, as Go's servers and proxies do, since some programs compare them
-/// case-sensitively.
 fn write_head(out: &mut Vec<u8>, request: &Request<Upload>, identity: Option<Identity<'_>>) {
     let path = request
         .uri()
@@ -335,20 +328,9 @@ fn write_head(out: &mut Vec<u8>, request: &Request<Upload>, identity: Option<Ide
     for (name, value) in request.headers() {
         if name == CONTENT_LENGTH {
             says_length = true;
-            continue;
+        } else {
+            headers::write_line(out, name, value);
         }
-        let start = out.len();
-        out.extend_from_slice(name.as_str().as_bytes());
-        let mut first = true;
-        for letter in &mut out[start..] {
-            if first {
-                letter.make_ascii_uppercase();
-            }
-            first = *letter == b'-';
-        }
-        out.extend_from_slice(b": ");
-        out.extend_from_slice(value.as_bytes());
-        out.extend_from_slice(b"\r\n");
     }
     if let Some(identity) = identity {
         identity.write(out);
