@@ -107,7 +107,7 @@ fn a_suspect_alone_is_never_gone() {
 fn an_unanswered_probe_fails_by_itself() {
     let mut bench = Bench::new();
     bench.event(MemberEvent::Down(id(1)));
-    bench.wait(1_799);
+    bench.wait(1_999);
     assert_eq!(bench.health(), NodeHealth::Suspect);
     bench.wait(1);
     assert_eq!(bench.health(), NodeHealth::Gone);
