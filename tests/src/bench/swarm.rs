@@ -58,9 +58,10 @@ impl Swarm {
 
     /// Removes a stack, and waits until its network has gone too.
     pub(super) async fn remove_stack(&self, name: &str) -> Result<(), LabError> {
-        self.docker(0, &["stack", "rm", name])?;
         let filter = format!("label=com.docker.stack.namespace={name}");
         eventually("Swarm has removed a stack's network", 60, async || {
+            // This fails while tasks still use the network.
+            let _early = self.docker(0, &["stack", "rm", name]);
             let left = self.docker(0, &["network", "ls", "--quiet", "--filter", &filter])?;
             Ok(left.is_empty())
         })
