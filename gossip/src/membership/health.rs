@@ -7,6 +7,7 @@ use dunlin_state::model::NodeId;
 
 use super::codec::STALL_UNIT_MS;
 use super::pace::Pace;
+use super::profile::Timing;
 
 /// A stall of at least this many milliseconds counts double; a busy host is late by less.
 const LONG_STALL: u64 = 400;
@@ -75,10 +76,13 @@ impl LocalHealth {
     }
 
     /// Records that this process did not run for `ms`.
-    pub(super) fn stalled(&mut self, ms: u64, now: u64, memory: u64) {
+    pub(super) fn stalled(&mut self, ms: u64, now: u64, timing: &Timing) {
         self.raise(if ms >= LONG_STALL { 2 } else { 1 });
-        self.forget_stalls(now, memory);
-        self.stalls.0 = self.stalls.0.max(ms);
+        self.forget_stalls(now, timing.stall_memory);
+        // No suspicion would outlast another pause like this one, so a longer suspicion would only delay a failover.
+        if ms <= timing.suspicion_max {
+            self.stalls.0 = self.stalls.0.max(ms);
+        }
     }
 
     /// This node's longest stall in the last one to two `memory` periods, for reporting to others, in

@@ -255,7 +255,7 @@ impl Membership {
         if self.left || late <= self.timing.stall_after {
             return;
         }
-        self.health.stalled(late, now, self.timing.stall_memory);
+        self.health.stalled(late, now, &self.timing);
         let (timing, peers, health) = (&self.timing, &self.peers, &self.health);
         let suspects = self.queue.delay(late + timing.probe_rtt, |node| {
             let stall = peers.get(&node).map_or(0, |peer| peer.stall);

@@ -234,7 +234,7 @@ fn health_falls_with_trouble_of_ones_own_and_rises_with_answers() {
     assert_eq!(health.score(), 0, "one dead member is its own trouble");
     health.probe_failed(node(2));
     health.accused();
-    health.stalled(1_000, 0, 10_000);
+    health.stalled(1_000, 0, &Timing::of(Profile::Lan));
     assert_eq!((health.score(), health.stretch(100)), (4, 300));
     for _ in 0..4 {
         health.probe_answered();
@@ -245,8 +245,14 @@ fn health_falls_with_trouble_of_ones_own_and_rises_with_answers() {
 #[test]
 fn reports_stalls_for_a_while() {
     let mut health = LocalHealth::new(Pace::new(50));
-    health.stalled(1_600, 5_000, 10_000);
-    health.stalled(160, 6_000, 10_000);
+    let timing = Timing {
+        stall_memory: 10_000,
+        ..Timing::of(Profile::Lan)
+    };
+    health.stalled(1_600, 5_000, &timing);
+    health.stalled(160, 6_000, &timing);
+    // A host that was paused, for a snapshot say, is not one that stalls.
+    health.stalled(timing.suspicion_max + 1, 6_000, &timing);
     assert_eq!(health.stall_report(9_000, 10_000), 100);
     assert_eq!(health.stall_report(15_000, 10_000), 100);
     assert_eq!(health.stall_report(26_000, 10_000), 0);
