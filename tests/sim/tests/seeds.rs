@@ -275,3 +275,12 @@ fn scaling_down_during_an_update_still_starts_first() {
         assert_holds(Scenario::Rollout, seed);
     }
 }
+
+/// A replica on a drained node had nowhere to go, and the update of all later slots waited for it.
+#[test]
+fn a_replica_that_cannot_leave_holds_up_no_update() {
+    for (scenario, seed) in [(Scenario::Drain, 1_177), (Scenario::Full, 34)] {
+        let violations = run(scenario, 5, 4, seed, None).violations;
+        assert_eq!(violations, Vec::<String>::new(), "{}", scenario.name());
+    }
+}

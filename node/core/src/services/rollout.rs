@@ -20,9 +20,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::desired::{RolloutChange, Service};
+use dunlin_state::desired::{Desired, RolloutChange, Service};
 use dunlin_state::model::{
-    Claim, FailureAction, Mode, NodeId, Phase, ServiceKey, Slot, Trial, UpdateOrder, UpdatePolicy,
+    Availability, Claim, FailureAction, Mode, NodeId, Phase, ServiceKey, Slot, Trial, UpdateOrder,
+    UpdatePolicy,
 };
 
 use crate::cluster::Cluster;
@@ -201,7 +202,7 @@ impl<'a> Rollout<'a> {
         })
     }
 
-    pub(crate) fn may_change(&self, slot: Slot) -> bool {
+    pub(crate) fn may_change(&self, slot: Slot, desired: &Desired) -> bool {
         let tally = self.tally();
         let goes_on = self.policy().failure_action == FailureAction::Continue;
         if self.service.rollout.paused || (!goes_on && self.has_failed(tally)) {
@@ -215,9 +216,15 @@ impl<'a> Rollout<'a> {
         let Some(watch) = self.cluster.watch(self.key) else {
             return false;
         };
-        // A vacant slot is filled with the new specification anyway, so it is not waited for.
+        let is_drained = |node: &NodeId| {
+            let intent = desired.nodes.get(node);
+            intent.is_some_and(|intent| intent.availability == Availability::Drained)
+        };
+        // A vacant slot is filled with the new specification anyway, so it is not waited for. Nor is a replica on a
+        // drained node: it changes only by moving, and no node may have room for it.
         let outdated = |other: &Slot| {
-            let mut claims = self.claims(*other).peekable();
+            let claims = self.claims(*other);
+            let mut claims = claims.filter(|(node, _)| !is_drained(node)).peekable();
             // A slot that has failed to change is already counted.
             claims.peek().is_some()
                 && claims.all(|(_, claim)| {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use dunlin_core::io::Workload;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
-    FailureAction, Mode, NodeRegister, ServiceKey, Slot, SlotId, UpdateOrder,
+    Availability, FailureAction, Mode, NodeRegister, ServiceKey, Slot, SlotId, UpdateOrder,
 };
 
 use super::times::answering;
@@ -171,6 +171,7 @@ pub(super) fn not_undone(world: &Simulation) -> Vec<String> {
 fn has_to_wait(world: &Simulation, host: &Host, service: &Service, slot: &SlotId) -> bool {
     let key = &slot.service;
     let moves = service.update().order == UpdateOrder::StartFirst
+        || rest::availability(world, host) == Availability::Drained
         || !rest::fits_beside(host, service, key, |claim| claim.slot != *slot);
     let mut others = world.hosts.iter().filter(|h| h.index != host.index);
     let room = others

@@ -182,7 +182,7 @@ fn update(
     }
     let rollout = Rollout::of(&claim.slot.service, service, &view.cluster);
     if held.is_up() {
-        let turn = claim.leaving || rollout.may_change(claim.slot.slot);
+        let turn = claim.leaving || rollout.may_change(claim.slot.slot, &view.desired);
         if !turn || rollout.is_halted() {
             return Decision::Keep;
         }
