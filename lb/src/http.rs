@@ -276,12 +276,12 @@ impl HttpProxy {
             tokio::select! {
                 biased;
                 next = &mut serving => next,
-                () = stop.cancelled() => timeout(DRAIN, serving).await.unwrap_or(Ok(Next::Nobody)),
+                () = stop.cancelled() => timeout(DRAIN, serving).await.unwrap_or(Ok(Next::Close)),
             }
         };
         match next {
             Ok(Next::Hyper) => self.serve_by_hyper(begun, &uploads, arrival, &stop).await,
-            Ok(Next::Nobody) => {}
+            Ok(Next::Close) => {}
             Err(error) => debug!(%error, client = %arrival.from, "a client's connection broke"),
         }
     }

@@ -30,9 +30,9 @@ use crate::proxy::with_shared;
 /// Most bytes of one read, and so of a simple request.
 const ROOM: usize = 16 * 1024;
 
-/// Who has the connection next.
+/// What happens to a connection after its simple requests.
 pub(super) enum Next {
-    Nobody,
+    Close,
     Hyper,
 }
 
@@ -73,7 +73,7 @@ pub(super) async fn serve(
         idle.as_mut().reset(Instant::now() + HEAD);
     }
     simple.stream.shutdown().await?;
-    Ok(Next::Nobody)
+    Ok(Next::Close)
 }
 
 impl Simple<'_> {
