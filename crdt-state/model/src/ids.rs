@@ -50,8 +50,10 @@ impl NodeId {
     #[inline]
     fn halves(&self) -> (u128, u128) {
         let (halves, _none) = self.0.as_chunks();
-        let [first, second] = [0, 1].map(|half: usize| u128::from_be_bytes(halves[half]));
-        (first, second)
+        (
+            u128::from_be_bytes(halves[0]),
+            u128::from_be_bytes(halves[1]),
+        )
     }
 
     /// The first ten characters of the textual form: enough for a person to distinguish nodes.
