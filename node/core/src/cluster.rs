@@ -218,6 +218,21 @@ impl Cluster {
         self.watched.keys()
     }
 
+    /// The highest epoch at which a live node holds each slot of a service, which need not be watched. Reads all
+    /// reports.
+    pub(crate) fn held_epochs(&self, service: &ServiceKey) -> BTreeMap<Slot, u64> {
+        let live = self.nodes.values().filter(|node| node.trusted);
+        let live = live.filter(|node| node.health == NodeHealth::Alive);
+        let registers = live.filter_map(|node| node.register.as_ref());
+        let claims = registers.flat_map(|register| &register.report.claims);
+        let mut epochs = BTreeMap::new();
+        for claim in claims.filter(|claim| claim.slot.service == *service && !claim.leaving) {
+            let epoch = epochs.entry(claim.slot.slot).or_default();
+            *epoch = claim.epoch.max(*epoch);
+        }
+        epochs
+    }
+
     /// The claims to a slot of a watched service, also of nodes that are gone.
     pub(crate) fn claims_of<'a>(
         &'a self,

@@ -186,6 +186,12 @@ impl Bidder {
         if slots.is_empty() {
             return;
         }
+        // Such an award was repeated, or its auctioneer has not heard of the claim.
+        let held = view.cluster.held_epochs(&offer.service);
+        let is_new = |(slot, epoch): &(Slot, u64)| held.get(slot).is_none_or(|held| held < epoch);
+        let (slots, stale): (Vec<_>, Vec<_>) = slots.into_iter().partition(is_new);
+        let stale = stale.into_iter().map(|(slot, _)| slot).collect();
+        refuse_award(key, stale, Reason::Lapsed, out);
         let id = |slot| SlotId {
             service: offer.service.clone(),
             slot,

@@ -84,7 +84,7 @@ pub enum Reason {
         reason: String,
         retry_s: u64,
     },
-    /// The offer had expired when the award arrived.
+    /// The offer had expired when the award arrived, or another node had the slot by then.
     Lapsed,
     HoldsSlot,
 }
