@@ -284,3 +284,17 @@ fn a_replica_that_cannot_leave_holds_up_no_update() {
         assert_eq!(violations, Vec::<String>::new(), "{}", scenario.name());
     }
 }
+
+/// Replicas that never answered kept their abandoned specification, because the next update was paused.
+#[test]
+fn a_pause_keeps_no_replica_that_has_failed_with_an_abandoned_specification() {
+    let violations = run(Scenario::Rollout, 5, 4, 151, None).violations;
+    assert_eq!(violations, Vec::<String>::new());
+}
+
+/// A member repeated an old call and its award, and the bidders started a second replica in the slot.
+#[test]
+fn a_repeated_award_starts_nothing() {
+    let violations = run(Scenario::Liar, 5, 4, 843, None).violations;
+    assert_eq!(violations, Vec::<String>::new());
+}

@@ -6,7 +6,7 @@ use dunlin_gossip::membership::MemberState;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
     Availability, Claim, HostPort, Mode, NodeId, PublishMode, Resources, RunId, ServiceKey, Slot,
-    SlotId,
+    SlotId, UpdateOrder,
 };
 
 use super::times::answering;
@@ -197,13 +197,25 @@ fn exactly_once(world: &Simulation) -> Vec<String> {
             if !fine {
                 let (_, spec) = service.target(slot.slot);
                 let image = &spec.image;
-                wrong.push(format!("I1: {slot} of {image} runs on {hosts:?}"));
+                let paused = service.rollout.paused;
+                wrong.push(format!(
+                    "I1: {slot} of {image} (paused: {paused}) runs on {hosts:?}"
+                ));
             }
         }
+        running.retain(|slot, _| !(stands_in(key, service, slot) && answering.contains(slot)));
     }
     let strays = running.iter();
     wrong.extend(strays.map(|(slot, hosts)| format!("I1: {slot} still runs on {hosts:?}")));
     wrong
+}
+
+/// Whether this is the extra slot of a start-first update, which serves for as long as the update does not work.
+fn stands_in(key: &ServiceKey, service: &Service, slot: &SlotId) -> bool {
+    slot.service == *key
+        && slot.slot == Slot::Replica(service.wanted_replicas())
+        && service.update().order == UpdateOrder::StartFirst
+        && is_deaf(&service.spec.image)
 }
 
 /// A cordoned node keeps its replica of a global service, but need not have one.

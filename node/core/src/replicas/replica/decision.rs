@@ -3,7 +3,7 @@
 use dunlin_state::Now;
 use dunlin_state::desired::{NodeIntent, Service};
 use dunlin_state::model::{
-    Availability, Claim, Mode, NodeId, Phase, Slot, SlotId, UpdateOrder, beats,
+    Availability, Claim, Mode, NodeId, Phase, Slot, SlotId, Trial, UpdateOrder, beats,
 };
 use dunlin_state::windows::in_words;
 
@@ -181,13 +181,14 @@ fn update(
         return Decision::Keep;
     }
     let rollout = Rollout::of(&claim.slot.service, service, &view.cluster);
-    if held.is_up() {
+    let waits = if held.is_up() {
         let turn = claim.leaving || rollout.may_change(claim.slot.slot, &view.desired);
-        if !turn || rollout.is_halted() {
-            return Decision::Keep;
-        }
-    } else if held.spec.is_some() && rollout.is_halted() {
+        !turn || rollout.is_halted()
+    } else {
         // A halted rollout replaces no more replicas, not even one that is restarting anyway.
+        held.spec.is_some() && rollout.is_halted()
+    };
+    if waits && !is_stranded(claim, service) {
         return Decision::Keep;
     }
     if let Some(decision) = surge::step(held, service, view, &node) {
@@ -213,6 +214,13 @@ fn update(
             None => Decision::Replace,
         },
     }
+}
+
+/// Whether a replica has failed with a specification that was abandoned since, while the rollout holds its slot at the
+/// previous one. It serves nobody, so it gets what a vacant slot would get.
+fn is_stranded(claim: &Claim, service: &Service) -> bool {
+    let (target, _) = service.target(claim.slot.slot);
+    !claim.ready && matches!(claim.trial, Trial::Failed(_)) && target != service.revision
 }
 
 /// Lets an evicted replica look for another node first, if start-first can avoid a gap.
