@@ -101,7 +101,9 @@ pub(super) async fn loss(bench: &Bench, taken: &mut Comparison) -> Result<(), La
     let losses = &all[..bench.times(3, 1)];
     for round in 0..bench.times(3, 1) {
         for kind in losses {
-            for who in Who::in_turn([Who::Own, Who::Peer], round) {
+            // A fifth of Dunlin's time depends on when the next probe is due, so it gets more samples.
+            let turns = [Who::Own, Who::Peer, Who::Own, Who::Own];
+            for who in Who::in_turn(turns, round) {
                 let taken_s = pair.lose(who, *kind).await?;
                 taken.add(
                     "from the loss to six containers elsewhere",

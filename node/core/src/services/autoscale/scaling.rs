@@ -445,8 +445,8 @@ fn seen(key: &ServiceKey, service: &Service, policy: &Autoscale, view: &ClusterV
     for (node, known) in cluster.nodes() {
         match known.health {
             NodeHealth::Alive => seen.missing |= !known.trusted,
-            NodeHealth::Suspect if known.register.is_some() => seen.missing = true,
-            NodeHealth::Suspect | NodeHealth::Gone | NodeHealth::Left => continue,
+            NodeHealth::Suspect => seen.missing = true,
+            NodeHealth::Gone | NodeHealth::Left => continue,
         }
         let report = known.register.as_ref().map(|r| &r.report);
         let load = report.and_then(|report| report.loads.get(key));
