@@ -364,7 +364,7 @@ impl Upstreams {
         };
         let patience = self.shared.limits.patience;
         let connection = self.connection(call, first, (tried, idle));
-        match Box::pin(call.pool.wait(patience, connection)).await {
+        match call.pool.wait(patience, Box::pin(connection)).await {
             Ok(found) => found.ok_or(NoAnswer::Overflow),
             Err(_patience) => {
                 add(&call.pool.counters.unserved, 1);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,8 +83,12 @@ async fn to_replica(
     (pool, only): (&Arc<Pool>, Option<Slot>),
     shared: &Shared,
 ) {
-    let found = connect(shared, (pool, only), peer.from, peer.to);
-    let (lease, path) = match pool.wait(shared.limits.patience, found).await {
+    // In a block of its own, so that the relay reuses its memory.
+    let found = {
+        let found = pin!(connect(shared, (pool, only), peer.from, peer.to));
+        pool.wait(shared.limits.patience, found).await
+    };
+    let (lease, path) = match found {
         Ok(Ok(found)) => found,
         Ok(Err(Overflow)) => return client.reset(),
         Err(patience) => {
@@ -145,7 +150,7 @@ pub(crate) async fn connect(
     let source = source_hash(from.ip());
     loop {
         let changed = pool.changed();
-        let mut changed = std::pin::pin!(changed);
+        let mut changed = pin!(changed);
         changed.as_mut().enable();
         let Ok(lease) = pool.pick(&tried, (only, source)) else {
             if queued.is_none() {

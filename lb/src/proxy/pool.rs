@@ -322,14 +322,13 @@ impl Pool {
     }
 
     /// Awaits `found` for as long as [`Self::patience`] allows, which may change meanwhile. The error holds the timeout
-    /// that expired.
+    /// that expired. The caller pins `found`, which would otherwise be stored twice.
     pub(crate) async fn wait<T>(
         &self,
         usual: Duration,
-        found: impl Future<Output = T>,
+        mut found: impl Future<Output = T> + Unpin,
     ) -> Result<T, Duration> {
         let began = Instant::now();
-        let mut found = std::pin::pin!(found);
         loop {
             let patience = self.patience(usual);
             let left = patience.saturating_sub(began.elapsed());

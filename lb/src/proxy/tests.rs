@@ -314,3 +314,13 @@ fn a_request_is_what_a_client_says_first_or_after_an_answer() {
         assert_eq!(count(), asked);
     }
 }
+
+/// An idle connection holds nothing but this future and its two sockets.
+#[test]
+fn a_connection_takes_about_three_kilobytes() {
+    fn size_of_future<A, B, C, D, F>(_start: impl Fn(A, B, C, D) -> F) -> usize {
+        size_of::<F>()
+    }
+    let size = size_of_future(carry);
+    assert!(size < 3_300, "{size} bytes");
+}

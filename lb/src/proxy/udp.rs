@@ -222,7 +222,7 @@ async fn session(
     }
     let pool = entrance.share();
     let found = connect(shared, (&pool, entrance.only), pair.client, server);
-    let Ok(Ok((lease, path))) = pool.wait(patience, found).await else {
+    let Ok(Ok((lease, path))) = pool.wait(patience, Box::pin(found)).await else {
         add(&pool.counters.unserved, 1);
         return;
     };
