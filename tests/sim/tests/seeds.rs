@@ -298,3 +298,10 @@ fn a_repeated_award_starts_nothing() {
     let violations = run(Scenario::Liar, 5, 4, 843, None).violations;
     assert_eq!(violations, Vec::<String>::new());
 }
+
+/// A restarted node that heard others, but was not heard, knew no loads and removed replicas.
+#[test]
+fn a_node_that_knows_no_reports_removes_no_replicas() {
+    let violations = run(Scenario::Autoscale, 5, 4, 148, None).violations;
+    assert_eq!(violations, Vec::<String>::new());
+}

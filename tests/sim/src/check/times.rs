@@ -104,7 +104,7 @@ pub(crate) fn observe(world: &mut Simulation) {
 /// Reports lost slots that no node has taken over in time.
 fn overdue(world: &mut Simulation) {
     let up = world.hosts.iter().filter(|h| h.is_up()).count();
-    if !world.watch.fair || !world.watch.epochs_are_kept || up < MIN_UP {
+    if !world.watch.fair || !world.watch.epochs_are_kept {
         return;
     }
     let now = world.now;
@@ -113,7 +113,7 @@ fn overdue(world: &mut Simulation) {
     }
     let lost = world.watch.lost.clone();
     for (slot, at) in lost {
-        if !is_wanted_and_able(world, &slot) {
+        if up < MIN_UP || !is_wanted_and_able(world, &slot) {
             world.watch.lost.insert(slot, now);
         } else if at + REPLACED_WITHIN < now {
             world.watch.lost.remove(&slot);
