@@ -69,7 +69,7 @@ pub(crate) fn rollouts(world: &mut Simulation) {
         }
         let at_once = match service.update().order {
             UpdateOrder::StopFirst => service.update().parallelism as usize,
-            UpdateOrder::StartFirst => 0,
+            UpdateOrder::StartFirst => usize::from(has_surge(world, key, service)),
         };
         if up + at_once < slots.len() {
             let bad = if can_run(&service.spec.image) {
@@ -84,6 +84,16 @@ pub(crate) fn rollouts(world: &mut Simulation) {
     }
     world.watch.whole.extend(whole);
     broken.into_iter().for_each(|b| world.violation(b));
+}
+
+/// Whether the slot beyond the wanted ones answers with the newest revision, and so serves for another.
+fn has_surge(world: &Simulation, key: &ServiceKey, service: &Service) -> bool {
+    let surge = Slot::Replica(service.wanted_replicas());
+    let up = world.hosts.iter().filter(|h| h.is_up());
+    let mut answering = up.flat_map(|h| h.runtime.answering(world.now));
+    answering.any(|(id, revision)| {
+        id.slot.service == *key && id.slot.slot == surge && revision == service.revision
+    })
 }
 
 /// Checks a replica start against the host's own view: a canary reaches only its slots, and a paused rollout reaches no
