@@ -211,6 +211,10 @@ impl Reconciler {
         changes.durable = true;
         changes.held.insert(slot.service.clone());
         let kept = self.commitments.kept.remove(&slot);
+        // An auctioneer that has restarted knows no epoch of a vacant slot. With the id of the attempt that has ended
+        // here, the new one would count as ended too.
+        let used = kept.as_ref().map_or(0, |id| id.epoch);
+        let epoch = epoch.max(used.saturating_add(1));
         let replica = LocalReplica::new(slot.clone(), epoch, service, now.wall, now.mono);
         self.commitments.claims.insert(slot.clone(), replica);
         if let Some((replica, mut around)) = self.find(&slot, view, now, out) {

@@ -292,6 +292,14 @@ fn a_pause_keeps_no_replica_that_has_failed_with_an_abandoned_specification() {
     assert_eq!(violations, Vec::<String>::new());
 }
 
+/// The auctioneer restarted while a slot was vacant, and awarded its old epoch to its old holder. The new replica
+/// counted as ended at once.
+#[test]
+fn a_replica_does_not_inherit_the_end_of_the_one_before() {
+    let violations = run(Scenario::Ranks, 5, 4, 4_096, None).violations;
+    assert_eq!(violations, Vec::<String>::new());
+}
+
 /// A member repeated an old call and its award, and the bidders started a second replica in the slot.
 #[test]
 fn a_repeated_award_starts_nothing() {

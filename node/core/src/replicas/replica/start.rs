@@ -38,8 +38,7 @@ impl LocalReplica {
         if let Some(from) = moved_from {
             self.set_moving(from, around.now.mono);
         }
-        // Epochs may repeat after a restart of the daemon. The leftovers then already belong to this attempt.
-        self.residue = kept.filter(|id| *id != self.id());
+        self.residue = kept;
         self.reserve_volumes(around);
         self.run_due(around);
     }

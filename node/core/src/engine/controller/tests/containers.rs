@@ -103,8 +103,10 @@ fn a_stopped_service_keeps_its_container_until_it_is_removed() {
     cluster.kill_daemon(home);
     cluster.boot(home);
     cluster.run(5_000);
-    set_running(&mut cluster, true);
     assert_eq!(cluster.removed, []);
+    set_running(&mut cluster, true);
+    let epochs: Vec<u64> = cluster.started.iter().map(|id| id.epoch).collect();
+    assert_eq!(epochs, [1, 2], "an id that has ended is not used again");
     set_running(&mut cluster, false);
     cluster.edit(|d| {
         d.services.remove(&key("db"));
