@@ -322,6 +322,12 @@ impl Runtime {
         written
     }
 
+    /// Whether a replica that runs or is starting has the volume.
+    pub fn uses(&self, volume: &VolumeId) -> bool {
+        let mut alive = self.processes.values().filter(|p| p.exited.is_none());
+        alive.any(|process| process.volumes.contains(volume))
+    }
+
     /// The volumes on this host, as a daemon finds them after losing its list.
     pub fn found(&self) -> impl Iterator<Item = HeldVolume> {
         self.volumes.keys().map(|volume| HeldVolume {

@@ -18,12 +18,38 @@ pub(super) struct Cut {
     surely: Option<u64>,
     /// When the host last had two-way links to fewer than half of the hosts.
     maybe: Option<u64>,
+    /// When the host last heard any other.
+    met: Option<u64>,
+    /// When it last heard all others, or one that knew of all.
+    informed: Option<u64>,
+}
+
+/// Whether a host has restarted, and has since heard only hosts that did too. It then takes them for the whole cluster.
+fn is_blind(world: &mut Simulation, host: usize) -> bool {
+    let since_start = |at: Option<u64>, index: usize| at >= Some(world.hosts[index].started_at);
+    let knows_all = |index: usize| {
+        let cut = world.watch.cuts.get(&index);
+        cut.is_some_and(|cut| since_start(cut.informed, index))
+    };
+    let mut cut = world.watch.cuts.get(&host).copied().unwrap_or_default();
+    let others = (0..world.hosts.len()).filter(|other| *other != host);
+    let hears = |other: usize| world.hosts[other].is_up() && world.network.carries(other, host);
+    if others.clone().any(hears) {
+        cut.met = Some(world.now);
+    }
+    if others.clone().all(hears) || others.clone().any(|o| hears(o) && knows_all(o)) {
+        cut.informed = Some(world.now);
+    }
+    let is_blind = since_start(cut.met, host) && !since_start(cut.informed, host);
+    world.watch.cuts.insert(host, cut);
+    is_blind
 }
 
 /// Finds isolated hosts and checks that their replicas are still allowed to run.
 pub(super) fn isolation(world: &mut Simulation) {
     let hosts = world.hosts.len();
     for host in 0..hosts {
+        let is_blind = is_blind(world, host);
         let up = |other: &usize| *other == host || world.hosts[*other].is_up();
         let (there, back) = (
             |other: &usize| world.network.carries(host, *other),
@@ -37,7 +63,7 @@ pub(super) fn isolation(world: &mut Simulation) {
         let cut = world.watch.cuts.entry(host).or_default();
         // A restarted daemon counts from its start.
         let began = world.hosts[host].started_at;
-        cut.surely = any.then(|| cut.surely.unwrap_or(now).max(began));
+        cut.surely = (any && !is_blind).then(|| cut.surely.unwrap_or(now).max(began));
         cut.maybe = if both { Some(now) } else { cut.maybe };
     }
     let mut broken = Vec::new();

@@ -155,7 +155,16 @@ fn could_have_spread(world: &Simulation, host: usize, workload: &Workload) -> bo
     }
     let active = |h: &&Host| rest::availability(world, h) == Availability::Active;
     let up = world.hosts.iter().filter(|h| h.is_up()).filter(active);
-    let places = up.clone().filter(|h| matches(h, &known.spec)).count();
+    // A node that has just got its slot back looks free to an auctioneer, and bids as one that is not.
+    let is_settled = |h: &&Host| {
+        let slot = |index| SlotId {
+            service: service.clone(),
+            slot: Slot::Replica(index),
+        };
+        !(0..wanted).any(|index| starts::was_given_up(world, h.index, &slot(index)))
+    };
+    let places = up.clone().filter(is_settled);
+    let places = places.filter(|h| matches(h, &known.spec)).count();
     // With fewer eligible nodes than replicas some must share, and awards to other nodes may still be in flight.
     let mut free = up.filter(|h| held(h, |o| o == service) == 0 && rest::fits(h, known, service));
     wanted as usize <= places && free.next().is_some()

@@ -115,7 +115,7 @@ pub(super) fn writers(world: &mut Simulation) {
                 let mut copies = engine.volumes().into_iter();
                 !copies.any(|copy| copy.node == id && copy.counts && copy.held.volume == *volume)
             });
-            !knows || written.contains(volume)
+            !knows || host.runtime.uses(volume)
         });
         for volume in written {
             writers.entry(volume).or_default().push(host.index);
