@@ -6,14 +6,15 @@
 //! the same load continuously, so that they can take over. If all nodes that carry a decision are gone, the
 //! highest-ranked live nodes republish it unchanged.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_state::Now;
 use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{
-    Autoscale, Claim, Load, MAX_SCALED, NodeRegister, NodeReport, ScaleDecision, ScaleStamp,
-    ServiceKey, Slot,
+    Autoscale, Claim, Load, MAX_SCALED, NodeId, NodeRegister, NodeReport, ScaleDecision,
+    ScaleStamp, ServiceKey, Slot,
 };
 
 use super::{Decision, Meter, Scaler, Seen};
@@ -116,10 +117,22 @@ impl Scaling {
         policy.clamp(chosen.unwrap_or_else(start))
     }
 
-    fn choose(&mut self, key: &ServiceKey, decision: &ScaleDecision) -> bool {
+    /// Follows a decision in the register of `carrier` if it is the greatest. Returns whether the replica count has
+    /// changed.
+    fn choose(&mut self, key: &ServiceKey, decision: &ScaleDecision, carrier: NodeId) -> bool {
         let known = self.chosen.get(key);
-        if known.is_some_and(|known| known.stamp >= decision.stamp) {
+        // A node that restarts while it is cut off may use a stamp again. Its own register has the later decision.
+        let is_later = |known: &ScaleDecision| match decision.stamp.cmp(&known.stamp) {
+            Ordering::Equal => carrier == decision.stamp.author && decision != known,
+            order => order.is_gt(),
+        };
+        if !known.is_none_or(is_later) {
             return false;
+        }
+        let own = self.own.get_mut(key);
+        if let Some(own) = own.filter(|own| own.stamp == decision.stamp) {
+            own.clone_from(decision);
+            self.unpublished = true;
         }
         if let (Some(scaler), Some(season)) = (self.scalers.get_mut(key), &decision.season) {
             scaler.adopt(season);
@@ -162,10 +175,10 @@ impl Scaling {
         let new: Vec<ServiceKey> = followed.difference(&self.followed).cloned().collect();
         for key in new {
             // Decisions may have come before the specification.
-            let registers = view.cluster.registers();
-            let decisions = registers.filter_map(|r| r.report.scales.get(&key));
-            for decision in decisions {
-                self.choose(&key, decision);
+            for register in view.cluster.registers() {
+                if let Some(decision) = register.report.scales.get(&key) {
+                    self.choose(&key, decision, register.node);
+                }
             }
         }
         let before = self.own.len() + self.loads.len();
@@ -201,7 +214,7 @@ impl Scaling {
         for (key, decision) in &new.report.scales {
             let known = old.and_then(|old| old.report.scales.get(key));
             if known != Some(decision) && self.followed.contains(key) {
-                changed |= self.choose(key, decision);
+                changed |= self.choose(key, decision, new.node);
             }
         }
         if old.is_none_or(|old| old.report.loads != new.report.loads) {
@@ -351,7 +364,7 @@ impl Scaling {
             reason,
             season: scaler.and_then(|s| s.season().cloned().map(Box::new)),
         };
-        self.choose(key, &decision);
+        self.choose(key, &decision, view.me());
         self.own.insert(key.clone(), decision);
         self.unpublished = true;
     }
