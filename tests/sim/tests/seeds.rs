@@ -300,6 +300,22 @@ fn a_replica_does_not_inherit_the_end_of_the_one_before() {
     assert_eq!(violations, Vec::<String>::new());
 }
 
+/// A slot counted on what the victims of another slot left over. Its own victim ended first, so it gave up and later
+/// preempted a second replica.
+#[test]
+fn a_slot_waits_for_all_the_room_that_was_made() {
+    let violations = run(Scenario::Ranks, 4, 3, 2_042, None).violations;
+    assert_eq!(violations, Vec::<String>::new());
+}
+
+/// A node restarted while it was cut off, and gave another scale the stamp of its earlier decision. The other nodes
+/// kept the earlier one for good.
+#[test]
+fn nodes_agree_on_a_scale_whose_stamp_was_used_twice() {
+    let violations = run(Scenario::Autoscale, 4, 3, 1_812, None).violations;
+    assert_eq!(violations, Vec::<String>::new());
+}
+
 /// A member repeated an old call and its award, and the bidders started a second replica in the slot.
 #[test]
 fn a_repeated_award_starts_nothing() {

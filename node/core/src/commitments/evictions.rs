@@ -107,7 +107,7 @@ impl Evictions {
     }
 
     /// The slots that are being evicted.
-    pub(super) fn going(&self) -> impl Iterator<Item = &SlotId> {
+    pub(crate) fn going(&self) -> impl Iterator<Item = &SlotId> {
         self.pending.values().flat_map(|pending| &pending.victims)
     }
 

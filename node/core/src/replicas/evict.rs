@@ -79,13 +79,24 @@ impl Reconciler {
             };
             let mut victims = pending.victims.iter();
             let cleared = victims.all(|victim| !claims.contains_key(victim));
-            if is_vacant(&slot, view) && !cleared && !pending.is_late(now.mono) {
+            let waits = !cleared || self.awaits_other_victims(view);
+            if is_vacant(&slot, view) && waits && !pending.is_late(now.mono) {
                 continue;
             }
             changed = true;
             self.end_eviction(&slot, cleared, view, now, out);
         }
         self.forget_preempted(view) || changed
+    }
+
+    /// Whether the room that was promised is still in use. A slot may count on what another slot's victims leave over.
+    fn awaits_other_victims(&self, view: &ClusterView) -> bool {
+        let Commitments {
+            claims, evictions, ..
+        } = &self.commitments;
+        let node = self.commitments.node_view(view, None);
+        let is_full = !node.committed.plus(node.offered).fits_in(node.capacity);
+        is_full && evictions.going().any(|victim| claims.contains_key(victim))
     }
 
     fn end_eviction(
