@@ -37,7 +37,9 @@ fn is_blind(world: &mut Simulation, host: usize) -> bool {
     if others.clone().any(hears) {
         cut.met = Some(world.now);
     }
-    if others.clone().all(hears) || others.clone().any(|o| hears(o) && knows_all(o)) {
+    let had_time = world.hosts[host].started_at + SECOND <= world.now;
+    let tells = |other: usize| hears(other) && knows_all(other);
+    if had_time && (others.clone().all(hears) || others.clone().any(tells)) {
         cut.informed = Some(world.now);
     }
     let is_blind = since_start(cut.met, host) && !since_start(cut.informed, host);

@@ -41,8 +41,14 @@ pub(super) fn preemptions(world: &mut Simulation, host: usize) {
             )
         })
         .collect();
+    // The free room may be on offer to a replica that looks for a node, which no report shows.
+    let others = world.hosts.iter().filter(|other| other.index != host);
+    let others = others.filter_map(|other| other.engine.as_ref()?.register(other.id));
+    let mut claims = others.flat_map(|register| &register.report.claims);
+    let is_offered = claims.any(|claim| claim.leaving);
     broken.extend(
         spared(desired, report, &fresh)
+            .filter(|_| !is_offered)
             .map(|slot| format!("n{host} ends {slot}, which could have stayed")),
     );
     let takers: BTreeSet<SlotId> = fresh.iter().map(|p| p.by.clone()).collect();
