@@ -103,10 +103,8 @@ fn a_stopped_service_keeps_its_container_until_it_is_removed() {
     cluster.kill_daemon(home);
     cluster.boot(home);
     cluster.run(5_000);
-    assert_eq!(cluster.removed, []);
     set_running(&mut cluster, true);
-    let epochs: Vec<u64> = cluster.started.iter().map(|id| id.epoch).collect();
-    assert_eq!(epochs, [1, 2], "an id that has ended is not used again");
+    assert_eq!(cluster.removed, []);
     set_running(&mut cluster, false);
     cluster.edit(|d| {
         d.services.remove(&key("db"));
@@ -114,6 +112,21 @@ fn a_stopped_service_keeps_its_container_until_it_is_removed() {
     cluster.run(1_000);
     let last = cluster.started.last().unwrap().clone();
     assert!(cluster.removed.contains(&(home, last)));
+}
+
+#[test]
+fn a_start_after_a_restart_of_the_daemon_has_a_new_epoch() {
+    let (mut cluster, home) = running(1);
+    let first = cluster.started[0].clone();
+    set_running(&mut cluster, false);
+    cluster.kill_daemon(home);
+    cluster.leave_dead(home, &first, 143);
+    cluster.boot(home);
+    cluster.run(5_000);
+    set_running(&mut cluster, true);
+    let epochs: Vec<u64> = cluster.started.iter().map(|id| id.epoch).collect();
+    assert_eq!(epochs, [1, 2]);
+    assert!(cluster.is_exact("db"));
 }
 
 #[test]
