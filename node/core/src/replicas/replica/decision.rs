@@ -217,7 +217,7 @@ fn update(
 }
 
 /// Whether a replica has failed with a specification that was abandoned since, while the rollout holds its slot at the
-/// previous one. It serves nobody, so it gets what a vacant slot would get.
+/// previous one. It takes no requests, so it is replaced with the previous specification despite the pause.
 fn is_stranded(claim: &Claim, service: &Service) -> bool {
     let (target, _) = service.target(claim.slot.slot);
     !claim.ready && matches!(claim.trial, Trial::Failed(_)) && target != service.revision
