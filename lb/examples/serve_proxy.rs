@@ -18,8 +18,8 @@ use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig, NodeLinkTask, PORT_O
 use dunlin_lb::publish::room;
 use dunlin_model::route::{Backend, NodeRoute, RouteTable, ServiceRoute};
 use dunlin_model::{Endpoint, NodeId, PortSpec, Protocol, ServiceKey, Slot};
-use quinn::rustls::RootCertStore;
-use quinn::rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::RootCertStore;
+use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustix::net::sockopt::{
     set_socket_recv_buffer_size, set_socket_recv_buffer_size_force, set_socket_send_buffer_size,
 };
@@ -214,7 +214,7 @@ fn bare_quinn(time: Duration) -> Result<(), Failure> {
 
 async fn receive(
     address: SocketAddr,
-    certificate: quinn::rustls::pki_types::CertificateDer<'static>,
+    certificate: rustls::pki_types::CertificateDer<'static>,
     time: Duration,
 ) -> Result<u64, Failure> {
     let mut roots = RootCertStore::empty();

@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncWriteExt as _, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::time::{sleep, timeout};
+use tokio_util::io::poll_read_buf;
 use tokio_util::sync::CancellationToken;
 
 use super::counters::{Counters, Turn, add};
@@ -450,20 +451,32 @@ async fn into_link(
     to: &mut SendStream,
     meter: &Meter<'_>,
 ) -> Result<(), Fault> {
-    let mut read = |cx: &mut Context<'_>| {
-        with_shared(|shared| {
-            let bytes = ready!(poll_some(cx, from, shared))?;
-            Poll::Ready(Ok::<_, Fault>(Bytes::copy_from_slice(bytes)))
-        })
-    };
+    let mut is_bulk = false;
     loop {
-        let bytes = std::future::poll_fn(&mut read).await?;
+        let bytes = std::future::poll_fn(|cx| poll_owned(cx, from, is_bulk)).await?;
         if bytes.is_empty() {
             return Ok(());
         }
+        is_bulk = bytes.len() > BUFFER / 2;
         meter.add(bytes.len());
         to.write_chunk(bytes).await?;
     }
+}
+
+/// Reads bytes that the stream keeps until they are acknowledged. Bulk data goes straight into a buffer of its own.
+/// Anything else is copied, so that a few bytes do not hold a large buffer.
+fn poll_owned(
+    cx: &mut Context<'_>,
+    from: &mut ReadHalf<'_>,
+    is_bulk: bool,
+) -> Poll<Result<Bytes, Fault>> {
+    if !is_bulk {
+        return with_shared(|shared| poll_some(cx, from, shared).map_ok(Bytes::copy_from_slice));
+    }
+    let mut own = Vec::with_capacity(BUFFER);
+    ready!(poll_read_buf(Pin::new(from), cx, &mut own)).map_err(Fault::Source)?;
+    own.shrink_to_fit();
+    Poll::Ready(Ok(own.into()))
 }
 
 async fn out_of_link(

@@ -10,10 +10,9 @@ use std::sync::Arc;
 use dunlin_model::NodeId;
 use dunlin_model::route::RouteTable;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::rustls;
 use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs, ring};
 use rustls::pki_types::{
     CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer,
     UnixTime,
@@ -37,6 +36,15 @@ const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
+/// Encrypts packets with AES-128-GCM from ring, which matches the strength of the nodes' keys. ring uses the wide AES
+/// instructions of all processors that have them, AWS-LC only together with AVX-512.
+fn provider() -> CryptoProvider {
+    CryptoProvider {
+        cipher_suites: vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256],
+        ..aws_lc_rs::default_provider()
+    }
+}
+
 pub(super) struct Credentials {
     provider: Arc<CryptoProvider>,
     key: Arc<CertifiedKey>,
@@ -50,7 +58,7 @@ impl Credentials {
         seed: &[u8; 32],
         members: watch::Receiver<Arc<RouteTable>>,
     ) -> Result<Self, Error> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        let provider = Arc::new(provider());
         let private = PrivatePkcs8KeyDer::from([&PKCS8_PREFIX[..], seed].concat());
         let private = PrivateKeyDer::Pkcs8(private);
         let key = provider.key_provider.load_private_key(private)?;
