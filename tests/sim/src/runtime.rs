@@ -1,15 +1,20 @@
 //! The virtual runtime of one host: workloads that start slowly, crash, and outlive the daemon.
 
+mod volumes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::io::{
     Adopted, Obstacle, Probe, Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId,
 };
 use dunlin_state::model::{
-    BadOutputs, Endpoint, HeldVolume, HostPort, Outputs, ServiceSpec, Slot, SlotId, VolumeId,
+    BadOutputs, Endpoint, HostPort, Outputs, ServiceSpec, Slot, SlotId, VolumeId,
 };
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
+
+use self::volumes::pinning;
+pub use self::volumes::{Data, Writes};
 
 /// Images with this prefix do not exist anywhere.
 pub const MISSING_IMAGE: &str = "missing/";
@@ -54,17 +59,6 @@ pub enum End {
     /// With code 0, and with malformed outputs if it is a part of a job.
     Babbling,
 }
-
-/// The true content of a volume.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Data {
-    /// Time of the first write.
-    pub since: u64,
-    /// The time of the latest write that this copy contains, by writing host and claim epoch.
-    pub writes: Writes,
-}
-
-pub type Writes = BTreeMap<(usize, u64), u64>;
 
 /// The true state of a workload, which may differ from the daemon's view.
 #[derive(Debug, Clone)]
@@ -291,56 +285,6 @@ impl Runtime {
             .is_some_and(|p| p.unwell_until > since)
     }
 
-    /// Since when this host has data of the volume. The data survives every fault.
-    pub fn data_since(&self, volume: &VolumeId) -> Option<u64> {
-        self.volumes.get(volume).map(|data| data.since)
-    }
-
-    pub fn data(&self, volume: &VolumeId) -> Option<&Data> {
-        self.volumes.get(volume)
-    }
-
-    /// Stores data from another host.
-    pub fn put_data(&mut self, volume: VolumeId, data: Data) {
-        self.volumes.insert(volume, data);
-    }
-
-    /// Records the current writes and returns the volumes written to.
-    pub fn write(&mut self, now: u64) -> Vec<VolumeId> {
-        let mut written = Vec::new();
-        for (id, process) in &self.processes {
-            let ends = process.dies_at.is_some_and(|at| at <= now);
-            if process.exited.is_some() || process.started_at > now || ends {
-                continue;
-            }
-            for volume in &process.volumes {
-                let data = self.volumes.entry(volume.clone()).or_default();
-                data.writes.insert((self.host, id.epoch), now);
-                written.push(volume.clone());
-            }
-        }
-        written
-    }
-
-    /// Whether a replica that runs or is starting has the volume.
-    pub fn uses(&self, volume: &VolumeId) -> bool {
-        let mut alive = self.processes.values().filter(|p| p.exited.is_none());
-        alive.any(|process| process.volumes.contains(volume))
-    }
-
-    /// The volumes on this host, as a daemon finds them after losing its list.
-    pub fn found(&self) -> impl Iterator<Item = HeldVolume> {
-        self.volumes.keys().map(|volume| HeldVolume {
-            volume: volume.clone(),
-            generation: 0,
-            used: true,
-            since: 0,
-            backup: None,
-            given: None,
-            succeeds: None,
-        })
-    }
-
     pub fn power_loss(&mut self) {
         self.processes.clear();
     }
@@ -521,16 +465,6 @@ impl Runtime {
         answers
     }
 
-    fn begin_volumes(&mut self, spec: &ServiceSpec, slot: &SlotId, now: u64) {
-        for volume in spec.volumes.iter().filter_map(|mount| mount.volume(slot)) {
-            let new = || Data {
-                since: now,
-                ..Data::default()
-            };
-            self.volumes.entry(volume).or_insert_with(new);
-        }
-    }
-
     fn stop(&mut self, id: WorkloadId, now: u64, rng: &mut ChaCha8Rng) -> Vec<(u64, RuntimeEvent)> {
         let delay = rng.random_range(1_000..300_000);
         match self.processes.get_mut(&id) {
@@ -566,12 +500,6 @@ impl Runtime {
             })
             .collect()
     }
-}
-
-/// The volumes without which the slot does not start.
-fn pinning(spec: &ServiceSpec, slot: &SlotId) -> Vec<VolumeId> {
-    let mounts = spec.volumes.iter();
-    mounts.filter_map(|mount| mount.pinning(slot)).collect()
 }
 
 /// The outputs of an attempt: its identity, under a name of its own and under a name that all parts share.

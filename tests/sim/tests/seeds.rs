@@ -3,7 +3,7 @@
 use dunlin_sim::alerts::Night;
 use dunlin_sim::{Outcome, Scenario, run};
 
-/// The size of the cluster in which the seeds below have failed.
+/// The size of the cluster in which most of the seeds below have failed.
 const NODES: usize = 9;
 const SERVICES: usize = 6;
 
@@ -12,7 +12,11 @@ fn replay(scenario: Scenario, seed: u64) -> Outcome {
 }
 
 fn assert_holds(scenario: Scenario, seed: u64) -> Outcome {
-    let outcome = replay(scenario, seed);
+    assert_holds_in(scenario, (NODES, SERVICES), seed)
+}
+
+fn assert_holds_in(scenario: Scenario, (nodes, services): (usize, usize), seed: u64) -> Outcome {
+    let outcome = run(scenario, nodes, services, seed, None);
     assert_eq!(
         outcome.violations,
         Vec::<String>::new(),
@@ -116,24 +120,15 @@ fn jobs_are_done() {
 /// A higher-priority service gets placed, and preempts only lower-priority replicas and no more than necessary.
 #[test]
 fn higher_priorities_find_room() {
-    let runs: Vec<Outcome> = (1..3).map(|seed| replay(Scenario::Ranks, seed)).collect();
-    for run in &runs {
-        let story = run.trace.join("\n");
-        assert_eq!(run.violations, Vec::<String>::new(), "{story}");
-    }
-    let preempted = runs.iter().map(|run| run.preempted);
+    let preempted = (1..3).map(|seed| assert_holds(Scenario::Ranks, seed).preempted);
     assert!(preempted.sum::<u64>() > 0, "a replica is preempted");
 }
 
 /// Replicas move to joining hosts while other hosts die, without violations.
 #[test]
 fn replicas_are_moved_to_hosts_that_join() {
-    let runs: Vec<Outcome> = (1..4)
-        .map(|seed| replay(Scenario::Rebalance, seed))
-        .collect();
-    for run in &runs {
-        let story = run.trace.join("\n");
-        assert_eq!(run.violations, Vec::<String>::new(), "{story}");
+    for seed in 1..4 {
+        let run = assert_holds(Scenario::Rebalance, seed);
         assert!(run.rebalanced > 0, "something is moved");
     }
 }
@@ -172,9 +167,7 @@ fn data_has_one_writer_although_copies_take_over() {
     // In 1, the new host dies between promoting a replica's two volumes. In 3, a user promotes the volumes of a replica
     // that is not running.
     for seed in [1, 2, 3] {
-        let run = run(Scenario::Standby, 5, 4, seed, None);
-        let story = run.trace.join("\n");
-        assert_eq!(run.violations, Vec::<String>::new(), "{story}");
+        let run = assert_holds_in(Scenario::Standby, (5, 4), seed);
         assert!(run.inherited > 0, "a copy takes over");
     }
 }
@@ -280,52 +273,45 @@ fn scaling_down_during_an_update_still_starts_first() {
 #[test]
 fn a_replica_that_cannot_leave_holds_up_no_update() {
     for (scenario, seed) in [(Scenario::Drain, 1_177), (Scenario::Full, 34)] {
-        let violations = run(scenario, 5, 4, seed, None).violations;
-        assert_eq!(violations, Vec::<String>::new(), "{}", scenario.name());
+        assert_holds_in(scenario, (5, 4), seed);
     }
 }
 
 /// Replicas that never answered kept their abandoned specification, because the next update was paused.
 #[test]
 fn a_pause_keeps_no_replica_that_has_failed_with_an_abandoned_specification() {
-    let violations = run(Scenario::Rollout, 5, 4, 151, None).violations;
-    assert_eq!(violations, Vec::<String>::new());
+    assert_holds_in(Scenario::Rollout, (5, 4), 151);
 }
 
 /// The auctioneer restarted while a slot was vacant, and awarded its old epoch to its old holder. The new replica
 /// counted as ended at once.
 #[test]
 fn a_replica_does_not_inherit_the_end_of_the_one_before() {
-    let violations = run(Scenario::Ranks, 5, 4, 4_096, None).violations;
-    assert_eq!(violations, Vec::<String>::new());
+    assert_holds_in(Scenario::Ranks, (5, 4), 4_096);
 }
 
 /// A slot counted on what the victims of another slot left over. Its own victim ended first, so it gave up and later
 /// preempted a second replica.
 #[test]
 fn a_slot_waits_for_all_the_room_that_was_made() {
-    let violations = run(Scenario::Ranks, 4, 3, 2_042, None).violations;
-    assert_eq!(violations, Vec::<String>::new());
+    assert_holds_in(Scenario::Ranks, (4, 3), 2_042);
 }
 
 /// A node restarted while it was cut off, and gave another scale the stamp of its earlier decision. The other nodes
 /// kept the earlier one for good.
 #[test]
 fn nodes_agree_on_a_scale_whose_stamp_was_used_twice() {
-    let violations = run(Scenario::Autoscale, 4, 3, 1_812, None).violations;
-    assert_eq!(violations, Vec::<String>::new());
+    assert_holds_in(Scenario::Autoscale, (4, 3), 1_812);
 }
 
 /// A member repeated an old call and its award, and the bidders started a second replica in the slot.
 #[test]
 fn a_repeated_award_starts_nothing() {
-    let violations = run(Scenario::Liar, 5, 4, 843, None).violations;
-    assert_eq!(violations, Vec::<String>::new());
+    assert_holds_in(Scenario::Liar, (5, 4), 843);
 }
 
 /// A restarted node that heard others, but was not heard, knew no loads and removed replicas.
 #[test]
 fn a_node_that_knows_no_reports_removes_no_replicas() {
-    let violations = run(Scenario::Autoscale, 5, 4, 148, None).violations;
-    assert_eq!(violations, Vec::<String>::new());
+    assert_holds_in(Scenario::Autoscale, (5, 4), 148);
 }
