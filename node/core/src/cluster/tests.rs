@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use dunlin_state::desired::Service;
 use dunlin_state::model::{Phase, Resources, ServiceSpec, SlotId, Version};
 use proptest::prelude::*;
 
