@@ -18,12 +18,12 @@ use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig, NodeLinkTask, PORT_O
 use dunlin_lb::publish::room;
 use dunlin_model::route::{Backend, NodeRoute, RouteTable, ServiceRoute};
 use dunlin_model::{Endpoint, NodeId, PortSpec, Protocol, ServiceKey, Slot};
-use rustls::RootCertStore;
-use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustix::net::sockopt::{
     set_socket_recv_buffer_size, set_socket_recv_buffer_size_force, set_socket_send_buffer_size,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustls::RootCertStore;
+use rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -25,6 +25,7 @@ mod steps;
 mod sticky;
 mod tasks;
 mod three;
+mod two;
 mod upstream;
 
 use std::collections::BTreeMap;
@@ -40,10 +41,10 @@ use dunlin_model::route::RouteTable;
 use dunlin_model::{Cidr, HttpStep, ServiceKey};
 use hyper::body::Incoming;
 use hyper::header::{ALT_SVC, CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::timeout;
@@ -51,7 +52,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use self::begun::Begun;
-use self::body::{Answer, Upload};
+use self::body::{Answer, BodyError, Upload};
 use self::counters::Counters;
 pub use self::counters::{ANSWER_BUCKETS, RouteTally};
 use self::password::Passwords;
@@ -74,9 +75,6 @@ const MAX_HEAD: usize = 64 * 1024;
 
 /// Most concurrent requests on one HTTP/2 connection, as in nginx.
 const STREAMS: u32 = 128;
-
-/// Send buffer per HTTP/2 stream, in bytes.
-const SEND_BUFFER: usize = 64 * 1024;
 
 /// Time for a client that has just connected to send its first request when the proxy stops.
 const FIRST: Duration = Duration::from_secs(1);
@@ -279,10 +277,21 @@ impl HttpProxy {
                 () = stop.cancelled() => timeout(DRAIN, serving).await.unwrap_or(Ok(Next::Close)),
             }
         };
-        match next {
-            Ok(Next::Hyper) => self.serve_by_hyper(begun, &uploads, arrival, &stop).await,
-            Ok(Next::Close) => {}
-            Err(error) => debug!(%error, client = %arrival.from, "a client's connection broke"),
+        let context = (&arrival, &stop);
+        let ended: Result<(), BodyError> = match next {
+            Ok(Next::Hyper) => {
+                let ended = self.serve_by_hyper(begun, &uploads, context).await;
+                ended.map_err(Into::into)
+            }
+            Ok(Next::Two) => {
+                let ended = two::serve(&self, begun, &uploads, context).await;
+                ended.map_err(Into::into)
+            }
+            Ok(Next::Close) => Ok(()),
+            Err(error) => Err(error.into()),
+        };
+        if let Err(error) = ended {
+            debug!(%error, client = %arrival.from, "a client's connection broke");
         }
     }
 
@@ -290,10 +299,8 @@ impl HttpProxy {
         self: &Arc<Self>,
         begun: Begun,
         uploads: &AtomicBool,
-        arrival: Arrival,
-        stop: &CancellationToken,
-    ) {
-        // Clients retry a request when a reused connection closes, but not when a new one does.
+        (arrival, stop): (&Arrival, &CancellationToken),
+    ) -> hyper::Result<()> {
         let asked = Notify::new();
         let service = service_fn(|request: Request<Incoming>| {
             asked.notify_one();
@@ -301,43 +308,21 @@ impl HttpProxy {
             if !request.body().is_nothing() {
                 uploads.store(true, Ordering::Relaxed);
             }
-            let proxy = Arc::clone(self);
-            // Boxed, because the future is large and HTTP/2 moves it several times.
-            Box::pin(async move { proxy.answer_at_port(&mut request, &arrival).await })
+            async move { self.answer_at_port(&mut request, arrival).await }
         });
-        let mut builder = auto::Builder::new(self.tasks.of_streams());
-        builder
-            .http1()
+        let serving = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEAD)
             .max_buf_size(MAX_HEAD)
-            .title_case_headers(true);
-        builder
-            .http2()
-            .timer(TokioTimer::new())
-            .keep_alive_interval(HEAD)
-            .max_header_list_size(MAX_HEAD as u32)
-            .max_send_buf_size(SEND_BUFFER)
-            .max_concurrent_streams(STREAMS);
-        let serving = builder.serve_connection_with_upgrades(TokioIo::new(begun), service);
-        let mut serving = std::pin::pin!(serving);
-        let ended = tokio::select! {
+            .title_case_headers(true)
+            .serve_connection(TokioIo::new(begun), service);
+        let mut serving = std::pin::pin!(serving.with_upgrades());
+        tokio::select! {
             biased;
-            ended = &mut serving => ended,
-            () = async {
-                stop.cancelled().await;
-                let _silent = timeout(FIRST, asked.notified()).await;
-            } => {
-                serving.as_mut().graceful_shutdown();
-                match timeout(DRAIN, serving).await {
-                    Ok(ended) => ended,
-                    Err(_elapsed) => Ok(()),
-                }
-            }
-        };
-        if let Err(error) = ended {
-            debug!(%error, client = %arrival.from, "a client's connection broke");
+            ended = &mut serving => return ended,
+            () = stopping(stop, &asked) => serving.as_mut().graceful_shutdown(),
         }
+        timeout(DRAIN, serving).await.unwrap_or(Ok(()))
     }
 
     /// Closes idle connections to replicas. Call it every few seconds.
@@ -349,6 +334,13 @@ impl HttpProxy {
     pub async fn end(&self) {
         self.tasks.end().await;
     }
+}
+
+/// Completes when the proxy stops, and a new connection has had time for its first request. Clients retry a request when
+/// a reused connection closes, but not when a new one does.
+async fn stopping(stop: &CancellationToken, asked: &Notify) {
+    stop.cancelled().await;
+    let _silent = timeout(FIRST, asked.notified()).await;
 }
 
 fn say(status: StatusCode, text: &'static str) -> Box<Response<Answer>> {

@@ -1,6 +1,6 @@
-//! Handles the start and the end of a client's connection, which hyper does not cover.
+//! Handles the start and the end of a client's connection, which hyper and h2 do not cover.
 //!
-//! The first bytes need a timeout, because hyper starts its own only once it knows the protocol. At the end, a client
+//! The first bytes need a timeout, because the protocol is not known before they have come. At the end, a client
 //! may still be sending a refused request. If the connection closed at once, the client's kernel might discard the
 //! answer unread. In between, small writes join their thread's batch.
 
@@ -11,16 +11,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 use super::batch::Turn;
 use super::{Client, HEAD};
 use crate::proxy::with_shared;
 
-/// Length of the HTTP/2 preface, which is shorter than any request.
-const PREFACE: usize = 24;
+/// The first bytes of HTTP/2. They are shorter than any request.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// How long a client may go on sending after the last answer. nginx waits for 5 s.
 const LINGER: Duration = Duration::from_secs(2);
@@ -58,6 +58,17 @@ impl Begun {
         self.unread = bytes;
     }
 
+    /// Whether the connection begins as HTTP/2. The bytes that it reads to find out are read again.
+    pub(super) async fn has_preface(&mut self) -> io::Result<bool> {
+        let mut start = BytesMut::from(std::mem::take(&mut self.unread));
+        while start.len() < PREFACE.len()
+            && PREFACE.starts_with(&start)
+            && self.read_buf(&mut start).await? > 0
+        {}
+        self.unread = start.freeze();
+        Ok(self.unread.starts_with(PREFACE))
+    }
+
     /// Reads and discards the client's remaining data until EOF or the timeout.
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let limit = self.limit.get_or_insert_with(|| Box::pin(sleep(LINGER)));
@@ -88,12 +99,12 @@ impl AsyncRead for Begun {
         }
         let before = buffer.filled().len();
         let polled = Pin::new(&mut this.stream).poll_read(cx, buffer);
-        if this.seen >= PREFACE {
+        if this.seen >= PREFACE.len() {
             return polled;
         }
         if polled.is_ready() {
             this.seen += buffer.filled().len() - before;
-            this.limit = this.limit.take().filter(|_| this.seen < PREFACE);
+            this.limit = this.limit.take().filter(|_| this.seen < PREFACE.len());
             return polled;
         }
         let limit = this.limit.get_or_insert_with(|| Box::pin(sleep(HEAD)));

@@ -10,13 +10,12 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::HEAD;
 use super::gzip::Gzip;
 use super::replay::Repeatable;
 use super::site::SiteBody;
 use super::steps::Permits;
-use super::three::Received;
 use super::upstream::{Download, Lent, Sender};
+use super::{HEAD, three, two};
 
 pub(super) type BodyError = Box<dyn Error + Send + Sync>;
 
@@ -73,34 +72,29 @@ pub(super) enum Upload {
     Repeatable(Repeatable),
 }
 
-/// The source of a request's body.
+/// The source of a request's body, by the version of HTTP.
 pub(super) enum Source {
-    /// HTTP/1 and HTTP/2.
-    Tcp(Incoming),
-    /// HTTP/3.
-    Quic(Box<Received>),
+    One(Incoming),
+    Two(two::Received),
+    Three(Box<three::Received>),
 }
 
 impl From<Incoming> for Upload {
     fn from(body: Incoming) -> Self {
         match body.is_end_stream() {
             true => Self::Nothing,
-            false => Self::of(Source::Tcp(body)),
+            false => Self::of(Source::One(body)),
         }
     }
 }
 
 impl Upload {
-    fn of(body: Source) -> Self {
+    pub(super) fn of(body: Source) -> Self {
         Self::Stream {
             body,
             silence: None,
             left: u64::MAX,
         }
-    }
-
-    pub(super) fn by_quic(body: Received) -> Self {
-        Self::of(Source::Quic(Box::new(body)))
     }
 
     /// Makes the body fail after `most` bytes.
@@ -133,10 +127,11 @@ impl Body for Upload {
             } => (body, silence, left),
         };
         let polled = match body {
-            Source::Tcp(body) => Pin::new(body)
+            Source::One(body) => Pin::new(body)
                 .poll_frame(cx)
                 .map(|frame| frame.map(|frame| frame.map_err(Into::into))),
-            Source::Quic(body) => body.poll_frame(cx),
+            Source::Two(body) => body.poll_frame(cx),
+            Source::Three(body) => body.poll_frame(cx),
         };
         if let Poll::Ready(frame) = polled {
             if let Some(silence) = silence {
@@ -165,8 +160,9 @@ impl Body for Upload {
             Self::Nothing => true,
             Self::Repeatable(body) => body.is_end_stream(),
             Self::Stream { body, .. } => match body {
-                Source::Tcp(body) => body.is_end_stream(),
-                Source::Quic(_) => false,
+                Source::One(body) => body.is_end_stream(),
+                Source::Two(body) => body.is_end_stream(),
+                Source::Three(_) => false,
             },
         }
     }
@@ -176,8 +172,9 @@ impl Body for Upload {
             Self::Nothing => SizeHint::with_exact(0),
             Self::Repeatable(body) => body.size_hint(),
             Self::Stream { body, .. } => match body {
-                Source::Tcp(body) => body.size_hint(),
-                Source::Quic(_) => SizeHint::default(),
+                Source::One(body) => body.size_hint(),
+                Source::Two(body) => body.size_hint(),
+                Source::Three(_) => SizeHint::default(),
             },
         }
     }

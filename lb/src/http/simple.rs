@@ -1,8 +1,8 @@
 //! Serves the simplest HTTP/1.1 requests without hyper, whose server takes a sixth of their processor time.
 //!
 //! A request is simple if it is a `GET` or `HEAD` that arrives alone, in one read, and asks nothing of its connection.
-//! It is answered like any other. At the first bytes that are anything else, valid or not, hyper gets these bytes and
-//! keeps the connection. So only hyper decides where a body ends, and what is an error.
+//! It is answered like any other. At the first bytes that are anything else, valid or not, hyper or h2 gets these bytes
+//! and keeps the connection. So only they decide where a body ends, and what is an error.
 
 mod head;
 
@@ -33,7 +33,10 @@ const ROOM: usize = 16 * 1024;
 /// What happens to a connection after its simple requests.
 pub(super) enum Next {
     Close,
+    /// Other requests of HTTP/1.
     Hyper,
+    /// HTTP/2.
+    Two,
 }
 
 struct Simple<'a> {
@@ -64,7 +67,8 @@ pub(super) async fn serve(
     while let Some(bytes) = simple.next(idle.as_mut(), is_new, stop).await? {
         let Some(mut request) = head::read(&bytes, &mut simple.spare) else {
             simple.stream.unread(bytes);
-            return Ok(Next::Hyper);
+            let is_two = is_new && simple.stream.has_preface().await?;
+            return Ok(if is_two { Next::Two } else { Next::Hyper });
         };
         if !simple.answer(proxy, &mut request, (arrival, stop)).await? {
             break;

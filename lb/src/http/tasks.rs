@@ -34,25 +34,11 @@ impl Tasks {
         });
     }
 
-    pub(super) fn of_streams(&self) -> StreamTasks {
-        StreamTasks(self.running.clone())
-    }
-
     /// Stops all tasks and waits until they have ended.
     pub(super) async fn end(&self) {
         self.end.0.cancel();
         self.running.close();
         self.running.wait().await;
-    }
-}
-
-/// Spawns the tasks of a client's HTTP/2 streams. They end with their connection, so they need no other signal.
-#[derive(Debug, Clone)]
-pub(super) struct StreamTasks(TaskTracker);
-
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamTasks {
-    fn execute(&self, task: F) {
-        self.0.spawn(task);
     }
 }
 

@@ -5,6 +5,7 @@ mod labels;
 mod losses;
 mod quic;
 mod simple;
+mod two;
 
 use std::net::SocketAddr;
 
@@ -17,9 +18,10 @@ use hyper::client::conn::{http1, http2};
 use hyper::header::{HOST, HeaderMap, LOCATION, UPGRADE};
 use hyper::{Method, Request, Version};
 use hyper_util::rt::TokioExecutor;
+use hyper_util::server::conn::auto;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::*;
@@ -196,6 +198,29 @@ async fn replica(name: &'static str) -> SocketAddr {
         }
     });
     address
+}
+
+async fn until(stream: &mut TcpStream, end: &str) -> String {
+    let mut read = Vec::new();
+    while !read.ends_with(end.as_bytes()) {
+        read.push(stream.read_u8().await.unwrap());
+    }
+    String::from_utf8(read).unwrap()
+}
+
+/// A proxy whose replica is the test: it gets each connection once a request has come on it.
+async fn by_hand(route: HttpRoute) -> (House, mpsc::Receiver<TcpStream>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let services = vec![("web", route, vec![listener.local_addr().unwrap()])];
+    let mut house = House::with(services, Certificates::default()).await;
+    let (found, asked) = mpsc::channel(1);
+    house.tasks.spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            until(&mut stream, "\r\n\r\n").await;
+            found.send(stream).await.unwrap();
+        }
+    });
+    (house, asked)
 }
 
 #[tokio::test]

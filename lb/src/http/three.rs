@@ -20,7 +20,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::body::{BodyError, Upload};
+use super::body::{BodyError, Source, Upload};
 use super::{Arrival, DRAIN, HEAD, HttpProxy, MAX_HEAD, STREAMS};
 
 /// How long a client may take for the handshake.
@@ -180,7 +180,7 @@ impl HttpProxy {
         let body = match first {
             Some(first) => {
                 let first = Some(first).filter(|first| !first.is_empty());
-                Upload::by_quic(Received { stream, first })
+                Upload::of(Source::Three(Box::new(Received { stream, first })))
             }
             None => Upload::Nothing,
         };

@@ -117,6 +117,8 @@ async fn slow_clients_lose_their_place() {
     for begun in [
         "",
         "GET / HTTP/1.1\r\nHost: a.l",
+        "PRI * HTTP/2",
+        "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
         "POST / HTTP/1.1\r\nHost: a.lan\r\nContent-Length: 10\r\n\r\nabc",
     ] {
         let mut client = house.visit().await;

@@ -10,10 +10,10 @@ use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use super::*;
 
 /// A service that answers every request with these bytes, and reports the requests that it got.
-async fn scripted(answer: &'static str) -> (SocketAddr, tokio::sync::mpsc::Receiver<String>) {
+async fn scripted(answer: &'static str) -> (SocketAddr, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (requests, asked) = tokio::sync::mpsc::channel(64);
+    let (requests, asked) = mpsc::channel(64);
     tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();

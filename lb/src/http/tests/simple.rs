@@ -1,38 +1,13 @@
 //! Requests that the proxy serves without hyper, and the change to hyper.
 
-use tokio::sync::mpsc;
-
 use super::*;
 
 const GET: &str = "GET /one HTTP/1.1\r\nHost: a.lan\r\n\r\n";
-
-async fn until(stream: &mut TcpStream, end: &str) -> String {
-    let mut read = Vec::new();
-    while !read.ends_with(end.as_bytes()) {
-        read.push(stream.read_u8().await.unwrap());
-    }
-    String::from_utf8(read).unwrap()
-}
 
 async fn rest(stream: &mut TcpStream) -> String {
     let mut read = String::new();
     stream.read_to_string(&mut read).await.unwrap();
     read
-}
-
-/// A proxy whose replica is the test: it gets each connection once a request has come on it.
-async fn by_hand(route: HttpRoute) -> (House, mpsc::Receiver<TcpStream>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let services = vec![("web", route, vec![listener.local_addr().unwrap()])];
-    let mut house = House::with(services, Certificates::default()).await;
-    let (found, asked) = mpsc::channel(1);
-    house.tasks.spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            until(&mut stream, "\r\n\r\n").await;
-            found.send(stream).await.unwrap();
-        }
-    });
-    (house, asked)
 }
 
 #[tokio::test]
