@@ -1,5 +1,7 @@
 //! Certificates from the root key to a key.
 
+use std::sync::OnceLock;
+
 use thiserror::Error;
 
 use crate::Seconds;
@@ -26,8 +28,18 @@ pub const MAX_CHAIN: usize = 1 + (MAX_LINKS - 1) * MAX_ISSUER + MAX_CERTIFICATE;
 pub const SKEW_SECONDS: Seconds = 300;
 
 /// A certificate chain, from the certificate that the root key signed to the holder's.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Chain(Vec<Certificate>);
+#[derive(Debug, Clone, Eq)]
+pub struct Chain {
+    links: Vec<Certificate>,
+    /// The root key for which all signatures have held. A node checks its own chains every second.
+    signed_from: OnceLock<PublicKey>,
+}
+
+impl PartialEq for Chain {
+    fn eq(&self, other: &Self) -> bool {
+        self.links == other.links
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ChainError {
@@ -99,44 +111,49 @@ impl Verified {
 }
 
 impl Chain {
+    fn of(links: Vec<Certificate>) -> Self {
+        let signed_from = OnceLock::new();
+        Self { links, signed_from }
+    }
+
     /// A chain of one: a certificate that the root key signed.
     pub fn root_signed(certificate: Certificate) -> Self {
-        Self(vec![certificate])
+        Self::of(vec![certificate])
     }
 
     /// The chain extended by a certificate that this chain's subject has signed.
     #[must_use]
     pub fn with(&self, certificate: Certificate) -> Self {
-        let mut links = self.0.clone();
+        let mut links = self.links.clone();
         links.push(certificate);
-        Self(links)
+        Self::of(links)
     }
 
     /// The subject's key; untrusted until the chain is verified.
     pub fn subject(&self) -> Option<PublicKey> {
-        self.0.last().map(|certificate| certificate.subject)
+        self.links.last().map(|certificate| certificate.subject)
     }
 
     /// The subject's power; untrusted until the chain is verified.
     pub fn power(&self) -> Option<&Power> {
-        self.0.last().map(|certificate| &certificate.power)
+        self.links.last().map(|certificate| &certificate.power)
     }
 
     /// The certificates, starting with the one that the root key signed; not verified.
     pub(crate) fn links(&self) -> &[Certificate] {
-        &self.0
+        &self.links
     }
 
     /// The start of the last certificate's validity; not verified.
     pub fn begins(&self) -> Seconds {
-        self.0
+        self.links
             .last()
             .map_or(0, |certificate| certificate.not_before)
     }
 
     /// The number of certificates.
     pub fn length(&self) -> usize {
-        self.0.len()
+        self.links.len()
     }
 
     /// The subject's role; untrusted until the chain is verified.
@@ -149,27 +166,27 @@ impl Chain {
 
     /// The subjects of all certificates, including the last; not verified.
     pub fn subjects(&self) -> impl Iterator<Item = PublicKey> + '_ {
-        self.0.iter().map(|certificate| certificate.subject)
+        self.links.iter().map(|certificate| certificate.subject)
     }
 
     /// Verifies signatures and powers against the root key, but no time:
     /// [`Verified::check_time`] does.
     pub fn verify(&self, root: &PublicKey) -> Result<Verified, ChainError> {
-        let (Some(leaf), 1..=MAX_LINKS) = (self.0.last(), self.0.len()) else {
-            return Err(ChainError::Length(self.0.len()));
+        let (Some(leaf), 1..=MAX_LINKS) = (self.links.last(), self.links.len()) else {
+            return Err(ChainError::Length(self.links.len()));
         };
-        let cluster = ClusterId::of(root);
+        let (cluster, is_signed) = (ClusterId::of(root), self.signed_from.get() == Some(root));
         let (mut issuer, mut power): (PublicKey, Option<&Power>) = (*root, None);
         let (mut not_before, mut not_after) = (0, Seconds::MAX);
         let mut epoch = None;
-        for certificate in &self.0 {
+        for certificate in &self.links {
             if let Some(power) = power.filter(|power| !power.may_issue(&certificate.power)) {
                 return Err(ChainError::Overreach {
                     issuer: power.to_string(),
                     granted: certificate.power.to_string(),
                 });
             }
-            if !certificate.is_by(cluster, &issuer) {
+            if !is_signed && !certificate.is_by(cluster, &issuer) {
                 return Err(ChainError::Forged(certificate.subject.short()));
             }
             not_before = not_before.max(certificate.not_before);
@@ -179,7 +196,8 @@ impl Chain {
             }
             (issuer, power) = (certificate.subject, Some(&certificate.power));
         }
-        let before = &self.0[..self.0.len() - 1];
+        self.signed_from.get_or_init(|| *root);
+        let before = &self.links[..self.links.len() - 1];
         Ok(Verified {
             subject: leaf.subject,
             power: leaf.power.clone(),
@@ -198,8 +216,8 @@ impl Chain {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![u8::try_from(self.0.len()).unwrap_or(u8::MAX)];
-        for certificate in &self.0 {
+        let mut bytes = vec![u8::try_from(self.links.len()).unwrap_or(u8::MAX)];
+        for certificate in &self.links {
             certificate.write(&mut bytes);
         }
         bytes
@@ -222,6 +240,6 @@ impl Chain {
         for _ in 0..count {
             links.push(Certificate::read(from)?);
         }
-        Ok(Self(links))
+        Ok(Self::of(links))
     }
 }
