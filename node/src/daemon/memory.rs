@@ -1,12 +1,13 @@
-//! Returns unused memory to the system: free heap that the allocator keeps, and code that ran only once.
+//! Returns unused memory to the system: free heap that the allocator keeps, and parts of the program that were used
+//! only once.
 //!
 //! glibc's allocator returns free memory at the top of a heap but keeps the holes below it. After a peak (a compaction,
 //! a flood of connections) the daemon would stay large forever: 60 MB after a thousand changes, of which 16 MB were in
 //! use.
 //!
-//! The kernel maps sixteen pages of the program around each page that runs, and keeps them mapped: 28 MB of code after
-//! startup, of which an idle daemon needs 6 MB. Unmapped pages stay in the page cache until the memory is needed for
-//! something else.
+//! The kernel maps sixteen pages of the program around each page that is used, and keeps them mapped: most of the
+//! program after startup, of which an idle daemon needs a small part. Unmapped pages stay in the page cache until
+//! the memory is needed for something else.
 #![allow(unsafe_code)]
 
 use std::time::Duration;
@@ -39,29 +40,31 @@ pub(super) async fn give_back(stop: CancellationToken) {
 
 fn sweep() {
     trim();
-    if let Err(error) = unmap_code() {
-        tracing::debug!(%error, "the code that ran once stays mapped");
+    if let Err(error) = unmap_program() {
+        tracing::debug!(%error, "the unused pages of the program stay mapped");
     }
 }
 
-/// Unmaps the pages of this program's code. Pages that are still in use are faulted back in.
-fn unmap_code() -> std::io::Result<()> {
+/// Unmaps the pages of this program's code and constants. Pages that are still in use are faulted back in.
+fn unmap_program() -> std::io::Result<()> {
     let program = std::fs::read_link("/proc/self/exe")?;
     let maps = std::fs::read_to_string("/proc/self/maps")?;
-    for (start, length) in code_of(&program.to_string_lossy(), &maps) {
-        // SAFETY: the range is a file mapping that is readable and executable but never written (`r-xp`), so it has no
-        // private data. The kernel reloads a missing page from the file.
+    for (start, length) in unwritten(&program.to_string_lossy(), &maps) {
+        // SAFETY: the range is a file mapping that was never written, so it has no private data. The kernel
+        // reloads a missing page from the file.
         unsafe { madvise(start as *mut _, length, Advice::LinuxDontNeed)? };
     }
     Ok(())
 }
 
-/// Address and length of the mappings from which `program` runs, in the text of `/proc/PID/maps`.
-fn code_of<'a>(program: &'a str, maps: &'a str) -> impl Iterator<Item = (usize, usize)> + 'a {
+/// Address and length of the mappings of `program` that nothing writes, in the text of `/proc/PID/maps`: its code, and
+/// the start of its file. Later read-only parts may have been written by the loader.
+fn unwritten<'a>(program: &'a str, maps: &'a str) -> impl Iterator<Item = (usize, usize)> + 'a {
     maps.lines().filter_map(move |line| {
         let (range, rest) = line.split_once(' ')?;
-        let is_code = rest.starts_with("r-xp ") && rest.ends_with(&format!(" {program}"));
-        let (start, end) = range.split_once('-').filter(|_| is_code)?;
+        let is_unwritten = rest.starts_with("r-xp ") || rest.starts_with("r--p 00000000 ");
+        let is_wanted = is_unwritten && rest.ends_with(&format!(" {program}"));
+        let (start, end) = range.split_once('-').filter(|_| is_wanted)?;
         let start = usize::from_str_radix(start, 16).ok()?;
         let end = usize::from_str_radix(end, 16).ok()?;
         Some((start, end.checked_sub(start)?))
@@ -84,16 +87,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn code_is_what_is_run_from_the_program_and_never_written() {
+    fn only_parts_of_the_program_that_were_never_written_are_unmapped() {
         let maps = "\
 55d0c0000000-55d0c0400000 r--p 00000000 fe:00 17 /usr/bin/dunlin
 55d0c0400000-55d0c1400000 r-xp 00400000 fe:00 17 /usr/bin/dunlin
-55d0c1400000-55d0c1500000 rw-p 01400000 fe:00 17 /usr/bin/dunlin
+55d0c1400000-55d0c1480000 r--p 01400000 fe:00 17 /usr/bin/dunlin
+55d0c1480000-55d0c1500000 rw-p 01480000 fe:00 17 /usr/bin/dunlin
 7f0000000000-7f0000200000 r-xp 00000000 fe:00 18 /usr/lib/libc.so.6
 7f0000300000-7f0000400000 rwxp 00000000 00:00 0
 ";
-        let found: Vec<_> = code_of("/usr/bin/dunlin", maps).collect();
-        assert_eq!(found, [(0x55d0_c040_0000, 0x100_0000)]);
+        let found: Vec<_> = unwritten("/usr/bin/dunlin", maps).collect();
+        assert_eq!(
+            found,
+            [
+                (0x55d0_c000_0000, 0x40_0000),
+                (0x55d0_c040_0000, 0x100_0000)
+            ]
+        );
     }
 
     #[test]
@@ -106,7 +116,7 @@ mod tests {
             kb.expect("how much of files is mapped")
         };
         let before = mapped();
-        unmap_code().expect("code that can be unmapped");
+        unmap_program().expect("code that can be unmapped");
         assert!(mapped() < before, "{before} kB were mapped");
     }
 }
