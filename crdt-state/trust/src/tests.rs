@@ -112,7 +112,7 @@ fn a_verified_chain_proves_nothing_for_another_root_or_a_further_link() {
     let chain = founding().admin;
     chain.verify(&root()).unwrap();
     let (subject, power) = (key(4).public(), Power::Role(Role::Viewer));
-    let stranger = Certificate::issue(cluster(), &key(9), subject, power, NOW, NOW + 1);
+    let stranger = Certificate::issue(cluster(), &key(9), subject, power, (NOW, NOW + 1));
     let longer = chain.with(stranger);
     for (chain, root) in [(&chain, key(9).public()), (&longer, root())].repeat(2) {
         assert!(matches!(chain.verify(&root), Err(ChainError::Forged(_))));
