@@ -23,7 +23,7 @@ use crate::proxy::with_shared;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// How long a client may go on sending after the last answer. nginx waits for 5 s.
-const LINGER: Duration = Duration::from_secs(2);
+pub(super) const LINGER: Duration = Duration::from_secs(2);
 
 /// Most bytes of a small write. Its parts are joined, because the kernel takes one part faster than several.
 pub(super) const SMALL: usize = 4 * 1024;

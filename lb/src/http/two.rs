@@ -19,12 +19,12 @@ use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use hyper::body::{Body as _, Frame, SizeHint};
 use hyper::header::{CONTENT_LENGTH, DATE, HeaderMap, HeaderValue};
 use hyper::{Method, Request, Response};
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::begun::Begun;
+use super::begun::{Begun, LINGER};
 use super::body::{Answer, BodyError, Source, Upload};
 use super::{Arrival, DRAIN, HEAD, HttpProxy, MAX_HEAD, STREAMS, headers, stopping};
 
@@ -59,11 +59,10 @@ pub(super) async fn serve(
             if streams.is_empty() {
                 asked.notify_one();
             }
-            let request = with_upload(request);
-            if !request.body().is_nothing() {
+            if !request.body().is_end_stream() {
                 uploads.store(true, Ordering::Relaxed);
             }
-            streams.push(answer(proxy, request, respond, arrival));
+            streams.push(serve_stream(proxy, request, respond, arrival));
         }
         // A stream that has something to send wakes this task again.
         while let Poll::Ready(Some(answered)) = streams.poll_next_unpin(cx) {
@@ -94,18 +93,59 @@ async fn silent(pings: Option<PingPong>) {
     }
 }
 
-fn with_upload(request: Request<RecvStream>) -> Request<Upload> {
-    if request.body().is_end_stream() {
-        return request.map(|_none| Upload::Nothing);
+async fn serve_stream(
+    proxy: &Arc<HttpProxy>,
+    request: Request<RecvStream>,
+    respond: SendResponse<Bytes>,
+    arrival: &Arrival,
+) -> Result<(), h2::Error> {
+    if !request.body().is_end_stream() {
+        // Boxed, so that other requests have a smaller future.
+        return Box::pin(serve_upload(proxy, request, respond, arrival)).await;
     }
-    let length = request.headers().get(CONTENT_LENGTH);
-    let left = length.and_then(|length| length.to_str().ok()?.parse().ok());
-    request.map(|stream| Upload::of(Source::Two(Received { stream, left })))
+    answer(
+        proxy,
+        request.map(|_none| Upload::Nothing),
+        respond,
+        arrival,
+    )
+    .await
+}
+
+/// Answers a request that has a body, and discards the part that the service does not read. That part would otherwise
+/// fill the connection's window. And h2 would reset the stream at once, which makes curl drop the answer.
+async fn serve_upload(
+    proxy: &Arc<HttpProxy>,
+    request: Request<RecvStream>,
+    respond: SendResponse<Bytes>,
+    arrival: &Arrival,
+) -> Result<(), h2::Error> {
+    let (head, body) = request.into_parts();
+    let (body, length) = (Arc::new(Mutex::new(body)), head.headers.get(CONTENT_LENGTH));
+    let received = Received {
+        left: length.and_then(|length| length.to_str().ok()?.parse().ok()),
+        stream: Arc::clone(&body).lock_owned().await,
+    };
+    let request = Request::from_parts(head, Upload::of(Source::Two(received)));
+    let mut answering = pin!(answer(proxy, request, respond, arrival));
+    let mut discarding = pin!(async {
+        let mut rest = body.lock().await;
+        while let Some(Ok(data)) = rest.data().await {
+            let _gone = rest.flow_control().release_capacity(data.len());
+        }
+    });
+    tokio::select! {
+        biased;
+        answered = &mut answering => answered?,
+        () = &mut discarding => return answering.await,
+    }
+    let _still_sends = timeout(LINGER, discarding).await;
+    Ok(())
 }
 
 /// The rest of a request's body.
 pub(super) struct Received {
-    stream: RecvStream,
+    stream: OwnedMutexGuard<RecvStream>,
     /// Bytes to come, if the client has stated a length. h2 holds the client to it.
     left: Option<u64>,
 }
@@ -145,7 +185,7 @@ async fn answer(
         let mut answering = pin!(proxy.answer_at_port(&mut request, arrival));
         poll_fn(|cx| unless_reset(answering.as_mut().poll(cx), || respond.poll_reset(cx))).await?
     };
-    // Unread data of a refused upload would keep its part of the connection's window.
+    // Lets go of a refused upload.
     *request.body_mut() = Upload::Nothing;
     let (mut head, mut body) = answer.into_parts();
     complete(&mut head.headers, &body);

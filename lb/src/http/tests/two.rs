@@ -67,6 +67,20 @@ async fn refused_uploads_leave_room_for_later_ones() {
     }
 }
 
+/// curl drops an answer that a reset follows at once.
+#[tokio::test]
+async fn a_refused_upload_is_reset_only_if_it_goes_on() {
+    let (mut house, _asked) = by_hand(at("a.lan")).await;
+    let sender = connect(&mut house).await;
+    let (refused, mut upload) = begin(&sender, Request::post("http://b.lan/")).await;
+    assert_eq!(refused.await.unwrap().status(), 404);
+    let (later, _) = begin(&sender, Request::get("http://b.lan/")).await;
+    later.await.unwrap();
+    let mut reset = std::future::poll_fn(|cx| upload.poll_reset(cx));
+    assert!(futures::poll!(&mut reset).is_pending());
+    assert_eq!(reset.await.unwrap(), Reason::NO_ERROR);
+}
+
 #[tokio::test]
 async fn a_download_that_is_not_read_holds_up_its_replica_and_no_other_stream() {
     let (mut house, mut asked) = by_hand(at("a.lan")).await;
