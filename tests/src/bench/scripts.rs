@@ -214,7 +214,8 @@ pub(super) fn http(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError
     let built = bench.built.join("examples").display().to_string();
     let environment = [("DUNLIN_LB_EXAMPLES", built.as_str())];
     let seconds = if bench.quick { "1" } else { "3" };
-    for _ in 0..bench.times(5, 1) {
+    // The proxies differ by a few percent, and single rounds by more.
+    for _ in 0..bench.times(12, 1) {
         let said = script(bench, "scripts/bench-http", &["1", seconds], &environment)?;
         said.lines().for_each(|line| read_http(line, taken));
         expect_some(taken, &said)?;
