@@ -26,7 +26,7 @@ use tracing::debug;
 
 use super::begun::{Begun, LINGER};
 use super::body::{Answer, BodyError, Source, Upload};
-use super::{Arrival, DRAIN, HEAD, HttpProxy, MAX_HEAD, STREAMS, headers, stopping};
+use super::{Arrival, DRAIN, HEAD, HttpProxy, MAX_HEAD, STREAMS, batch, headers, stopping};
 
 /// Send buffer per stream, in bytes.
 const SEND_BUFFER: usize = 64 * 1024;
@@ -51,26 +51,40 @@ pub(super) async fn serve(
         .await?;
     let pings = connection.ping_pong();
     let (mut streams, asked) = (FuturesUnordered::new(), Notify::new());
-    let mut poll = |connection: &mut Connection<Begun, Bytes>, cx: &mut Context<'_>| {
-        while let Poll::Ready(accepted) = connection.poll_accept(cx) {
-            let Some((request, respond)) = accepted.transpose()? else {
-                return Poll::Ready(Ok(()));
-            };
+    // Also writes what the streams have sent.
+    let accept = |connection: &mut Connection<Begun, Bytes>,
+                  streams: &FuturesUnordered<_>,
+                  cx: &mut Context<'_>| {
+        while let Some((request, respond)) = ready!(connection.poll_accept(cx)).transpose()? {
             if streams.is_empty() {
                 asked.notify_one();
             }
-            if !request.body().is_end_stream() {
-                uploads.store(true, Ordering::Relaxed);
-            }
-            streams.push(serve_stream(proxy, request, respond, arrival));
+            streams.push(serve_stream(proxy, (request, respond), uploads, arrival));
         }
-        // A stream that has something to send wakes this task again.
+        Poll::Ready(Ok(()))
+    };
+    // A stream that has something to send wakes this task again.
+    let advance = |streams: &mut FuturesUnordered<_>, cx: &mut Context<'_>| {
         while let Poll::Ready(Some(answered)) = streams.poll_next_unpin(cx) {
-            if let Err(error) = answered {
+            if let Err::<(), h2::Error>(error) = answered {
                 debug!(%error, client = %arrival.from, "an answer by HTTP/2 broke off");
             }
         }
-        Poll::Pending
+    };
+    let mut poll = |connection: &mut Connection<Begun, Bytes>, cx: &mut Context<'_>| {
+        if let Poll::Ready(ended) = accept(connection, &streams, cx) {
+            return Poll::Ready(ended);
+        }
+        if streams.len() < batch::ENOUGH as usize {
+            advance(&mut streams, cx);
+            return Poll::Pending;
+        }
+        batch::gather(|| advance(&mut streams, cx));
+        batch::release(|| {
+            let ended = accept(connection, &streams, cx);
+            advance(&mut streams, cx);
+            ended
+        })
     };
     tokio::select! {
         biased;
@@ -93,40 +107,49 @@ async fn silent(pings: Option<PingPong>) {
     }
 }
 
-async fn serve_stream(
+/// No `async fn`, whose future would hold the request twice.
+fn serve_stream(
     proxy: &Arc<HttpProxy>,
-    request: Request<RecvStream>,
-    respond: SendResponse<Bytes>,
+    (request, mut respond): (Request<RecvStream>, SendResponse<Bytes>),
+    uploads: &AtomicBool,
     arrival: &Arrival,
-) -> Result<(), h2::Error> {
-    if !request.body().is_end_stream() {
-        // Boxed, so that other requests have a smaller future.
-        return Box::pin(serve_upload(proxy, request, respond, arrival)).await;
+) -> impl Future<Output = Result<(), h2::Error>> {
+    let (head, body) = request.into_parts();
+    let body = Some(body).filter(|body| !body.is_end_stream());
+    if body.is_some() {
+        uploads.store(true, Ordering::Relaxed);
     }
-    answer(
-        proxy,
-        request.map(|_none| Upload::Nothing),
-        respond,
-        arrival,
-    )
-    .await
+    let mut request = Request::from_parts(head, Upload::Nothing);
+    async move {
+        let Some(body) = body else {
+            return answer(proxy, &mut request, &mut respond, arrival).await;
+        };
+        // Boxed, so that other requests have a smaller future.
+        Box::pin(serve_upload(
+            proxy,
+            (&mut request, body),
+            &mut respond,
+            arrival,
+        ))
+        .await
+    }
 }
 
 /// Answers a request that has a body, and discards the part that the service does not read. That part would otherwise
 /// fill the connection's window. And h2 would reset the stream at once, which makes curl drop the answer.
 async fn serve_upload(
     proxy: &Arc<HttpProxy>,
-    request: Request<RecvStream>,
-    respond: SendResponse<Bytes>,
+    (request, body): (&mut Request<Upload>, RecvStream),
+    respond: &mut SendResponse<Bytes>,
     arrival: &Arrival,
 ) -> Result<(), h2::Error> {
-    let (head, body) = request.into_parts();
-    let (body, length) = (Arc::new(Mutex::new(body)), head.headers.get(CONTENT_LENGTH));
+    let body = Arc::new(Mutex::new(body));
+    let length = request.headers().get(CONTENT_LENGTH);
     let received = Received {
         left: length.and_then(|length| length.to_str().ok()?.parse().ok()),
         stream: Arc::clone(&body).lock_owned().await,
     };
-    let request = Request::from_parts(head, Upload::of(Source::Two(received)));
+    *request.body_mut() = Upload::of(Source::Two(received));
     let mut answering = pin!(answer(proxy, request, respond, arrival));
     let mut discarding = pin!(async {
         let mut rest = body.lock().await;
@@ -176,13 +199,13 @@ impl Received {
 /// Answers a request. If the client resets the stream, the request ends at its replica too.
 async fn answer(
     proxy: &Arc<HttpProxy>,
-    mut request: Request<Upload>,
-    mut respond: SendResponse<Bytes>,
+    request: &mut Request<Upload>,
+    respond: &mut SendResponse<Bytes>,
     arrival: &Arrival,
 ) -> Result<(), h2::Error> {
     let of_head = request.method() == Method::HEAD;
     let Ok(answer) = {
-        let mut answering = pin!(proxy.answer_at_port(&mut request, arrival));
+        let mut answering = pin!(proxy.answer_at_port(request, arrival));
         poll_fn(|cx| unless_reset(answering.as_mut().poll(cx), || respond.poll_reset(cx))).await?
     };
     // Lets go of a refused upload.
