@@ -26,8 +26,9 @@ mod tests;
 /// of a healthy host, and short compared with the seconds that a start elsewhere takes.
 pub const SILENCE_MS: u64 = 2_000;
 
-/// Milliseconds for the answer of a node that was suspended for all of `SILENCE_MS`.
-const ANSWER_MS: u64 = 100;
+/// Milliseconds for the answer of a node that was suspended for all of `SILENCE_MS`: a round trip within a site.
+/// Membership allows for the path to another site before it reports a suspect.
+const ANSWER_MS: u64 = 50;
 
 /// Milliseconds between two probes of a suspect node. Two probes fit into `SILENCE_MS`.
 const PROBE_INTERVAL_MS: u64 = 800;

@@ -84,11 +84,11 @@ fn gone_needs_down_a_failed_probe_and_silence() {
     bench.wait(100);
     bench.event(MemberEvent::Down(id(1)));
     assert_eq!(bench.health(), NodeHealth::Suspect);
-    bench.wait(1_199);
+    bench.wait(1_149);
     assert_eq!(
         bench.health(),
         NodeHealth::Suspect,
-        "the first probe was sent 2,099 ms ago, and the answer to it may be on its way"
+        "the first probe was sent 2,049 ms ago, and the answer to it may be on its way"
     );
     bench.wait(1);
     assert_eq!(bench.health(), NodeHealth::Gone);

@@ -17,8 +17,8 @@ fn a_dead_nodes_replicas_are_placed_on_the_others() {
     let mut cluster = deployed(3, 30);
     cluster.kill(node_id(1));
     let took = cluster.run_until(10_000, |f| f.is_exact("web")).unwrap();
-    // Suspected after 0.5 s, of which a probe was unanswered for 160 ms, and silent for 2.1 s since that probe.
-    assert!((2_440..2_540).contains(&took), "took {took} ms");
+    // Suspected after 0.5 s, of which a probe was unanswered for 160 ms, and silent for 2.05 s since that probe.
+    assert!((2_390..2_490).contains(&took), "took {took} ms");
     cluster.run(5_000);
     assert!(cluster.is_exact("web"));
 }
