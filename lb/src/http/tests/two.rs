@@ -55,6 +55,30 @@ async fn uploads_pass_with_a_length_and_without() {
     }
 }
 
+/// So many that the connection writes them in batches of its own.
+#[tokio::test]
+async fn many_streams_at_a_time_each_get_their_own_answer() {
+    let services = vec![("web", at("a.lan"), vec![replica("web").await])];
+    let mut house = House::with(services, Certificates::default()).await;
+    let sender = &connect(&mut house).await;
+    let lane = async |lane: usize| {
+        for turn in 0..20 {
+            let uri = format!("http://a.lan/{lane}/{turn}/");
+            let uploads = (lane + turn).is_multiple_of(5);
+            let method = if uploads { Method::POST } else { Method::GET };
+            let (answer, mut upload) = begin(sender, Request::get(uri).method(method)).await;
+            if uploads {
+                upload.send_data(vec![7; 50_000].into(), true).unwrap();
+            }
+            let text = all(answer.await.unwrap().into_body()).await.unwrap();
+            let text = String::from_utf8(text).unwrap();
+            assert!(text.contains(&format!("/{lane}/{turn}/")), "{text}");
+            assert_eq!(text.ends_with(" +50000"), uploads, "{text}");
+        }
+    };
+    futures::future::join_all((0..40).map(lane)).await;
+}
+
 #[tokio::test]
 async fn refused_uploads_leave_room_for_later_ones() {
     let services = vec![("web", at("a.lan"), vec![replica("web").await])];
