@@ -8,6 +8,7 @@
 
 mod acceptor;
 mod dial;
+mod heap;
 mod link;
 mod places;
 mod restart;
@@ -172,6 +173,7 @@ impl NodeLink {
         let credentials = Credentials::new(node, &seed, routes.clone())
             .map_err(|error| NodeLinkSetupError::Key(error.to_string()))?;
         enlarge(&socket);
+        heap::keep_free(transport::FREE_HEAP);
         socket.set_nonblocking(true)?;
         let crypto = credentials.server().map_err(NodeLinkSetupError::Key)?;
         let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));

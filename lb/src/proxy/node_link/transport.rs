@@ -13,6 +13,9 @@ use rustix::net::sockopt::{
 /// Data for a slow replica is buffered here and nowhere else.
 const STREAM_WINDOW: u32 = 1 << 20;
 
+/// Bytes of freed buffers that are kept for the next burst: a stream's window in each direction.
+pub(super) const FREE_HEAP: u32 = 2 * STREAM_WINDOW;
+
 /// Flow control window of a connection, in bytes. It takes 256 stalled streams to block the others.
 const CONNECTION_WINDOW: u32 = 256 << 20;
 
