@@ -345,6 +345,8 @@ async fn bulk(target: &str, time: Duration) -> Result<(), Failure> {
     let mut stream = open(target).await?;
     stream.write_all(BULK).await?;
     let mut buffer = vec![0; CHUNK * 4];
+    // A proxy's handshake with its next hop does not count.
+    stream.read_exact(&mut buffer[..1]).await?;
     let (start, mut received) = (Instant::now(), 0);
     while start.elapsed() < time {
         match stream.read(&mut buffer).await? {

@@ -97,7 +97,7 @@ impl Kind {
             }
             Self::Loss => {
                 "The same lab with six containers. A host that is not Swarm's manager loses power or its cable, or is frozen (SIGSTOP). The time ends when the other\n\
-                 two dockerds have six containers running."
+                 two dockerds have six containers running. Without its cable a Dunlin host starts the other four containers too, here on the same processors."
             }
             Self::Detection => {
                 "A Dunlin daemon (profile `lan`) and a serf agent (`-profile=lan`) on each host, of which one is killed or loses its cable. The time ends when all others\n\
