@@ -315,3 +315,10 @@ fn a_repeated_award_starts_nothing() {
 fn a_node_that_knows_no_reports_removes_no_replicas() {
     assert_holds_in(Scenario::Autoscale, (5, 4), 148);
 }
+
+/// A node that was cut off suspected the others so slowly that it stopped its replicas seconds late.
+#[test]
+fn a_node_that_is_cut_off_notices_it_soon() {
+    assert_holds_in(Scenario::Churn, (4, 3), 251);
+    assert_holds_in(Scenario::Churn, (4, 3), 9247);
+}

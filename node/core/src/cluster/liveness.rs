@@ -19,6 +19,9 @@ use dunlin_gossip::membership::{MemberEvent, MemberId, MemberState, Profile};
 use dunlin_state::model::NodeId;
 use serde::{Deserialize, Serialize};
 
+use self::roll_call::RollCall;
+
+mod roll_call;
 #[cfg(test)]
 mod tests;
 
@@ -85,6 +88,8 @@ pub enum Effect {
         node: NodeId,
         health: NodeHealth,
     },
+    /// [`Liveness::is_alone`] has changed.
+    AloneChanged,
 }
 
 /// When membership last heard directly from a node, in milliseconds of the monotonic clock. Membership's datagrams do
@@ -99,6 +104,7 @@ pub struct Liveness {
     nodes: BTreeMap<NodeId, Entry>,
     /// The earliest [`Entry::due`], so that a quiet cluster costs nothing.
     next_due: Option<u64>,
+    roll_call: Option<RollCall>,
 }
 
 #[derive(Debug)]
@@ -139,6 +145,7 @@ impl Liveness {
             head_start: profile.unanswered_ms().saturating_sub(ANSWER_MS),
             nodes: BTreeMap::new(),
             next_due: None,
+            roll_call: None,
         }
     }
 
@@ -211,6 +218,9 @@ impl Liveness {
             return Vec::new();
         };
         entry.live(now);
+        if let Some(call) = &mut self.roll_call {
+            call.due = now;
+        }
         match entry.health {
             NodeHealth::Alive | NodeHealth::Left => Vec::new(),
             NodeHealth::Suspect | NodeHealth::Gone => self.review(node, &|_| None, now),
@@ -264,6 +274,12 @@ impl Liveness {
     }
 
     pub fn handle_timeout(&mut self, heard: Heard<'_>, now: u64) -> Vec<Effect> {
+        let mut effects = self.review_due(heard, now);
+        effects.extend(self.call_roll(heard, now));
+        effects
+    }
+
+    fn review_due(&mut self, heard: Heard<'_>, now: u64) -> Vec<Effect> {
         if self.next_due.is_none_or(|due| due > now) {
             return Vec::new();
         }
@@ -283,7 +299,8 @@ impl Liveness {
 
     /// When to call [`Self::handle_timeout`], in milliseconds of the monotonic clock.
     pub fn poll_timeout(&self) -> Option<u64> {
-        self.next_due
+        let call = self.roll_call.as_ref().map(|call| call.due);
+        self.next_due.into_iter().chain(call).min()
     }
 
     fn review(&mut self, node: NodeId, heard: Heard<'_>, now: u64) -> Vec<Effect> {
@@ -303,6 +320,10 @@ impl Liveness {
         if let Some(address) = entry.start_probe(now) {
             effects.push(Effect::Probe { node, address });
             entry.due = entry.next_step(now);
+            if health == NodeHealth::Suspect {
+                let call = RollCall::new(entry.doubted, now);
+                self.roll_call.get_or_insert(call);
+            }
         }
         if let Some(due) = entry.due {
             self.next_due = Some(self.next_due.map_or(due, |known| known.min(due)));

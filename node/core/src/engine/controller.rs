@@ -414,16 +414,25 @@ impl Controller {
                 liveness::Effect::Changed { node, health } => {
                     self.set_health(node, health, now, out);
                 }
+                liveness::Effect::AloneChanged => self.count_seen(now),
             }
+        }
+    }
+
+    fn count_seen(&mut self, now: Now) {
+        let cluster = &self.view.cluster;
+        let seen = match self.liveness.is_alone() {
+            true => 1,
+            false => cluster.alive().len(),
+        };
+        if self.view.isolation.observe(seen, cluster.known(), now.mono) {
+            self.review_isolated();
         }
     }
 
     fn set_health(&mut self, node: NodeId, health: NodeHealth, now: Now, out: &mut Outbox) {
         let ClusterView {
-            cluster,
-            desired,
-            isolation,
-            ..
+            cluster, desired, ..
         } = &mut self.view;
         if health.holds_claims() && !cluster.is_trusted(node) {
             let at = now.mono + DISTRUST_MS;
@@ -434,10 +443,7 @@ impl Controller {
         self.dirty.extend(touched);
         self.alerts.changed(now.mono);
         out.push(Request::NodeHealth { node, health });
-        let (alive, known) = (cluster.alive().len(), cluster.known());
-        if isolation.observe(alive, known, now.mono) {
-            self.review_isolated();
-        }
+        self.count_seen(now);
         self.rebalancer.disturbed(now.mono);
         if health == NodeHealth::Alive {
             self.auctioneer.node_came(node, now);

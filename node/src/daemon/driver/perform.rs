@@ -57,7 +57,7 @@ impl Driver {
             Effect::Disconnect(node) => out.control.disconnect(node),
             Effect::Probe { node, address } => {
                 let control = out.control.clone();
-                // The engine has at most one probe in flight for each node.
+                // The engine has at most two probes in flight for each node.
                 self.probes
                     .spawn(async move { (node, control.probe(node, address).await) });
             }

@@ -14,6 +14,8 @@ struct Bench {
     judge: Liveness,
     now: u64,
     probes: Vec<u64>,
+    /// As the effects have told it.
+    alone: bool,
 }
 
 impl Bench {
@@ -22,6 +24,7 @@ impl Bench {
             judge: Liveness::new(id(0).node, Profile::Lan),
             now: 10_000,
             probes: Vec::new(),
+            alone: false,
         };
         bench.event(MemberEvent::Alive(id(1)));
         assert_eq!(bench.health(), NodeHealth::Alive);
@@ -44,6 +47,7 @@ impl Bench {
                 Effect::Changed { node, health } => {
                     assert_eq!(self.judge.health(node), health);
                 }
+                Effect::AloneChanged => self.alone = self.judge.is_alone(),
             }
         }
     }
@@ -208,4 +212,39 @@ fn an_outsider_known_by_its_register_is_doubted_after_a_grace() {
     assert!(!bench.probes.is_empty());
     bench.wait(1);
     assert_eq!(bench.judge.health(outsider), NodeHealth::Gone);
+}
+
+/// Fifty nodes, of which membership has just begun to suspect one.
+fn one_of_many_suspected() -> Bench {
+    let mut bench = Bench::new();
+    (2..=50).for_each(|index| bench.event(MemberEvent::Alive(id(index))));
+    bench.wait(5_000);
+    bench.event(MemberEvent::Suspect(id(1)));
+    bench
+}
+
+#[test]
+fn a_node_that_nobody_answers_is_alone_until_somebody_does() {
+    let mut bench = one_of_many_suspected();
+    bench.wait(REFUTATION_MS + PROBE_TIMEOUT_MS - 1);
+    assert_eq!((bench.probes.len(), bench.alone), (1 + 5, false));
+    bench.wait(1);
+    assert!(bench.alone);
+    assert_eq!(bench.judge.health(id(2).node), NodeHealth::Alive);
+    bench.wait(10_000);
+    assert!(bench.alone);
+    let effects = bench.judge.probed(id(3).node, true, NEVER, bench.now);
+    bench.note(effects);
+    bench.wait(0);
+    assert!(!bench.alone);
+}
+
+#[test]
+fn a_node_that_hears_others_probes_only_its_suspect() {
+    let mut bench = one_of_many_suspected();
+    let at = bench.now + 1;
+    let heard = |node| (node == id(50).node).then_some(at);
+    let effects = bench.judge.handle_timeout(&heard, at + REFUTATION_MS);
+    let MemberId { node, address, .. } = id(1);
+    assert_eq!(effects, [Effect::Probe { node, address }]);
 }
