@@ -322,3 +322,10 @@ fn a_node_that_is_cut_off_notices_it_soon() {
     assert_holds_in(Scenario::Churn, (4, 3), 251);
     assert_holds_in(Scenario::Churn, (4, 3), 9247);
 }
+
+/// A voter woke up and answered old requests. The candidate counted a vote that it had released since, and ran beside
+/// the node that got it.
+#[test]
+fn a_released_vote_does_not_count() {
+    assert_holds_in(Scenario::Standby, (4, 3), 168);
+}

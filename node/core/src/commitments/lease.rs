@@ -99,7 +99,12 @@ pub enum Message {
     /// Voter to holder: the vote is denied.
     Denied { slot: SlotId },
     /// Holder to voter: the slot no longer runs on the holder.
-    Release { slot: SlotId },
+    Release {
+        slot: SlotId,
+        /// The send time by the holder's clock. A vote that the holder has asked for since then stays.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        sent: Option<u64>,
+    },
     /// A message about a part of a job, which is granted permanently.
     Part(parts::Message),
 }
@@ -130,12 +135,24 @@ pub(crate) struct Leases {
 #[derive(Debug)]
 struct Vote {
     holder: NodeId,
+    latest: Request,
+    until: u64,
+}
+
+/// The request that a holder has sent last. It need not be the last to arrive.
+#[derive(Debug, Clone, Copy)]
+struct Request {
+    /// By the holder's clock.
+    sent: u64,
+    /// When a request with an earlier time may replace it, as after a restart of the holder.
     until: u64,
 }
 
 #[derive(Debug)]
 struct Lease {
     voters: Vec<NodeId>,
+    /// Votes that were asked for before this time have been released, even if they arrive only now.
+    begun: u64,
     /// Until when each vote is valid.
     granted: BTreeMap<NodeId, u64>,
     /// The number in each voter's last [`Message::Forgot`].
@@ -162,6 +179,18 @@ impl Lease {
             sent: now,
             counts: counts.then(number),
         }
+    }
+
+    fn release(&mut self, slot: &SlotId, now: u64) -> impl Iterator<Item = Effect> {
+        self.granted.clear();
+        self.begun = now;
+        self.voters.iter().map(move |to| Effect::Send {
+            to: *to,
+            message: Message::Release {
+                slot: slot.clone(),
+                sent: Some(now),
+            },
+        })
     }
 
     /// Until when a majority of votes is valid.
@@ -201,14 +230,14 @@ impl Leases {
         self.held.retain(|slot, lease| {
             let kept = wanted.get(slot) == Some(&lease.voters);
             if !kept {
-                let released = Message::Release { slot: slot.clone() };
-                effects.extend(to_all(&lease.voters, &released));
+                effects.extend(lease.release(slot, now));
             }
             kept
         });
         for (slot, voters) in wanted {
             self.held.entry(slot).or_insert(Lease {
                 voters,
+                begun: now,
                 granted: BTreeMap::new(),
                 numbers: BTreeMap::new(),
                 noted: BTreeMap::new(),
@@ -318,16 +347,22 @@ impl Leases {
                     let number = self.number;
                     return counts.map(|_number| Message::Forgot { slot, number });
                 }
+                let until = now.saturating_add(VOTE_MS);
+                let later = known.map(|vote| vote.latest);
+                let later = later.filter(|other| other.sent > sent && other.until > now);
                 let vote = Vote {
                     holder: from,
-                    until: now.saturating_add(VOTE_MS),
+                    latest: later.unwrap_or(Request { sent, until }),
+                    until,
                 };
                 self.votes.insert(slot.clone(), vote);
                 let noted = data.noted;
                 Some(Message::Granted { slot, sent, noted })
             }
-            Message::Release { slot } => {
-                if self.votes.get(&slot).is_some_and(|v| v.holder == from) {
+            Message::Release { slot, sent } => {
+                let is_meant = |vote: &Vote| sent.is_none_or(|sent| vote.latest.sent <= sent);
+                let vote = self.votes.get(&slot);
+                if vote.is_some_and(|vote| vote.holder == from && is_meant(vote)) {
                     self.votes.remove(&slot);
                 }
                 None
@@ -346,7 +381,7 @@ impl Leases {
                 let Some(lease) = self.held.get_mut(&slot) else {
                     return;
                 };
-                if !lease.voters.contains(&from) {
+                if !lease.voters.contains(&from) || sent < lease.begun {
                     return;
                 }
                 lease.noted.extend(noted.map(|noted| (from, noted)));
@@ -403,8 +438,7 @@ impl Leases {
                 // Keep the votes while a replica may still run until its deadline, including a deadline set before this
                 // daemon started.
                 if lease.until().max(earlier) <= now {
-                    lease.granted.clear();
-                    effects.extend(to_all(&lease.voters, &Message::Release { slot }));
+                    effects.extend(lease.release(&slot, now));
                 }
                 continue;
             }
@@ -457,11 +491,4 @@ impl Lease {
             self.ask_at
         }
     }
-}
-
-fn to_all<'a>(voters: &'a [NodeId], message: &'a Message) -> impl Iterator<Item = Effect> + 'a {
-    voters.iter().map(|to| Effect::Send {
-        to: *to,
-        message: message.clone(),
-    })
 }

@@ -339,3 +339,56 @@ proptest! {
         }
     }
 }
+
+/// The messages among `effects` that go to the first voter.
+fn for_first_voter(effects: Vec<Effect>) -> Vec<Message> {
+    let messages = effects.into_iter().filter_map(|effect| match effect {
+        Effect::Send { to, message } => (to == id(0)).then_some(message),
+        Effect::Changed(_) => None,
+    });
+    messages.collect()
+}
+
+/// A candidate whose only voter stands still. Returns it at the time of its second request, with its messages: the
+/// first request, a release, and the second request.
+fn unanswered() -> (Leases, u64, Vec<Message>) {
+    let mut candidate = Leases::new(id(4), 4, 0);
+    let (mut now, wanted) = (VOTE_MS, BTreeMap::from([(slot(), vec![id(0)])]));
+    let mut sent = for_first_voter(candidate.want(wanted.clone(), now));
+    sent.extend(for_first_voter(candidate.handle_timeout(now)));
+    now += 1_000;
+    sent.extend(for_first_voter(candidate.want(BTreeMap::new(), now)));
+    now += 1_000;
+    sent.extend(for_first_voter(candidate.want(wanted, now)));
+    sent.extend(for_first_voter(candidate.handle_timeout(now)));
+    assert_eq!(sent.len(), 3, "{sent:?}");
+    (candidate, now, sent)
+}
+
+#[test]
+fn a_vote_that_arrives_after_its_release_does_not_count() {
+    let (mut candidate, now, sent) = unanswered();
+    let mut voter = Leases::new(id(0), 0, 0);
+    for (message, runs) in sent.into_iter().zip([false, false, true]) {
+        for answer in voter.handle(id(4), message, KnownData::default(), now) {
+            if let Effect::Send { message, .. } = answer {
+                candidate.handle(id(0), message, KnownData::default(), now);
+            }
+        }
+        assert_eq!(candidate.bars(&slot(), false, now).is_none(), runs);
+    }
+}
+
+#[test]
+fn a_release_that_arrives_after_a_later_request_frees_no_vote() {
+    let (_, now, mut sent) = unanswered();
+    let mut voter = Leases::new(id(0), 0, 0);
+    let request = sent[0].clone();
+    sent.rotate_right(1);
+    for message in sent {
+        voter.handle(id(4), message, KnownData::default(), now);
+    }
+    let (to, message) = (id(3), Message::Denied { slot: slot() });
+    let answer = voter.handle(to, request, KnownData::default(), now);
+    assert_eq!(answer, [Effect::Send { to, message }]);
+}
