@@ -199,7 +199,8 @@ fn exactly_once(world: &Simulation) -> Vec<String> {
                 let image = &spec.image;
                 let paused = service.rollout.paused;
                 wrong.push(format!(
-                    "I1: {slot} of {image} (paused: {paused}) runs on {hosts:?}"
+                    "I1: {slot} of {image} (paused: {paused}) runs on {hosts:?}{}",
+                    claims_of(world, &slot)
                 ));
             }
         }
@@ -208,6 +209,17 @@ fn exactly_once(world: &Simulation) -> Vec<String> {
     let strays = running.iter();
     wrong.extend(strays.map(|(slot, hosts)| format!("I1: {slot} still runs on {hosts:?}")));
     wrong
+}
+
+/// What the hosts that hold a slot say about it.
+fn claims_of(world: &Simulation, slot: &SlotId) -> String {
+    let said = world.hosts.iter().filter_map(|host| {
+        let mut claims = host.engine.as_ref()?.report().claims.into_iter();
+        let claim = claims.find(|claim| claim.slot == *slot)?;
+        let why = claim.message.unwrap_or_default();
+        Some(format!("; n{} has it {:?}: {why}", host.index, claim.phase))
+    });
+    said.collect()
 }
 
 /// Whether this is the extra slot of a start-first update, which serves for as long as the update does not work.
