@@ -329,3 +329,9 @@ fn a_node_that_is_cut_off_notices_it_soon() {
 fn a_released_vote_does_not_count() {
     assert_holds_in(Scenario::Standby, (4, 3), 168);
 }
+
+/// A daemon adopted a replica of a revision that its disk did not have yet, and never started it again after it died.
+#[test]
+fn a_replica_gets_a_specification_that_arrives_after_a_restart() {
+    assert_holds_in(Scenario::Standby, (4, 3), 73);
+}

@@ -78,6 +78,18 @@ impl LocalReplica {
         }
     }
 
+    /// Looks again while the specification is unknown. The desired state on disk may be older than the claim, and get
+    /// its revision only from a peer.
+    pub(super) fn find_spec_late(&mut self, around: &mut Surroundings<'_>) {
+        if self.spec.is_some() {
+            return;
+        }
+        self.find_spec(around.view);
+        if self.spec.is_some() && self.is_parked() && around.shared.gate_open {
+            self.unpark(around);
+        }
+    }
+
     /// Handles an exit while the daemon was down. That is not counted against the replica, so the policy decides only
     /// whether it restarts, not when.
     fn exited_unseen(&mut self, end: End, around: &mut Surroundings<'_>) {

@@ -58,6 +58,7 @@ impl LocalReplica {
 
     /// Applies changes in its surroundings before the next decision.
     pub(crate) fn follow(&mut self, around: &mut Surroundings<'_>) -> Next {
+        self.find_spec_late(around);
         if self.follow_settings(around) == Next::Release {
             return Next::Release;
         }
