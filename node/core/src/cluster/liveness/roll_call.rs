@@ -1,8 +1,8 @@
 //! Finds out whether this node reaches any other.
 //!
-//! Membership suspects nodes one at a time, and ever more slowly while none answers. A node that is cut off from a large
-//! cluster would take a minute to miss half of it. So a node that has heard nobody since it began to suspect another
-//! probes a few that it takes for alive. That accuses none of them.
+//! Membership suspects peers one at a time, and slows down while none answers. In a large cluster, a node that is cut
+//! off would need a long time to suspect half of them. So if no message has arrived since a peer became a suspect, this
+//! node probes a few other peers. A failed probe of this kind does not make its target a suspect.
 
 use super::{Effect, Entry, Heard, Liveness, NodeHealth, PROBE_TIMEOUT_MS};
 
