@@ -64,6 +64,17 @@ pub struct Recovered {
     pub rules: Option<Rules>,
 }
 
+impl Recovered {
+    /// Marks the reserved volumes that hold data as used. A replica may have written to them before a full disk or a
+    /// power loss kept that from being recorded.
+    pub fn note_data(&mut self, has_data: impl Fn(&VolumeId) -> bool) {
+        let volumes = self.volumes.iter_mut();
+        for held in volumes.filter(|held| !held.used && held.succeeds.is_none()) {
+            held.used = has_data(&held.volume);
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub enum Input {
     /// A membership datagram, authenticated and decrypted.

@@ -155,6 +155,7 @@ impl Host {
         let boot = self.disk.next_boot();
         let config = config(self.index, self.id, boot, salt);
         let mut recovered = self.disk.recover();
+        recovered.note_data(|volume| self.runtime.data(volume).is_some());
         if recovered.forgot {
             let known = std::mem::take(&mut recovered.volumes);
             let found = self.runtime.found().filter(|found| {

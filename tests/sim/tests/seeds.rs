@@ -335,3 +335,16 @@ fn a_released_vote_does_not_count() {
 fn a_replica_gets_a_specification_that_arrives_after_a_restart() {
     assert_holds_in(Scenario::Standby, (4, 3), 73);
 }
+
+/// A full disk kept a new volume from being recorded as used. After a power loss its node gave it up, and the slot began
+/// with an empty one elsewhere.
+#[test]
+fn a_reserved_volume_with_data_is_kept_after_a_power_loss() {
+    assert_holds_in(Scenario::Standby, (4, 3), 157);
+}
+
+/// Both sides of a partition created the same volume, and the side with the empty one won the votes afterwards.
+#[test]
+fn a_strict_singleton_does_not_begin_with_a_volume_that_exists_elsewhere() {
+    assert_holds_in(Scenario::Standby, (4, 3), 202);
+}

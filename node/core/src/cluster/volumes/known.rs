@@ -4,6 +4,9 @@
 //! safety must not depend on the original node learning of the takeover. Voters do not vote for data that they know is
 //! outdated, and the new node writes nothing until a majority of voters has recorded the takeover on disk. Any two
 //! majorities share a voter.
+//!
+//! The same holds for a new volume, which both sides of a partition may create: nothing is written to it until a majority
+//! has recorded it, and a voter that knows another node's copy does not record it.
 
 use dunlin_state::model::{HeldVolume, NodeId, ServiceSpec, SlotId, VolumeId};
 
@@ -28,12 +31,22 @@ pub(crate) fn known_data(
     node: NodeId,
 ) -> KnownData {
     let atlas = cluster.atlas();
-    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let pinning = || spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
     let is_saved = atlas.nodes.get(&node).is_some_and(|known| known.is_saved);
+    let is_contested = pinning().any(|volume| {
+        let reserved = reservation(atlas, &volume, node);
+        reserved.is_some_and(|held| atlas.generation_beside(&volume, node) >= held.generation)
+    });
     KnownData {
-        outdated: pinning.any(|volume| is_outdated(atlas, &volume, node)),
-        noted: stamp(cluster, spec, slot, node).filter(|_| is_saved),
+        outdated: pinning().any(|volume| is_outdated(atlas, &volume, node)),
+        noted: stamp(cluster, spec, slot, node).filter(|_| is_saved && !is_contested),
     }
+}
+
+/// A node's record of a new volume that nothing has written to.
+fn reservation<'a>(atlas: &'a Atlas, volume: &VolumeId, node: NodeId) -> Option<&'a HeldVolume> {
+    let held = atlas.copies.get(volume)?.get(&node)?;
+    (!held.used && held.succeeds.is_none()).then_some(held)
 }
 
 /// Whether another node has newer data than this one, or is about to. If two nodes want to take over the same data,
@@ -86,8 +99,8 @@ pub(crate) fn stamp(
     stamps.reduce(mix)
 }
 
-/// Whether another node has data that it could run the slot with, so that the voters must confirm which data is
-/// authoritative.
+/// Whether another node has data that it could run the slot with, or may have created a new volume too, so that the
+/// voters must confirm which data is authoritative.
 pub(crate) fn needs_confirmation(
     cluster: &Cluster,
     spec: &ServiceSpec,
@@ -95,7 +108,10 @@ pub(crate) fn needs_confirmation(
     node: NodeId,
 ) -> bool {
     let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
-    pinning.any(|volume| cluster.atlas().generation_beside(&volume, node) > 0)
+    let atlas = cluster.atlas();
+    pinning.any(|volume| {
+        atlas.generation_beside(&volume, node) > 0 || reservation(atlas, &volume, node).is_some()
+    })
 }
 
 #[cfg(test)]
@@ -168,6 +184,19 @@ mod tests {
         ];
         let both = cluster(&both);
         assert!((1..=3).all(|node| known(&both, node).outdated));
+    }
+
+    #[test]
+    fn a_new_volume_is_recorded_unless_another_node_has_it_too() {
+        let reserved = HeldVolume {
+            used: false,
+            ..held(1, 3, false)
+        };
+        let alone = cluster(&[(1, reserved.clone())]);
+        assert!(needs_confirmation(&alone, &spec(), &slot(), id(1)));
+        assert!(known(&alone, 1).noted.is_some());
+        let both = cluster(&[(1, reserved), (2, held(1, 5, false))]);
+        assert!(known(&both, 1).noted.is_none() && known(&both, 2).noted.is_some());
     }
 
     #[test]

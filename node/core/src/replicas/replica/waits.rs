@@ -178,7 +178,7 @@ impl LocalReplica {
         }
     }
 
-    /// Whether the slot has several versions of its data and the voters have yet to record which is authoritative.
+    /// Whether the slot's data is new or has several versions, and the voters have yet to record which is authoritative.
     /// Voters of earlier releases never confirm that, so the wait has a timeout.
     fn lacks_confirmation(&mut self, around: &mut Surroundings<'_>) -> bool {
         let (slot, view, now) = (&self.claim.slot, around.view, around.now);
