@@ -348,3 +348,16 @@ fn a_reserved_volume_with_data_is_kept_after_a_power_loss() {
 fn a_strict_singleton_does_not_begin_with_a_volume_that_exists_elsewhere() {
     assert_holds_in(Scenario::Standby, (4, 3), 202);
 }
+
+/// A user promoted a copy on a node that was cut off, while another node took over with its own. The slot went on without
+/// the writes on that node, and did not say so.
+#[test]
+fn writes_to_a_rival_copy_are_reported() {
+    assert_holds_in(Scenario::Standby, (4, 3), 41);
+}
+
+/// A host failed after it had recorded one of two promoted volumes.
+#[test]
+fn a_promotion_that_was_cut_short_can_be_completed() {
+    assert_holds_in(Scenario::Standby, (4, 3), 48);
+}

@@ -186,6 +186,14 @@ impl Atlas {
         kept.map(|(node, _)| *node)
     }
 
+    /// Another node that has written to its own copy of the same generation, as on the other side of a partition.
+    pub(crate) fn rival(&self, volume: &VolumeId, node: NodeId) -> Option<NodeId> {
+        let copies = self.copies.get(volume)?;
+        let generation = |node| copies.get(&node).map(|held| held.generation);
+        let mut others = self.kept_on(volume).filter(|other| *other != node);
+        others.find(|other| generation(*other) == generation(node))
+    }
+
     /// Each node's report of its copy of the volume.
     pub(crate) fn said_of(&self, volume: &VolumeId) -> impl Iterator<Item = &HeldVolume> {
         let copies = self.copies.get(volume).into_iter().flatten();

@@ -38,6 +38,8 @@ pub(crate) struct Volumes {
     left_behind: BTreeMap<SlotId, Vec<String>>,
     /// Volumes from before this run of the daemon, whose messages about lost writes went with the previous run.
     recovered: BTreeSet<VolumeId>,
+    /// For each volume, the other node that was last reported to have written to the same generation.
+    rivals: BTreeMap<VolumeId, (NodeId, u64)>,
     /// Volumes for which the local copy was authoritative.
     counted: BTreeSet<VolumeId>,
     has_changed: bool,
@@ -452,6 +454,7 @@ impl Volumes {
 
     /// Forgets a volume after its data was deleted; returns whether it was known.
     pub(crate) fn remove(&mut self, volume: &VolumeId) -> bool {
+        self.rivals.remove(volume);
         let had = self.own.remove(volume).is_some();
         if had {
             self.has_changed = true;

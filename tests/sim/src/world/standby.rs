@@ -18,13 +18,27 @@ struct Copy {
     data: Data,
 }
 
-/// Standby copies, by host and volume.
 #[derive(Debug, Default)]
-pub(crate) struct Copies(BTreeMap<(usize, VolumeId), Copy>);
+pub(crate) struct Copies {
+    /// Standby copies, by host and volume.
+    kept: BTreeMap<(usize, VolumeId), Copy>,
+    unanswered: Vec<Promotion>,
+}
+
+/// A user's command to promote copies, which is answered when the host has recorded all of them on disk.
+#[derive(Debug)]
+struct Promotion {
+    host: usize,
+    /// The volumes, each with the generation that its copy replaces.
+    volumes: Vec<(VolumeId, u64)>,
+}
 
 impl Simulation {
     /// Updates the standby copies, skipping some at random.
     pub(crate) fn keep_copies(&mut self) {
+        for promotion in std::mem::take(&mut self.standby.unanswered) {
+            self.await_answer(promotion);
+        }
         for host in 0..self.hosts.len() {
             let from = &self.hosts[host];
             let copied = from.engine.as_ref().map(|engine| engine.copied());
@@ -38,7 +52,7 @@ impl Simulation {
                 }
             }
         }
-        if self.standby.0.is_empty() {
+        if self.standby.kept.is_empty() {
             return;
         }
         for host in 0..self.hosts.len() {
@@ -70,11 +84,11 @@ impl Simulation {
         };
         let data = data.clone();
         let copy = Copy { reported, data };
-        self.standby.0.insert((to, volume.clone()), copy);
+        self.standby.kept.insert((to, volume.clone()), copy);
     }
 
     fn report_copies(&mut self, host: usize) {
-        let own = self.standby.0.iter().filter(|((at, _), _)| *at == host);
+        let own = self.standby.kept.iter().filter(|((at, _), _)| *at == host);
         let own: Vec<StandbyCopy> = own.map(|(_, copy)| copy.reported.clone()).collect();
         if self.hosts[host].is_up() {
             self.deliver(host, Input::Copies(own));
@@ -84,7 +98,7 @@ impl Simulation {
     /// A user promotes the newest copy of a volume on a lost host, with the volumes that belong with it, and learns how
     /// old the copy is.
     pub(crate) fn promote(&mut self) {
-        let copies = self.standby.0.iter();
+        let copies = self.standby.kept.iter();
         let lost = copies.filter_map(|((host, volume), copy)| {
             Some((
                 copy.reported.at,
@@ -95,10 +109,40 @@ impl Simulation {
         let Some((_, host, volumes)) = lost.max() else {
             return;
         };
-        for volume in volumes {
-            self.promote_one(host, volume);
-        }
+        let promoted = volumes.into_iter().filter_map(|volume| {
+            let copy = self.standby.kept.remove(&(host, volume.clone()))?;
+            self.hosts[host].runtime.put_data(volume.clone(), copy.data);
+            Some((volume.clone(), self.promote_one(host, volume)))
+        });
+        let volumes = promoted.collect();
+        self.standby.unanswered.push(Promotion { host, volumes });
         self.report_copies(host);
+    }
+
+    /// If the host failed after it had recorded only some of the volumes, the user promotes the others again.
+    fn await_answer(&mut self, promotion: Promotion) {
+        let there = &self.hosts[promotion.host];
+        let engine = there.engine.as_ref();
+        let Some(engine) = engine.filter(|_| there.stalled_until <= self.now) else {
+            return self.standby.unanswered.push(promotion);
+        };
+        let mut own = engine.volumes();
+        own.retain(|copy| copy.node == there.id);
+        let is_lost = |(volume, replaced): &&(VolumeId, u64)| {
+            let mut held = own.iter().map(|copy| &copy.held);
+            !held.any(|held| held.volume == *volume && held.generation > *replaced)
+        };
+        let lost: Vec<_> = promotion.volumes.iter().filter(is_lost).cloned().collect();
+        let is_saved = |(volume, _): &(VolumeId, u64)| engine.is_volume_saved(volume);
+        if lost.len() == promotion.volumes.len()
+            || promotion.volumes.iter().all(is_saved) && lost.is_empty()
+        {
+            return;
+        }
+        for (volume, _) in lost {
+            self.promote_one(promotion.host, volume);
+        }
+        self.standby.unanswered.push(promotion);
     }
 
     /// The volumes that must be promoted with a volume of a lost host, if this host has copies of them all.
@@ -116,23 +160,23 @@ impl Simulation {
         let lost = lost.map(|copy| copy.held.volume.clone()).collect();
         let mut volumes = Together::find(engine.desired(), volume, &lost).volumes;
         volumes.retain(|volume| !volume.is_anonymous());
-        let has = |volume: &VolumeId| self.standby.0.contains_key(&(host, volume.clone()));
+        let has = |volume: &VolumeId| self.standby.kept.contains_key(&(host, volume.clone()));
         volumes.iter().all(has).then_some(volumes)
     }
 
-    fn promote_one(&mut self, host: usize, volume: VolumeId) {
-        let Some(copy) = self.standby.0.remove(&(host, volume.clone())) else {
-            return;
-        };
+    /// Makes the data that is in place active. Returns the generation that it replaces.
+    fn promote_one(&mut self, host: usize, volume: VolumeId) -> u64 {
         self.note(format!("a user promotes {volume} on n{host}"));
-        self.hosts[host].runtime.put_data(volume.clone(), copy.data);
         check::accept_loss(self, host, &volume);
         let engine = self.hosts[host].engine.iter();
         let known = engine.flat_map(|engine| engine.volumes());
         let generations = known.filter(|copy| copy.held.volume == volume);
-        let generation = generations.map(|copy| copy.held.generation).max();
-        let event = VolumeEvent::Taken(volume, generation.unwrap_or(0));
-        self.deliver(host, Input::Volume(event));
+        let generation = generations
+            .map(|copy| copy.held.generation)
+            .max()
+            .unwrap_or(0);
+        self.deliver(host, Input::Volume(VolumeEvent::Taken(volume, generation)));
+        generation
     }
 
     /// Whether this host takes its own data of the volume for the current one.
@@ -149,7 +193,7 @@ impl Simulation {
             return;
         }
         let key = (host, volume.clone());
-        let Some(copy) = self.standby.0.get(&key) else {
+        let Some(copy) = self.standby.kept.get(&key) else {
             // A user may have promoted the copy meanwhile.
             if self.is_home(host, &volume) {
                 return;
@@ -162,13 +206,13 @@ impl Simulation {
         let event = VolumeEvent::TakenOver(volume.clone(), generation);
         self.deliver(host, Input::Volume(event));
         // A copy becomes active once the copies of all the slot's volumes are in place.
-        let copies = self.standby.0.keys();
+        let copies = self.standby.kept.keys();
         let counting = copies.filter(|(at, volume)| *at == host && self.is_home(host, volume));
         let counting: Vec<VolumeId> = counting.map(|(_, volume)| volume.clone()).collect();
         for volume in counting {
             self.note(format!("n{host} goes on with its copy of {volume}"));
             self.outcome.inherited += 1;
-            self.standby.0.remove(&(host, volume));
+            self.standby.kept.remove(&(host, volume));
         }
         self.report_copies(host);
     }

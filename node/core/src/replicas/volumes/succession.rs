@@ -90,8 +90,8 @@ impl Volumes {
         true
     }
 
-    /// Reports again, once after a restart, that the slot runs with a copy while the node that it replaced has newer
-    /// writes.
+    /// Reports that the slot runs with a copy while another node has newer writes: again after a restart, and when it
+    /// turns out that another node has replaced the same data.
     pub(in crate::replicas) fn recall_losses(
         &mut self,
         slot: &SlotId,
@@ -103,14 +103,33 @@ impl Volumes {
         }
         let (me, atlas) = (view.me(), view.cluster.atlas());
         for volume in spec.volumes.iter().filter_map(|mount| mount.pinning(slot)) {
-            let is_here = atlas.home(&volume).is_some_and(|(home, _)| home == me);
+            let Some((_, held)) = atlas.home(&volume).filter(|(home, _)| *home == me) else {
+                continue;
+            };
+            let name = |node| atlas.name(node).unwrap_or_default();
+            let mut texts = Vec::new();
             let replaced = atlas.kept_on(&volume).find(|node| *node != me);
-            if let Some(node) = replaced.filter(|_| is_here && self.recovered.remove(&volume)) {
-                let name = atlas.name(node).unwrap_or_default();
-                let text = format!(
+            if let Some(name) = replaced
+                .filter(|_| self.recovered.remove(&volume))
+                .map(name)
+            {
+                texts.push(format!(
                     "continues with a copy of volume {volume} from {name}, which keeps what was written since"
-                );
-                self.left_behind.entry(slot.clone()).or_default().push(text);
+                ));
+            }
+            if let Some(rival) = atlas.rival(&volume, me).map(|node| (node, held.generation))
+                && self.rivals.insert(volume.clone(), rival) != Some(rival)
+            {
+                let name = name(rival.0);
+                texts.push(format!(
+                    "continues with a copy of volume {volume} that lacks what was written on {name}; {name} keeps that"
+                ));
+            }
+            if !texts.is_empty() {
+                self.left_behind
+                    .entry(slot.clone())
+                    .or_default()
+                    .extend(texts);
             }
         }
     }
