@@ -133,12 +133,20 @@ impl Changes {
 async fn candidates(members: &[IpAddr]) -> io::Result<Vec<Candidate>> {
     let (connection, handle, _messages) = rtnetlink::new_connection()?;
     let connection = tokio::spawn(connection);
-    let links = handle.link().get().execute().try_collect::<Vec<_>>().await;
     let addresses = handle.address().get().execute();
     let addresses = addresses.try_collect::<Vec<_>>().await;
+    // Each container has an interface without such an address, and each start of one is a change. Listing them all
+    // would take time in the square of their number.
+    let used = addresses.iter().flatten().filter(|m| lasting(m).is_some());
+    let used: BTreeSet<u32> = used.map(|message| message.header.index).collect();
+    let mut links = BTreeMap::new();
+    for index in used {
+        // An interface that has just been removed is left out.
+        let mut asked = handle.link().get().match_index(index).execute();
+        let found = asked.try_next().await.ok().flatten();
+        links.extend(found.as_ref().and_then(link));
+    }
     connection.abort();
-    let links = links.map_err(io::Error::other)?;
-    let links: BTreeMap<u32, (String, bool)> = links.iter().filter_map(link).collect();
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let out = ways_out(&read("/proc/net/route"), &read("/proc/net/ipv6_route"));
     let usual = [
