@@ -296,6 +296,10 @@ async fn directions(
     let refusal = Refusal::default();
     let upwards = async {
         let ended = match pump(&mut from_client, &mut to_server, up).await {
+            // The socket is about to be closed, which ends it too.
+            Ok(()) if matches!(to_server, Sink::Tcp(_)) && refusal.over.load(Ordering::Relaxed) => {
+                Ok(())
+            }
             Ok(()) => to_server.end().await,
             Err(Fault::Source(error)) => return Err(error),
             Err(Fault::Sink(error)) => Err(error),
@@ -311,8 +315,12 @@ async fn directions(
         Ok(())
     };
     let downwards = async {
-        // The client's first bytes have been sent, if it had any. See `Handshake::WithData`.
+        // The client's first bytes complete the handshake, if it has any: see `Handshake::WithData`. On a busy node they
+        // often arrive while the other connections have their turn.
         if let Source::Tcp(from) = &from_server {
+            if up.bytes.load(Ordering::Relaxed) == 0 {
+                tokio::task::yield_now().await;
+            }
             let _gone = from.as_ref().set_quickack(true);
         }
         match pump(&mut from_server, &mut to_client, down).await {
