@@ -48,7 +48,7 @@ const LONGEST: usize = 512;
 /// A request that takes longer has failed.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Requests in this initial period are not recorded, while connections open and caches fill.
+/// Requests in this initial period are not recorded, while the connections that stay are opened.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 const CHUNK: usize = 64 * 1024;
@@ -204,7 +204,10 @@ impl Outcome {
 
 async fn load(target: &str, clients: u32, mode: Mode, time: Duration) -> Result<(), Failure> {
     let outcome = Rc::new(RefCell::new(Outcome::default()));
-    let start = Instant::now() + WARM_UP;
+    let start = match mode {
+        Mode::Kept { .. } => Instant::now() + WARM_UP,
+        Mode::Fresh => Instant::now(),
+    };
     let end = start + time;
     let mut tasks = Vec::new();
     for n in 0..clients {
@@ -220,9 +223,7 @@ async fn load(target: &str, clients: u32, mode: Mode, time: Duration) -> Result<
                     while Instant::now() < end {
                         let due = Instant::now();
                         let answered = fresh(&target).await;
-                        if due >= start {
-                            outcome.borrow_mut().note(due, answered);
-                        }
+                        outcome.borrow_mut().note(due, answered);
                     }
                 }
             }

@@ -6,6 +6,7 @@
 
 pub mod comparisons;
 mod containers;
+mod engines;
 mod idle;
 mod machine;
 mod members;

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use super::engines::{self, Changes};
 use super::results::{Comparison, OWN};
-use super::swarm::{self, Swarm};
+use super::swarm::Swarm;
 use super::{Bench, machine, single};
 use crate::lab::{IMAGE, Lab, LabError, Workloads, eventually, within};
 
@@ -161,8 +162,8 @@ impl Pair {
             Who::Stack => self.swarm.remove_stack("s").await?,
         }
         within("the engines have no container left", PATIENCE, async || {
-            let engines = self.lab.hosts.iter().filter_map(|h| h.engine_address());
-            let left = engines.map(|engine| swarm::existing(&engine));
+            let all = self.lab.hosts.iter().filter_map(|h| h.engine_address());
+            let left = all.map(|engine| engines::existing(&engine));
             Ok(left.sum::<Result<usize, _>>()? == 0)
         })
         .await?;
@@ -191,19 +192,25 @@ impl Pair {
 
     /// Waits until the engines run `count` containers, ignoring the hosts in `without`.
     async fn wait_for(&self, count: usize, without: &[usize]) -> Result<(), LabError> {
-        let what = format!("the engines run {count} containers");
-        within(&what, PATIENCE, async || {
-            Ok(self.counts(without)?.iter().sum::<usize>() == count)
-        })
-        .await
-        .map(|_| ())
+        let hosts = self.lab.hosts.iter().enumerate();
+        let hosts = hosts.filter(|(at, _)| !without.contains(at));
+        let mut changes = Changes::of(hosts.filter_map(|(_, host)| host.engine_address()))?;
+        let start = Instant::now();
+        while self.counts(without)?.iter().sum::<usize>() != count {
+            if start.elapsed() > PATIENCE {
+                let what = format!("not within {PATIENCE:?}: the engines run {count} containers");
+                return Err(LabError::broken(what));
+            }
+            changes.next().await?;
+        }
+        Ok(())
     }
 
     fn counts(&self, without: &[usize]) -> Result<Vec<usize>, LabError> {
         let mut counts = Vec::with_capacity(self.lab.hosts.len());
         for (at, host) in self.lab.hosts.iter().enumerate() {
             counts.push(match host.engine_address() {
-                Some(engine) if !without.contains(&at) => swarm::running(&engine)?,
+                Some(engine) if !without.contains(&at) => engines::running(&engine)?,
                 _ => 0,
             });
         }
@@ -219,18 +226,26 @@ impl Pair {
         let before = self.counts(&[])?;
         let victim = (1..before.len()).rev().find(|host| before[*host] > 0);
         let victim = victim.ok_or_else(|| LabError::broken("one host runs all containers"))?;
-        let start = Instant::now();
-        match kind {
-            Loss::Power => self.lab.hosts[victim].power_off(),
-            Loss::Cable => self.lab.network.cable(victim, false)?,
-            Loss::Frozen => self.lab.hosts[victim].signal_all("STOP")?,
+        // The host works on while the lab looks for its processes, so the time starts when they are signalled.
+        let start = match kind {
+            Loss::Cable => {
+                let start = Instant::now();
+                self.lab.network.cable(victim, false)?;
+                start
+            }
+            Loss::Power | Loss::Frozen => self.lab.hosts[victim].signal_all("STOP")?,
+        };
+        if matches!(kind, Loss::Power) {
+            self.lab.hosts[victim].power_off();
         }
         self.wait_for(FEW as usize, &[victim]).await?;
         let lost_for = start.elapsed().as_secs_f64();
         match kind {
             Loss::Power => self.lab.hosts[victim].start(None)?,
             Loss::Cable => self.lab.network.cable(victim, true)?,
-            Loss::Frozen => self.lab.hosts[victim].signal_all("CONT")?,
+            Loss::Frozen => {
+                self.lab.hosts[victim].signal_all("CONT")?;
+            }
         }
         self.whole().await?;
         self.wait_for(FEW as usize, &[]).await?;
@@ -244,7 +259,7 @@ impl Pair {
             eventually("an engine answers again", 60, async || {
                 Ok(host
                     .engine_address()
-                    .is_some_and(|e| swarm::running(&e).is_ok()))
+                    .is_some_and(|e| engines::running(&e).is_ok()))
             })
             .await?;
             eventually("all nodes are back", 60, async || {

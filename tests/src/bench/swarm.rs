@@ -1,12 +1,6 @@
 //! Docker Swarm on the engines of a lab: the first is the manager, the others are workers.
 
-use std::io::{Read as _, Write as _};
-use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
-
-use serde_json::Value;
 
 use crate::lab::{IMAGE, Lab, LabError, eventually};
 
@@ -130,37 +124,5 @@ impl Drop for Swarm {
                 eprintln!("note: a Swarm's node has not left: {error}");
             }
         }
-    }
-}
-
-/// Number of running containers on an engine, from either system.
-pub(super) fn running(engine: &str) -> Result<usize, LabError> {
-    count(engine, "/containers/json")
-}
-
-/// Number of all containers on an engine, including stopped ones.
-pub(super) fn existing(engine: &str) -> Result<usize, LabError> {
-    count(engine, "/containers/json?all=1")
-}
-
-/// Queries the engine's socket directly, because starting a client would take longer than the polling interval.
-fn count(engine: &str, list: &str) -> Result<usize, LabError> {
-    let trouble = |e: std::io::Error| LabError::new("ask a container engine", e);
-    let path = engine.trim_start_matches("unix://");
-    let mut stream = UnixStream::connect(Path::new(path)).map_err(trouble)?;
-    stream
-        .set_read_timeout(Some(Duration::from_secs(10)))
-        .map_err(trouble)?;
-    let request = format!("GET {list} HTTP/1.0\r\nHost: engine\r\n\r\n");
-    stream.write_all(request.as_bytes()).map_err(trouble)?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).map_err(trouble)?;
-    let body = answer
-        .split_once("\r\n\r\n")
-        .map_or("", |(_head, body)| body);
-    match serde_json::from_str::<Value>(body) {
-        Ok(Value::Array(list)) => Ok(list.len()),
-        Ok(other) => Err(LabError::new("count containers", other)),
-        Err(error) => Err(LabError::new("count containers", error)),
     }
 }

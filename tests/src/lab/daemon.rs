@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dunlin_api::client::Client;
 use dunlin_api::{NodeState, Replica, ReplicaQuery};
@@ -435,9 +435,10 @@ impl Host {
         send(name, &[pid])
     }
 
-    /// Sends a signal to every process on the host.
-    pub fn signal_all(&self, name: &str) -> Result<(), LabError> {
-        send(name, &self.processes())
+    /// Sends a signal to every process on the host, and returns when it began to send them.
+    pub fn signal_all(&self, name: &str) -> Result<Instant, LabError> {
+        let (processes, began) = (self.processes(), Instant::now());
+        send(name, &processes).map(|()| began)
     }
 
     /// Everything that runs in the host's namespace, or in a container of its engine.
