@@ -381,6 +381,7 @@ impl Bus {
                 outputs: Ok(dunlin_state::model::Outputs::default()),
             },
             RuntimeCommand::Remove { .. }
+            | RuntimeCommand::Expect { .. }
             | RuntimeCommand::Refresh { .. }
             | RuntimeCommand::Extend { .. } => return,
             RuntimeCommand::Probe(order) => RuntimeEvent::Probed {

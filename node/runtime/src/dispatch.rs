@@ -12,6 +12,7 @@ use tracing::warn;
 use super::attempt::{Attempt, Begin, Done, Order, QUEUE};
 use super::deadline::Deadline;
 use super::docker::DockerRuntime;
+use super::expect::Expectations;
 use super::prepare::{Fetched, Preparations, prepared};
 use super::probe::Prober;
 use super::{Ending, Found, Live, Runtime, Runtimes, RuntimesError, Shared, VolumeRoot};
@@ -42,6 +43,7 @@ struct Dispatch {
     ended: VecDeque<WorkloadId>,
     prober: Prober,
     preparations: Preparations,
+    expectations: Expectations,
     /// Whether the engine has asked for the replicas left from an earlier run of the daemon.
     was_asked: bool,
 }
@@ -61,6 +63,7 @@ impl Runtimes {
             ended: VecDeque::new(),
             prober: Prober::new(),
             preparations: Preparations::default(),
+            expectations: Expectations::default(),
             was_asked: false,
         };
         dispatch.sweep_volumes();
@@ -84,6 +87,13 @@ impl Dispatch {
             RuntimeCommand::Adopt => {
                 self.was_asked = true;
                 self.adopt();
+            }
+            RuntimeCommand::Expect { suspect, replicas } => {
+                let getting_ready = self.expectations.replace(suspect, replicas, &self.shared);
+                self.tasks.spawn(async move {
+                    getting_ready.await;
+                    Finished::Side
+                });
             }
             RuntimeCommand::Prepare(workload) => self.prepare(workload),
             RuntimeCommand::Start(workload) => {

@@ -373,6 +373,14 @@ impl Runtime for DockerRuntime {
         self.inner.bring(workload, context).boxed()
     }
 
+    fn expect<'a>(
+        &'a self,
+        workload: &'a Workload,
+        context: StartContext<'a>,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
+        self.inner.expect(workload, context).boxed()
+    }
+
     fn make<'a>(
         &'a self,
         workload: &'a Workload,

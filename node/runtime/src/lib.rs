@@ -40,6 +40,7 @@ pub mod durable;
 mod environment;
 mod exec;
 mod execute;
+mod expect;
 mod files;
 mod images;
 mod kept_logs;
@@ -218,6 +219,15 @@ trait Runtime: Send + Sync {
         workload: &'a Workload,
         context: StartContext<'a>,
     ) -> BoxFuture<'a, Result<(), StartError>>;
+
+    /// Does the slow steps of a start that leave nothing to clean up, for a replica that may never come.
+    fn expect<'a>(
+        &'a self,
+        _workload: &'a Workload,
+        _context: StartContext<'a>,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 
     /// Does all remaining preparation for a fetched attempt, short of starting it. No other operation on the attempt
     /// runs concurrently.

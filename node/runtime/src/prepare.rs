@@ -4,15 +4,15 @@
 //! meanwhile. Then the attempt's task creates the container. If a container for this attempt has been created for the
 //! old specification by then, only the image is prepared.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dunlin_core::io::{Obstacle, RuntimeEvent, Workload, WorkloadId};
-use dunlin_state::model::{ServiceSpec, SlotId};
+use dunlin_state::model::SlotId;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{RuntimesHandle, Shared, StartContext, StartError};
+use super::{Shared, StartContext, StartError};
 
 /// The preparations in progress, at most one per slot.
 #[derive(Debug, Default)]
@@ -97,45 +97,8 @@ impl Preparations {
     }
 }
 
-impl RuntimesHandle {
-    /// Prefetches resources, such as the image, for a replica that may be started here later.
-    pub async fn fetch(
-        &self,
-        slot: SlotId,
-        revision: String,
-        spec: Arc<ServiceSpec>,
-    ) -> Result<(), String> {
-        let id = WorkloadId {
-            slot,
-            epoch: 0,
-            attempt: 0,
-        };
-        let workload = Workload {
-            id,
-            revision,
-            spec,
-            node_name: String::new(),
-            node: self.shared.config.node,
-            volumes: BTreeSet::new(),
-            files: Vec::new(),
-            given: BTreeMap::new(),
-            reports_outputs: false,
-            lease_ms: None,
-        };
-        // The engine does not know about this fetch, so its events are dropped.
-        let (events, _unheard) = mpsc::channel(16);
-        let context = StartContext {
-            events: &events,
-            cancel: &CancellationToken::new(),
-            dead_by: None,
-        };
-        let fetched = self.shared.fetch(&workload, context).await;
-        fetched.map_err(|error| error.to_string())
-    }
-}
-
 impl Shared {
-    async fn fetch(
+    pub(super) async fn fetch(
         &self,
         workload: &Workload,
         context: StartContext<'_>,

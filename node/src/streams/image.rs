@@ -308,12 +308,18 @@ fn offered(
     pieces.boxed()
 }
 
-/// Whether a node holds this slot, and a specification of its service names the image.
+/// Whether a node holds this slot or may soon, and a specification of its service names the image.
 fn needs(engine: &Engine, node: NodeId, slot: &SlotId, image: &str) -> bool {
-    let claims = engine
-        .register(node)
-        .map(|register| &register.report.claims);
-    let holds = claims.is_some_and(|claims| claims.iter().any(|claim| claim.slot == *slot));
+    // Other nodes get ready for the replicas of a suspect, before one of them claims the slot.
+    let holds = engine.observed().any(|register| {
+        let counts = register.node == node || engine.health(register.node) == NodeHealth::Suspect;
+        counts
+            && register
+                .report
+                .claims
+                .iter()
+                .any(|claim| claim.slot == *slot)
+    });
     let names = |spec: &ServiceSpec| spec.image == image;
     // The destination of a move gets the image before the replica stops here.
     (holds || engine.gives_to(node) || spares::spare(engine, &slot.service) == Some(node))

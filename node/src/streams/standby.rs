@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY};
 use dunlin_core::engine::Engine;
-use dunlin_core::io::VolumeEvent;
+use dunlin_core::io::{Expected, VolumeEvent};
 use dunlin_runtime::archive::{PieceReader, PieceWriter, discard, pieces, put_in_place, set_aside};
 use dunlin_runtime::transfer::{CopyError, CopyState};
 use dunlin_state::model::{HeldVolume, NodeId, Slot, SlotId, VolumeId};
@@ -173,9 +173,9 @@ async fn prepare(
         .engine
         .ask(move |engine| users(engine, &asked, from))
         .await;
-    for (slot, revision, spec) in slots.map_err(unanswered)? {
-        let name = slot.service.clone();
-        let fetching = server.runtimes.fetch(slot, revision, spec);
+    for replica in slots.map_err(unanswered)? {
+        let name = replica.slot.service.clone();
+        let fetching = server.runtimes.fetch(replica);
         let mut fetching = std::pin::pin!(fetching);
         let fetched = loop {
             match timeout(PING_EVERY, &mut fetching).await {
@@ -191,14 +191,8 @@ async fn prepare(
     Ok(())
 }
 
-type User = (
-    SlotId,
-    String,
-    std::sync::Arc<dunlin_state::model::ServiceSpec>,
-);
-
 /// One slot of each running service that uses the volume.
-fn users(engine: &Engine, volume: &VolumeId, from: NodeId) -> Vec<User> {
+fn users(engine: &Engine, volume: &VolumeId, from: NodeId) -> Vec<Expected> {
     let of_files = match volume.is_files() {
         true => folders::users(engine, volume, from),
         false => BTreeSet::new(),
@@ -216,12 +210,11 @@ fn users(engine: &Engine, volume: &VolumeId, from: NodeId) -> Vec<User> {
                 of_files.contains(key)
                     || mounts.any(|mount| mount.volume(slot).as_ref() == Some(volume))
             };
-            let slot = slots.find(uses)?;
-            Some((
-                slot,
-                service.revision.clone(),
-                std::sync::Arc::clone(&service.spec),
-            ))
+            Some(Expected {
+                slot: slots.find(uses)?,
+                revision: service.revision.clone(),
+                spec: std::sync::Arc::clone(&service.spec),
+            })
         });
     slots.collect()
 }

@@ -186,6 +186,10 @@ impl Entry {
             RuntimeCommand::Adopt => {
                 self.kind("adopt");
             }
+            RuntimeCommand::Expect { suspect, replicas } => {
+                let slots: Vec<_> = replicas.iter().map(|replica| &replica.slot).collect();
+                self.kind("expect").value(&(suspect, slots));
+            }
             RuntimeCommand::Prepare(workload) => {
                 self.kind("prepare").workload(&workload.id);
                 self.kind(&workload.revision);

@@ -150,7 +150,7 @@ impl Runtime {
             RuntimeCommand::Prepare(workload) => self.prepare(*workload, rng),
             RuntimeCommand::Start(workload) => self.start(*workload, now, rng),
             RuntimeCommand::Stop { id, .. } => self.stop(id, now, rng),
-            RuntimeCommand::Refresh { .. } => Vec::new(),
+            RuntimeCommand::Expect { .. } | RuntimeCommand::Refresh { .. } => Vec::new(),
             RuntimeCommand::Extend { id, lease_ms } => {
                 if let Some(process) = self.processes.get_mut(&id) {
                     process.dies_at = Some(now + lasts(lease_ms, self.drift));

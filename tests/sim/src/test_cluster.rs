@@ -376,6 +376,7 @@ impl TestCluster {
             | RuntimeCommand::Prepare(_)
             | RuntimeCommand::Remove { .. }
             | RuntimeCommand::Probe(_)
+            | RuntimeCommand::Expect { .. }
             | RuntimeCommand::Refresh { .. }
             | RuntimeCommand::Extend { .. } => {}
         }

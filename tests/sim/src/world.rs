@@ -546,6 +546,7 @@ impl Simulation {
             RuntimeCommand::Adopt
             | RuntimeCommand::Prepare(_)
             | RuntimeCommand::Probe(_)
+            | RuntimeCommand::Expect { .. }
             | RuntimeCommand::Refresh { .. }
             | RuntimeCommand::Extend { .. } => {}
         }

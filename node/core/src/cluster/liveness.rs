@@ -38,7 +38,7 @@ const PROBE_INTERVAL_MS: u64 = 800;
 
 /// Milliseconds that a suspect gets to refute the suspicion before it is probed. Most do, and without this delay every
 /// node would open a connection to a node that is already overloaded. The probe still ends within `SILENCE_MS`.
-const REFUTATION_MS: u64 = 500;
+pub(crate) const REFUTATION_MS: u64 = 500;
 
 /// Milliseconds until a probe times out. The shell promises an answer within a second; the rest allows for its
 /// scheduling delay.

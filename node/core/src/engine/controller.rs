@@ -22,7 +22,7 @@ use dunlin_state::model::{
 };
 
 use crate::alerts::Alerts;
-use crate::auction::{Auctioneer, Bidder};
+use crate::auction::{Auctioneer, Bidder, Predictor};
 use crate::cluster::liveness::{self, Heard, Liveness, NodeHealth};
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::lease::Memory;
@@ -66,6 +66,7 @@ pub struct Controller {
     services: Services,
     auctioneer: Auctioneer,
     bidder: Bidder,
+    predictor: Predictor,
     rebalancer: Rebalancer,
     replicas: Reconciler,
     alerts: Alerts,
@@ -103,6 +104,7 @@ impl Controller {
             services: Services::new(&start.claims),
             auctioneer: Auctioneer::new(me, boot, seed ^ 1),
             bidder: Bidder::default(),
+            predictor: Predictor::default(),
             rebalancer: Rebalancer::new(boot, seed ^ 4, now.mono),
             replicas: Reconciler::new(me, boot, seed, start.parts, now.mono),
             alerts: Alerts::new(me, start.notices, now),
@@ -137,6 +139,7 @@ impl Controller {
             self.services.poll_timeout(),
             self.auctioneer.poll_timeout(),
             self.bidder.poll_timeout(),
+            self.predictor.poll_timeout(),
             self.rebalancer.poll_timeout(),
             self.replicas.poll_timeout(),
             self.view.startup.poll_timeout(),
@@ -155,6 +158,8 @@ impl Controller {
         self.on_liveness(effects, now, &mut out);
         self.bidder
             .handle_timeout(&mut self.replicas, now, &mut out);
+        self.predictor
+            .handle_timeout(&self.view, now.mono, &mut out);
         let mut of_replicas = self.outbox();
         let revisits = self
             .replicas
@@ -438,6 +443,8 @@ impl Controller {
             let at = now.mono + DISTRUST_MS;
             self.distrusted.set(&node, Some(at));
         }
+        let change = (cluster.health(node), health);
+        self.predictor.health_changed(node, change, now.mono, out);
         cluster.note_silence(node, health, now.wall);
         let touched = cluster.set_health(node, health, desired);
         self.dirty.extend(touched);

@@ -121,6 +121,51 @@ pub(crate) fn plan(
     })
 }
 
+/// The nodes that would take over the slots of a node, if it were gone.
+pub(crate) fn replacements(
+    cluster: &Cluster,
+    desired: &Desired,
+    lost: NodeId,
+) -> Vec<(SlotId, NodeId)> {
+    let claims = cluster.register(lost).map(|of| &of.report.claims);
+    let keys = claims
+        .into_iter()
+        .flatten()
+        .map(|claim| &claim.slot.service);
+    let keys: BTreeSet<&ServiceKey> = keys.collect();
+    let (mut room, mut data) = (FreeCapacity::new(cluster, desired), Data::new(cluster));
+    let mut found = Vec::new();
+    for key in keys {
+        let Some(service) = desired.services.get(key) else {
+            continue;
+        };
+        let mut holders = holders(cluster, key);
+        let lost = holders.extract_if(.., |_, (node, claim)| {
+            *node == lost && !claim.phase.has_ended()
+        });
+        let lost: BTreeSet<Slot> = lost.map(|(slot, _)| slot).collect();
+        let mut planner = Planner {
+            key,
+            before: Some(service),
+            after: service,
+            room: &mut room,
+            data: &mut data,
+            slots: Vec::new(),
+            refusals: Vec::new(),
+        };
+        planner.run(&holders);
+        for plan in std::mem::take(&mut planner.slots) {
+            if let (Step::Start, Some(node)) = (plan.step, plan.node) {
+                let slot = planner.id(plan.slot);
+                // The services are auctioned at the same time, so no bid counts the awards of another.
+                planner.room.release(node, &slot);
+                found.extend(lost.contains(&plan.slot).then_some((slot, node)));
+            }
+        }
+    }
+    found
+}
+
 /// Adds the runs that deploying jobs would start, and returns them by job: a job has no replicas itself.
 fn begin_runs(desired: &mut Desired, keys: &[&ServiceKey]) -> BTreeMap<ServiceKey, ServiceKey> {
     let mut runs = BTreeMap::new();

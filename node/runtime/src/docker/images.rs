@@ -66,7 +66,7 @@ pub use sweep::StoredImage;
 const QUICK: Duration = Duration::from_secs(4);
 const PATIENT: Duration = Duration::from_secs(60);
 
-/// Disk usage, in percent, up to which this node stores image copies for other nodes.
+/// Disk usage, in percent, up to which this node stores images for replicas of other nodes.
 const ROOM: u8 = 70;
 
 const NO_ENGINE: &str = "this node has no container engine that could ask";
@@ -251,6 +251,21 @@ impl Inner {
             never = transfer.report(&workload.id, context.events) => match never {},
             () = context.cancel.cancelled() => Err(StartError::Cancelled),
         }
+    }
+
+    /// Fetches the image of a replica that may never come, unless the engine has it or its disk is too full.
+    pub(super) async fn image_if_missing(
+        &self,
+        engine: &Engine,
+        workload: &Workload,
+        context: &StartContext<'_>,
+    ) -> Result<(), StartError> {
+        let image = with_tag(&workload.spec.image);
+        let is_missing = matches!(self.images.find(engine, &image).await, Ok(None));
+        if is_missing && !sweep::is_full(engine, ROOM).await {
+            self.image(engine, workload, context).await?;
+        }
+        Ok(())
     }
 
     async fn provide(

@@ -10,7 +10,7 @@ use dunlin_core::io::Workload;
 
 use super::super::{StartContext, StartError};
 use super::previous::PreviousContainer;
-use super::{Engine, Inner};
+use super::{Engine, Inner, bridges};
 
 /// The directory in which the kernel lists emulators for other architectures.
 const EMULATORS: &str = "/proc/sys/fs/binfmt_misc";
@@ -35,6 +35,21 @@ impl Inner {
         }
         check_machine(&image.found)?;
         check_devices(workload)
+    }
+
+    /// Creates a replica's bridges and fetches its image. Both are removed in time if no container uses them.
+    pub(super) async fn expect(
+        &self,
+        workload: &Workload,
+        context: StartContext<'_>,
+    ) -> Result<(), StartError> {
+        let engine = self.engine_to_start()?;
+        let wanted = bridges::wanted(workload);
+        let (attached, fetched) = tokio::join!(
+            async { self.attached(&engine, &wanted).await.map(drop) },
+            self.image_if_missing(&engine, workload, &context),
+        );
+        attached.and(fetched)
     }
 
     pub(super) async fn make_ready(

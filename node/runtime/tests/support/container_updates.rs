@@ -1,10 +1,11 @@
-//! An update is prepared before the old container stops.
+//! An update is prepared before the old container stops, and a failover before the old host counts as gone.
 
+use dunlin_core::io::{Expected, RuntimeCommand};
 use dunlin_state::model::{ServiceSpec, VolumeMount};
 
 use super::images::publish;
 use super::registry::Registry;
-use super::{CleanUp, container, containers_of, docker, lab};
+use super::{CleanUp, container, containers_of, docker, lab, networks_of, support};
 
 #[tokio::test]
 async fn the_next_container_is_made_while_the_old_one_runs() {
@@ -110,6 +111,34 @@ async fn an_image_comes_or_is_missing_while_the_old_container_runs() {
     assert!(registry.asked("/manifests/1") > asked, "it was fetched");
     let state = docker(&["inspect", "-f", "{{.State.Running}}", &old.workload]);
     assert_eq!(state, "true");
+    lab.stop_all().await;
+    docker(&["rmi", "-f", &image]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_replica_of_a_suspect_gets_its_image_and_network_and_no_container() {
+    let Some(mut lab) = lab().await else { return };
+    let node = lab.config.node;
+    let _clean = CleanUp(node);
+    let registry = Registry::open().await;
+    let image = publish(&registry);
+    let spec = ServiceSpec {
+        image: image.clone(),
+        networks: ["back".parse().unwrap()].into(),
+        ..container("exec sleep 1000")
+    };
+    let replicas = vec![Expected {
+        slot: support::id(0).slot,
+        revision: lab.revision.clone(),
+        spec: spec.clone().into(),
+    }];
+    let suspect = support::node();
+    lab.send(RuntimeCommand::Expect { suspect, replicas }).await;
+    let has_image = || !docker(&["images", "-q", &image]).is_empty();
+    lab.wait_until(|_| has_image() && !networks_of(node).is_empty())
+        .await;
+    assert_eq!(containers_of(node), Vec::<String>::new());
+    lab.start(0, spec).await;
     lab.stop_all().await;
     docker(&["rmi", "-f", &image]);
 }

@@ -9,6 +9,7 @@ mod once;
 mod pausing;
 mod placing;
 mod planning;
+mod predicting;
 mod preempting;
 mod preferences;
 mod returning;

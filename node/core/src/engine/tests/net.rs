@@ -391,6 +391,7 @@ impl Net {
                 RuntimeEvent::Lost(workload)
             }
             RuntimeCommand::Remove { .. }
+            | RuntimeCommand::Expect { .. }
             | RuntimeCommand::Refresh { .. }
             | RuntimeCommand::Extend { .. } => return,
             RuntimeCommand::Probe(order) => RuntimeEvent::Probed {

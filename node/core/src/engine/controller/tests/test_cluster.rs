@@ -89,6 +89,8 @@ pub(crate) struct TestCluster {
     /// Nodes that lose their proposals.
     pub(crate) unheard: BTreeSet<NodeId>,
     pub(crate) started: Vec<WorkloadId>,
+    /// The services that each node gets ready for, by the node and the suspect that runs them.
+    pub(crate) expected: BTreeMap<(NodeId, NodeId), BTreeSet<ServiceKey>>,
     /// The job outputs that each attempt got in its environment.
     pub(crate) environments: BTreeMap<WorkloadId, BTreeMap<String, String>>,
     /// The secrets that each node can open, kept across restarts.
@@ -172,6 +174,7 @@ impl TestCluster {
             proposers: BTreeSet::new(),
             unheard: BTreeSet::new(),
             started: Vec::new(),
+            expected: BTreeMap::new(),
             environments: BTreeMap::new(),
             vaults: BTreeMap::new(),
             given: BTreeSet::new(),

@@ -37,6 +37,11 @@ impl TestCluster {
                 self.refreshed.push((id, workload));
                 return;
             }
+            RuntimeCommand::Expect { suspect, replicas } => {
+                let services = replicas.into_iter().map(|replica| replica.slot.service);
+                self.expected.insert((id, suspect), services.collect());
+                return;
+            }
             RuntimeCommand::Prepare(workload) => self.prepare(id, &workload),
             RuntimeCommand::Start(workload) => self.start(id, *workload),
             RuntimeCommand::Stop { id: workload, .. } => {
