@@ -87,9 +87,9 @@ impl Kind {
         match self {
             Self::Deploy => {
                 "Three hosts, each a network namespace with a dockerd of its own, a Dunlin daemon, and a Swarm of the three dockerds. `dunlin deploy --detach` and\n\
-                 `docker stack deploy` (*swarm stack*) get the same Compose file, whose service has a network and a name in DNS. `docker service create -d` (*swarm*) gives\n\
-                 it neither, which spares dockerd a quarter of its work. The time ends when the dockerds have all containers running. For processes it ends when Dunlin\n\
-                 reports all as ready, after a TCP connect to each."
+                 `docker stack deploy` (*swarm stack*) get the same Compose file, whose service has a network and a name in DNS. `docker service create -d` (*swarm*) and\n\
+                 `dunlin -n default` use the engine's default bridge, which spares dockerd a quarter of its work. The time ends when the dockerds have all containers\n\
+                 running. For processes it ends when Dunlin reports all as ready, after a TCP connect to each."
             }
             Self::Update => {
                 "One host. `dunlin deploy` and `docker-compose up` replace the only container of a service, whose image is there; the old one stops first. A client\n\

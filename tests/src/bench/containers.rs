@@ -28,6 +28,8 @@ struct Pair {
 #[derive(Debug, Clone, Copy)]
 enum Who {
     Own,
+    /// Dunlin in the default namespace, whose containers get the same network as those of `Peer`.
+    Plain,
     /// Swarm with `docker service create`.
     Peer,
     /// Swarm with the Compose file that Dunlin gets.
@@ -44,6 +46,7 @@ impl Who {
     const fn name(self) -> &'static str {
         match self {
             Self::Own => OWN,
+            Self::Plain => "dunlin -n default",
             Self::Peer => "swarm",
             Self::Stack => "swarm stack",
         }
@@ -74,7 +77,7 @@ pub(super) async fn deploy(bench: &Bench, taken: &mut Comparison) -> Result<(), 
     };
     for round in 0..bench.times(6, 1) {
         for size in SIZES {
-            for who in Who::in_turn([Who::Own, Who::Stack, Who::Peer], round) {
+            for who in Who::in_turn([Who::Own, Who::Stack, Who::Plain, Who::Peer], round) {
                 let start = Instant::now();
                 pair.deploy(who, size)?;
                 pair.wait_for(size as usize, &[]).await?;
@@ -149,6 +152,7 @@ impl Pair {
         let file = self.file.display().to_string();
         match who {
             Who::Own => self.dunlin(&["deploy", "--detach", "--file", &file]),
+            Who::Plain => self.dunlin(&["-n", "default", "deploy", "--detach", "--file", &file]),
             Who::Stack => self.swarm.deploy_stack("s", &file),
             Who::Peer => self.swarm.deploy("t", replicas),
         }
@@ -157,7 +161,7 @@ impl Pair {
     /// Removes the service and waits until no engine has any container left, dead ones included.
     async fn remove(&self, who: Who) -> Result<(), LabError> {
         match who {
-            Who::Own => self.dunlin(&["rm", "t"])?,
+            Who::Own | Who::Plain => self.dunlin(&["rm", "t"])?,
             Who::Peer => self.swarm.remove("t")?,
             Who::Stack => self.swarm.remove_stack("s").await?,
         }
