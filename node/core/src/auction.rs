@@ -15,7 +15,6 @@ mod candidates;
 mod company;
 mod evenly;
 mod message;
-mod prediction;
 mod round;
 #[cfg(test)]
 mod tests;
@@ -26,8 +25,8 @@ mod vacancies;
 pub use crate::commitments::RoundId;
 pub(crate) use auctioneer::Auctioneer;
 pub(crate) use bidder::Bidder;
+pub(crate) use candidates::ASK_ALL;
 pub use message::Message;
-pub(crate) use prediction::Predictor;
 pub use round::LastRound;
 
 /// Milliseconds that a bidder waits for a revision that a call names and that it has not received yet. A change needs a

@@ -3,5 +3,6 @@
 
 pub mod explain;
 pub mod plan;
+pub(crate) mod prediction;
 pub mod rebalance;
 pub mod standby;

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::placement::{NodeView, devices, matches_constraints};
 
 /// With up to this many live nodes, all are asked: the round trip costs the same, and the choice is optimal.
-pub(super) const ASK_ALL: usize = 64;
+pub(crate) const ASK_ALL: usize = 64;
 
 /// Nodes asked in larger clusters for a few slots: the best of 32 random nodes is among the best
 /// nine percent with 95 % probability (1 - 0.91^32).

@@ -22,11 +22,12 @@ use dunlin_state::model::{
 };
 
 use crate::alerts::Alerts;
-use crate::auction::{Auctioneer, Bidder, Predictor};
+use crate::auction::{Auctioneer, Bidder};
 use crate::cluster::liveness::{self, Heard, Liveness, NodeHealth};
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::lease::Memory;
 use crate::io::{NodeConfig, Outbox, Request, Write};
+use crate::planning::prediction::Predictor;
 use crate::planning::rebalance::Rebalancer;
 use crate::replicas::Reconciler;
 use crate::services::Services;

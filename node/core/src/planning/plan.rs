@@ -122,7 +122,7 @@ pub(crate) fn plan(
 }
 
 /// The nodes that would take over the slots of a node, if it were gone.
-pub(crate) fn replacements(
+pub(super) fn replacements(
     cluster: &Cluster,
     desired: &Desired,
     lost: NodeId,

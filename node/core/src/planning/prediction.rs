@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use dunlin_state::model::{NodeId, SlotId};
 
-use super::candidates::ASK_ALL;
+use super::plan::replacements;
+use crate::auction::ASK_ALL;
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::{NodeHealth, REFUTATION_MS};
 use crate::cluster::sites::is_metered;
 use crate::io::{Expected, Outbox, RuntimeCommand};
-use crate::planning::plan::replacements;
 use crate::timers::Timers;
 
 #[derive(Debug, Default)]
