@@ -28,10 +28,9 @@ impl Watch {
 
     pub(super) fn end(self, root: &Path) -> Circumstances {
         let taken = self.start.elapsed().as_secs_f64();
-        let root = root.display().to_string();
         Circumstances {
             date: self.date,
-            commit: output("git", &["-C", &root, "describe", "--always", "--dirty"]),
+            commit: commit(root),
             seconds: taken.round() as u64,
             quick: false,
             imported: false,
@@ -49,6 +48,17 @@ pub(super) fn version(program: &Path, arguments: &[&str]) -> String {
     let from = first.find(|c: char| c.is_ascii_digit()).unwrap_or(0);
     let number = first[from..].split([' ', ',']).next();
     number.unwrap_or_default().to_owned()
+}
+
+/// The checked-out commit, marked if the code differs from it. Changes in `docs` do not count: each comparison makes some.
+fn commit(root: &Path) -> String {
+    let root = root.display().to_string();
+    let commit = output("git", &["-C", &root, "describe", "--always"]);
+    let changed = ["-C", &root, "diff", "--name-only", "HEAD", "--", ":!docs"];
+    match output("git", &changed).is_empty() {
+        true => commit,
+        false => format!("{commit}-dirty"),
+    }
 }
 
 fn output(program: &str, arguments: &[&str]) -> String {

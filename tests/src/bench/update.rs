@@ -56,20 +56,23 @@ fn command(lab: &Lab, who: &str, port: u16, version: usize) -> Result<Command, L
         "trap exit TERM; busybox mkdir /www; echo version-{version}. >/www/index.html; busybox httpd -f -h /www & wait"
     );
     let text = format!(
-        "name: p{port}\nservices:\n  web:\n    image: {IMAGE}\n    command: [bash, -c, '{serve}']\n    \
+        "services:\n  web:\n    image: {IMAGE}\n    command: [bash, -c, '{serve}']\n    \
          ports: ['{port}:80']\n    deploy: {{update_config: {{order: stop-first}}}}\n"
     );
     let file = lab.folder().join(format!("{who}.yaml"));
     fs::write(&file, text).map_err(|e| LabError::new("write a Compose file", e))?;
     let host = &lab.hosts[0];
+    let mut command;
     if who == OWN {
-        let mut command = host.command();
+        command = host.command();
         command.args(["deploy", "--file"]).arg(file);
-        return Ok(command);
+    } else {
+        command = Command::new(PEER);
+        command.env("DOCKER_HOST", host.engine_address().unwrap_or_default());
+        command.arg("--file").arg(file).args(["up", "--detach"]);
     }
-    let mut command = Command::new(PEER);
-    command.env("DOCKER_HOST", host.engine_address().unwrap_or_default());
-    command.arg("--file").arg(file).args(["up", "--detach"]);
+    // Debian 12 has docker-compose 1.29, which refuses a file with a `name`.
+    command.env("COMPOSE_PROJECT_NAME", format!("p{port}"));
     Ok(command)
 }
 
