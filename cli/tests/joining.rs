@@ -88,7 +88,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-// docs/security.md: certificates that outlive a removal
+// docs/operate/security.md: certificates that outlive a removal
 #[test]
 fn three_hosts_go_on_without_the_first() {
     let mut all = equals(&["n1", "n2", "n3"]);

@@ -1,5 +1,5 @@
 //! Finds a path to each member that is not reachable at its address: through a hole in the routers, over TCP, or
-//! through a member that relays. A deterministic state machine; `docs/protocols/paths.md` describes the protocol.
+//! through a member that relays. A deterministic state machine; `docs/internals/paths.md` describes the protocol.
 //!
 //! The caller asks it for the way of every packet and reports every arrival. It sends nothing of its own as long as
 //! members answer from the addresses that they announce, so it costs a cluster on one network no traffic.

@@ -217,7 +217,7 @@ mod tests {
         );
     }
 
-    // docs/security.md: readable key files
+    // docs/operate/security.md: readable key files
     #[test]
     fn secrets_are_readable_by_their_owner_only() {
         use std::os::unix::fs::PermissionsExt as _;

@@ -41,7 +41,7 @@ impl Seal for NodeSeal {
 mod tests {
     use super::*;
 
-    // docs/security.md: one member forges for all
+    // docs/operate/security.md: one member forges for all
     #[test]
     fn only_the_key_of_the_node_can_vouch_for_it() {
         let seal = |byte| NodeSeal::new(SigningKey::from_bytes(&[byte; 32]));

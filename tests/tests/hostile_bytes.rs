@@ -29,8 +29,8 @@ fn corpora_hold_what_is_encoded_today() {
     }
 }
 
-// docs/security.md: crashing parsers
-// docs/security.md: Nothing grows without end
+// docs/operate/security.md: crashing parsers
+// docs/operate/security.md: Nothing grows without end
 #[test]
 fn no_decoder_panics_on_its_corpus_or_on_mutations_of_it() {
     for target in TARGETS {

@@ -1,4 +1,5 @@
-//! Checks the licences of all linked crates against `deny.toml`, and that docs/security.md names only tests that exist.
+//! Checks the licences of all linked crates against `deny.toml`, and that docs/operate/security.md names only tests
+//! that exist.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -89,8 +90,8 @@ fn expressions_are_read_as_they_are_meant() {
 /// Marker comments on tests name the promise of the security page that each test protects.
 #[test]
 fn every_promise_of_the_security_page_has_a_test() {
-    const MARK: &str = "// docs/security.md: ";
-    let page = std::fs::read_to_string(root().join("docs/security.md")).unwrap();
+    const MARK: &str = "// docs/operate/security.md: ";
+    let page = std::fs::read_to_string(root().join("docs/operate/security.md")).unwrap();
     let bold = |line: &str| Some(line.split_once(". **")?.1.split_once("**")?.0.to_owned());
     let promises = page.lines().filter_map(bold);
     let (_, classes) = page

@@ -47,7 +47,7 @@ fn colour(text: &str) -> Option<usize> {
 mod tests {
     use super::*;
 
-    // docs/security.md: control characters
+    // docs/operate/security.md: control characters
     #[test]
     fn a_terminal_gets_colours_and_no_commands() {
         for (text, expected) in [

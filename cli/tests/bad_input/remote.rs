@@ -113,7 +113,7 @@ fn an_operator_acts_in_exactly_their_namespace() {
     node.ask(&["ls", "-q", "-n", "a"]).expect(0, &["web"]);
 }
 
-// docs/security.md: wrong scope
+// docs/operate/security.md: wrong scope
 #[test]
 fn an_operator_of_a_namespace_gets_neither_the_host_nor_word_of_other_namespaces() {
     let (node, host) = served("n1");

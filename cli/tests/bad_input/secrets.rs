@@ -38,8 +38,8 @@ secrets: {db_pw: {external: true}}
 configs: {cfg: {content: \"greeting\\n\"}}
 ";
 
-// docs/security.md: secrets in plain text
-// docs/security.md: Secrets stay secret
+// docs/operate/security.md: secrets in plain text
+// docs/operate/security.md: Secrets stay secret
 #[test]
 fn a_secret_reaches_its_replica_and_is_found_nowhere_else() {
     let capture = Capture::start();

@@ -17,7 +17,7 @@ use super::{
 )]
 pub struct Version {
     /// The node's boot epoch; not a count of starts. Each start sets it to `max(previous + 1, seconds since the Unix
-    /// epoch)` and syncs it to disk before the node sends anything. See `docs/decisions/0008-boot-count.md`.
+    /// epoch)` and syncs it to disk before the node sends anything. See `docs/internals/decisions/0008-boot-count.md`.
     pub boot: u64,
     /// Writes since the node's last start.
     pub seq: u64,

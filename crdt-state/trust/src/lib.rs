@@ -1,7 +1,7 @@
 //! Authentication and authorization: keys, certificates, tickets, signatures, sealed boxes.
 //!
 //! Everything here is a pure function of its arguments. The caller passes the time as seconds since the Unix epoch and
-//! randomness as bytes; the crate does no I/O. `docs/protocols/trust.md` explains how the parts are used. In short:
+//! randomness as bytes; the crate does no I/O. `docs/internals/trust.md` explains how the parts are used. In short:
 //!
 //! - A cluster *is* its root key: [`ClusterId`] is a hash of it.
 //! - A [`Chain`] of [`Certificate`]s leads from the root key to a key and grants that key a [`Power`].

@@ -146,7 +146,7 @@ async fn follows_the_table() {
     assert_eq!(answer.answers.len(), 3, "the last table stays");
 }
 
-// docs/security.md: crashing parsers
+// docs/operate/security.md: crashing parsers
 #[tokio::test]
 async fn survives_garbage_on_the_wire() {
     let server = start(1).await;
@@ -161,7 +161,7 @@ async fn survives_garbage_on_the_wire() {
     assert_eq!(answer.answers.len(), 1);
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn too_many_connections_are_turned_away() {
     let server = start(1).await;
@@ -263,7 +263,7 @@ async fn a_server_on_all_addresses_answers_from_the_one_asked() {
     task.await.unwrap().unwrap();
 }
 
-// docs/security.md: request forgery, open relays
+// docs/operate/security.md: request forgery, open relays
 #[tokio::test]
 async fn other_names_are_refused_without_upstream_resolvers() {
     let server = start(1).await;

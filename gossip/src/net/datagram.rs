@@ -321,8 +321,8 @@ mod tests {
     }
 
     /// Holds even when the members share an IP address.
-    // docs/security.md: resource exhaustion
-    // docs/security.md: Nothing grows without end
+    // docs/operate/security.md: resource exhaustion
+    // docs/operate/security.md: Nothing grows without end
     #[tokio::test]
     async fn a_member_that_floods_is_held_to_its_share_and_the_others_are_heard() {
         let (mut task, mut received) = task();

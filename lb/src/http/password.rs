@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(user(&changed, &basic("ada:test")).await, None);
     }
 
-    // docs/security.md: costly passwords
+    // docs/operate/security.md: costly passwords
     #[test]
     fn one_client_leaves_room_for_others() {
         let queue = Queue::default();

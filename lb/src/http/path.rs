@@ -140,7 +140,7 @@ fn decoded(part: &str) -> String {
 mod tests {
     use super::*;
 
-    // docs/security.md: another spelling of a path
+    // docs/operate/security.md: another spelling of a path
     #[test]
     fn equal_paths_are_spelled_equally() {
         for (path, expected) in [
@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(of_rule("/."), "/.");
     }
 
-    // docs/security.md: another spelling of a path
+    // docs/operate/security.md: another spelling of a path
     #[test]
     fn the_loosest_form_is_what_any_program_may_see() {
         for (path, expected) in [

@@ -1,4 +1,4 @@
-//! `docs/compose.md`, generated from the table of keys.
+//! `docs/reference/compose.md`, generated from the table of keys.
 
 use std::fmt::Write;
 
@@ -30,7 +30,7 @@ Unknown keys fail with the nearest known key as a hint, except those that start 
 - **Volumes.** Processes get the directory of `data` as `DUNLIN_VOLUME_DATA`; `target` and `read_only` mean nothing to them.
 ";
 
-/// The text of `docs/compose.md`.
+/// The text of `docs/reference/compose.md`.
 pub fn documentation() -> String {
     let mut text = INTRODUCTION.to_owned();
     // Adjacent sections with the same keys share a table.

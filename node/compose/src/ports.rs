@@ -175,7 +175,7 @@ fn long(report: &mut Report, view: &View<'_>) -> Option<PortSpec> {
 fn first_of(report: &mut Report, view: &View<'_>, range: &RangeInclusive<u16>) {
     let (first, last) = (range.start(), range.end());
     let text =
-        format!("ports is not honoured in full: of {first}-{last} the port {first} is taken");
+        format!("ports is not honoured in full: of {first}-{last} only port {first} is published");
     report.warn(view.at(), &view.path, text);
 }
 

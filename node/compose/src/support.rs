@@ -1,6 +1,7 @@
 //! Every key of the Compose specification, and how Dunlin treats it.
 //!
-//! The parser looks up each key in this table, and `docs/compose.md` is generated from it, so the two cannot diverge.
+//! The parser looks up each key in this table, and `docs/reference/compose.md` is generated from it, so the two
+//! cannot diverge.
 //! Each part of a Compose file has its own submodule.
 
 mod attached;

@@ -1,4 +1,4 @@
-//! Checks that the claims about predictive scaling hold for both loads. docs/benchmarks.md has the figures.
+//! Checks that the claims about predictive scaling hold for both loads. docs/reference/benchmarks.md has the figures.
 
 #[path = "../examples/autoscaling/mod.rs"]
 mod autoscaling;

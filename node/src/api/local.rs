@@ -115,7 +115,7 @@ mod tests {
     /// A user id that no host assigns.
     const ANONYMOUS: u32 = 3_999_999_999;
 
-    // docs/security.md: exposed API
+    // docs/operate/security.md: exposed API
     #[test]
     fn root_and_the_daemons_own_user_are_let_in_and_named() {
         let authenticator = LocalAuthenticator {

@@ -31,7 +31,7 @@ fn a_founder_is_an_admin_and_stays_in_its_cluster() {
     assert!(settle(dir.path(), None).is_ok());
 }
 
-// docs/security.md: readable key files
+// docs/operate/security.md: readable key files
 #[test]
 fn secrets_are_readable_by_their_owner_only() {
     use std::os::unix::fs::PermissionsExt as _;

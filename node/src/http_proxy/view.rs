@@ -68,7 +68,7 @@ impl HttpProxyView {
                 false => lacking.join("; "),
             },
             fix: (!fine).then(|| {
-                "see that a node that can order or sign it runs and is reached: `dunlin nodes`, and docs/http.md"
+                "see that a node that can order or sign it runs and is reached: `dunlin nodes`, and docs/guides/https.md"
                     .to_owned()
             }),
         })

@@ -60,7 +60,7 @@ fn faults_do_happen() {
 }
 
 /// A lying member moves no replica and silences no node.
-// docs/security.md: false membership updates
+// docs/operate/security.md: false membership updates
 #[test]
 fn a_liar_moves_nothing() {
     for seed in 1..=3 {

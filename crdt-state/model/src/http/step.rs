@@ -368,7 +368,7 @@ mod tests {
         }
     }
 
-    // docs/security.md: costly passwords
+    // docs/operate/security.md: costly passwords
     #[test]
     fn passwords_may_take_a_second_to_check() {
         for (hash, is_costly) in [

@@ -222,7 +222,7 @@ mod tests {
         check_options(&serde_json::from_value(json).unwrap())
     }
 
-    // docs/security.md: wrong scope
+    // docs/operate/security.md: wrong scope
     #[test]
     fn what_leads_out_of_a_container_is_refused() {
         let table = [

@@ -45,7 +45,7 @@ fn assert_whole(document: &mut Document) {
     assert!(service(document, "after").is_some());
 }
 
-// docs/security.md: crashing parsers
+// docs/operate/security.md: crashing parsers
 #[test]
 fn damaged_changes_are_contained() {
     let base = base();
@@ -120,7 +120,7 @@ fn damaged_steps_are_contained() {
     assert_same(&document, &author);
 }
 
-// docs/security.md: crashing parsers
+// docs/operate/security.md: crashing parsers
 #[test]
 fn damaged_documents_are_contained() {
     let mut theirs = base();

@@ -118,7 +118,7 @@ fn what_makes_no_sense_is_refused_with_the_reason() {
     assert_eq!(secret(&document, "pw").unwrap().boxes.len(), 64);
 }
 
-// docs/security.md: path traversal
+// docs/operate/security.md: path traversal
 #[test]
 fn names_and_targets_that_are_paths_are_refused() {
     for bad in [

@@ -9,7 +9,7 @@ use crate::desired::register::Register;
 
 const DAY: u64 = 24 * 3_600_000;
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[test]
 fn a_small_document_that_asks_for_much_work_is_refused_before_automerge_reads_it() {
     let mut document = signed(1, admin());
@@ -185,7 +185,7 @@ fn tickets_that_ended_go_a_week_later_by_the_time_of_people_and_not_of_nodes() {
     assert_eq!(operator.snapshot().trust.hosts.len(), 1);
 }
 
-// docs/security.md: certificates that outlive a removal
+// docs/operate/security.md: certificates that outlive a removal
 #[test]
 fn what_a_removed_operator_signs_under_an_old_number_counts_for_nothing() {
     let mut operator = signed(1, with_role(4, "operator"));

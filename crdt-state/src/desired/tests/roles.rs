@@ -80,7 +80,7 @@ fn a_node_cannot_grant_roles_by_writing() {
     assert!(matches!(refused, Err(Rejection::NotAllowed { .. })));
 }
 
-// docs/security.md: certificates that outlive a removal
+// docs/operate/security.md: certificates that outlive a removal
 #[test]
 fn a_role_that_has_ended_writes_nothing_until_it_is_given_again() {
     let before = with_role(4, "admin");

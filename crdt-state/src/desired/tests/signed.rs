@@ -134,8 +134,8 @@ fn labels() -> Command {
     }
 }
 
-// docs/security.md: one member forges for all
-// docs/security.md: Changes need a right
+// docs/operate/security.md: one member forges for all
+// docs/operate/security.md: Changes need a right
 #[test]
 fn forged_changes_are_refused_whole() {
     let mut honest = signed(1, with_role(4, "operator"));
@@ -189,8 +189,8 @@ fn register(document: &Document, value: serde_json::Value) -> Vec<u8> {
     register.encode().to_vec()
 }
 
-// docs/security.md: one member forges for all
-// docs/security.md: Changes need a right
+// docs/operate/security.md: one member forges for all
+// docs/operate/security.md: Changes need a right
 #[test]
 fn forged_documents_and_disks_are_refused() {
     let mut honest = signed(1, with_role(4, "operator"));
@@ -207,7 +207,7 @@ fn forged_documents_and_disks_are_refused() {
     assert!(loaded.is_err());
 }
 
-// docs/security.md: replay and rollback
+// docs/operate/security.md: replay and rollback
 #[test]
 fn an_old_version_that_is_sent_again_changes_nothing() {
     let mut author = signed(1, with_role(4, "operator"));
@@ -238,7 +238,7 @@ fn an_old_version_that_is_sent_again_changes_nothing() {
     assert_eq!(honest.snapshot(), snapshot);
 }
 
-// docs/security.md: replay and rollback
+// docs/operate/security.md: replay and rollback
 #[test]
 fn deleting_is_not_possible() {
     let mut honest = signed(1, with_role(4, "operator"));
@@ -290,7 +290,7 @@ fn what_a_removed_author_wrote_before_stays_and_what_it_writes_later_counts_for_
     assert!(signed.verify(&root(), &context).is_ok());
 }
 
-// docs/security.md: certificates that outlive a removal
+// docs/operate/security.md: certificates that outlive a removal
 #[test]
 fn admins_who_remove_each_other_in_two_parts_are_both_removed() {
     let mut one = signed(1, with_role(7, "admin"));
@@ -347,7 +347,7 @@ fn only_an_admin_removes() {
     }
 }
 
-// docs/security.md: token leak
+// docs/operate/security.md: token leak
 #[test]
 fn tickets_are_known_by_all_counted_and_void_when_their_maker_is_removed() {
     let mut maker = signed(1, with_role(4, "node"));
@@ -415,7 +415,7 @@ fn bound(image: &str) -> ServiceSpec {
     }
 }
 
-// docs/security.md: wrong scope
+// docs/operate/security.md: wrong scope
 #[test]
 fn operators_of_single_namespaces_deploy_containers_that_stay_in_them() {
     let with = |change: fn(&mut ServiceSpec)| {
@@ -482,7 +482,7 @@ fn hooks() -> Hooks {
     }
 }
 
-// docs/security.md: wrong scope
+// docs/operate/security.md: wrong scope
 #[test]
 fn operators_of_single_namespaces_join_only_containers_that_they_could_deploy() {
     let joins = |options: serde_json::Value| {
@@ -540,7 +540,7 @@ fn operators_of_single_namespaces_do_not_go_back_to_what_they_may_not_have() {
     );
 }
 
-// docs/security.md: wrong scope
+// docs/operate/security.md: wrong scope
 #[test]
 fn what_leads_out_of_a_namespace_counts_for_nothing_when_its_operators_sign_it() {
     let mut honest = signed(1, admin());

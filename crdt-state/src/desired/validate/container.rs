@@ -154,7 +154,7 @@ mod tests {
         spec
     }
 
-    // docs/security.md: dropped protection
+    // docs/operate/security.md: dropped protection
     #[test]
     fn options_keep_a_service_on_engines_and_nodes_that_know_them() {
         let good = sealed(ContainerOptions {

@@ -115,7 +115,7 @@ fn refused(dialer: &Gatekeeper, listener: &mut Gatekeeper, now: Seconds) -> Refu
     refusal
 }
 
-// docs/security.md: token leak
+// docs/operate/security.md: token leak
 #[test]
 fn tickets_that_are_worth_nothing_are_refused_with_the_reason() {
     let mut listener = member(4);
@@ -161,7 +161,7 @@ fn a_recorded_use_counts_once() {
     );
 }
 
-// docs/security.md: wrong scope
+// docs/operate/security.md: wrong scope
 #[test]
 fn only_an_admins_node_makes_operators() {
     let mut listener = member(4);
@@ -180,7 +180,7 @@ fn only_an_admins_node_makes_operators() {
     assert_eq!(role.role(), Some(&"operator:shop".parse().unwrap()));
 }
 
-// docs/security.md: outsiders among peers
+// docs/operate/security.md: outsiders among peers
 #[test]
 fn outsiders_and_borrowed_certificates_are_refused() {
     let other = Founding::new([9; 32], [2; 32], key(9).public(), NOW);
@@ -272,7 +272,7 @@ fn a_removed_node_learns_it_from_the_order_and_from_nothing_else() {
     assert!(matches!(answered, Err(GateError::RefusedUs(_))));
 }
 
-// docs/security.md: certificates that outlive a removal
+// docs/operate/security.md: certificates that outlive a removal
 #[test]
 fn after_a_removal_only_members_on_record_come_back_with_old_certificates() {
     let mut listener = member(4);
@@ -296,7 +296,7 @@ fn after_a_removal_only_members_on_record_come_back_with_old_certificates() {
     assert!(meet(&listener, &mut member(5), NOW).0.is_ok());
 }
 
-// docs/security.md: certificates that outlive a removal
+// docs/operate/security.md: certificates that outlive a removal
 #[test]
 fn an_order_of_a_removed_admin_needs_a_member_who_stands_by_it() {
     let order = removed(9).revoked.remove(&key(9).public()).unwrap();
@@ -313,7 +313,7 @@ fn an_order_of_a_removed_admin_needs_a_member_who_stands_by_it() {
     assert!(matches!(judged(&node, 4), Err(GateError::WasRemoved)));
 }
 
-// docs/security.md: certificates that outlive a removal
+// docs/operate/security.md: certificates that outlive a removal
 #[test]
 fn with_a_lost_root_key_no_host_gets_in() {
     let thief = key(9);

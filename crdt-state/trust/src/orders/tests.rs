@@ -77,7 +77,7 @@ fn who_was_let_in_by_removed_admins_goes_on_whatever_the_sequence() {
     }
 }
 
-// docs/security.md: certificates that outlive a removal
+// docs/operate/security.md: certificates that outlive a removal
 #[test]
 fn what_a_thief_makes_after_the_removal_is_worth_nothing() {
     let one = founder();

@@ -202,7 +202,7 @@ fn the_silence_of_the_invented_is_not_ones_own_trouble() {
     assert!(states.filter(|s| *s == MemberState::Down).count() > 5);
 }
 
-// docs/security.md: false membership updates
+// docs/operate/security.md: false membership updates
 #[test]
 fn an_epoch_that_never_was_is_asked_about_and_not_believed() {
     let [honest, victim] = HONEST;
@@ -268,7 +268,7 @@ fn the_answer_to_a_ping_brings_the_refutation_that_its_sender_has_missed() {
     assert_eq!(answer.updates, [Member::new(suspected, 1, State::Alive)]);
 }
 
-// docs/security.md: false membership updates
+// docs/operate/security.md: false membership updates
 #[test]
 fn no_node_says_goodbye_for_another() {
     let [honest, victim] = HONEST;
@@ -282,7 +282,7 @@ fn no_node_says_goodbye_for_another() {
     }
 }
 
-// docs/security.md: false membership updates
+// docs/operate/security.md: false membership updates
 #[test]
 fn the_first_message_of_a_node_corrects_reports_about_it() {
     let newcomer = 4;
@@ -311,7 +311,7 @@ fn the_first_message_of_a_node_corrects_reports_about_it() {
     }
 }
 
-// docs/security.md: false membership updates
+// docs/operate/security.md: false membership updates
 #[test]
 fn the_remains_of_an_earlier_epoch_fall_silent_when_the_later_one_speaks() {
     let [first, old] = HONEST;

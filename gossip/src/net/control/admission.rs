@@ -218,7 +218,7 @@ mod tests {
     }
 
     /// The first packet of QUIC can carry any address, also a member's own.
-    // docs/security.md: resource exhaustion
+    // docs/operate/security.md: resource exhaustion
     #[test]
     fn forged_packets_do_not_block_tcp_clients() {
         let mut behaviour = Behaviour::new();

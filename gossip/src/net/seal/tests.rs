@@ -67,7 +67,7 @@ fn another_keys_and_another_versions_datagrams_are_refused() {
     assert_eq!(open(&key(2), &sealed), Err(OpenError::Version(9)));
 }
 
-// docs/security.md: replay and rollback
+// docs/operate/security.md: replay and rollback
 #[test]
 fn each_datagram_is_taken_once_in_any_order_within_the_window() {
     let (mut sealer, mut opener) = (sealer(1, 7), Opener::default());
@@ -86,7 +86,7 @@ fn each_datagram_is_taken_once_in_any_order_within_the_window() {
     assert_eq!(old, Err(OpenError::Replayed));
 }
 
-// docs/security.md: replay and rollback
+// docs/operate/security.md: replay and rollback
 #[test]
 fn an_earlier_epoch_is_over_once_the_next_was_heard() {
     let mut opener = Opener::default();
@@ -101,7 +101,7 @@ fn an_earlier_epoch_is_over_once_the_next_was_heard() {
     );
 }
 
-// docs/security.md: one member forges for all
+// docs/operate/security.md: one member forges for all
 #[test]
 fn a_member_cannot_speak_in_anothers_name() {
     let victim = SecretKey::from_seed([2; 32]).public();

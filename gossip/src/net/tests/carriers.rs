@@ -20,7 +20,7 @@ async fn closed(mut client: DuplexStream) -> Vec<u8> {
     answer
 }
 
-// docs/security.md: relays that read or serve strangers
+// docs/operate/security.md: relays that read or serve strangers
 #[tokio::test]
 async fn a_stranger_gets_no_answer_and_a_packet_that_is_too_long_ends_its_carrier() {
     let node = start(1, 1);
@@ -38,7 +38,7 @@ async fn a_stranger_gets_no_answer_and_a_packet_that_is_too_long_ends_its_carrie
     assert_eq!(node.net.counters.read().bytes_relayed, 0);
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn one_address_cannot_take_all_places_for_strangers() {
     let node = start(1, 1);

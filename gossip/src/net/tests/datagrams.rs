@@ -2,7 +2,7 @@
 
 use super::*;
 
-// docs/security.md: outsiders among peers
+// docs/operate/security.md: outsiders among peers
 #[tokio::test]
 async fn datagrams_arrive_and_outsiders_datagrams_do_not() {
     let (a, mut b, outsider) = (start(1, 1), start(2, 1), start(3, 9));

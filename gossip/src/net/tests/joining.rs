@@ -62,7 +62,7 @@ async fn a_newcomer_with_a_ticket_is_let_in_and_speaks_with_all() {
     assert_eq!(b.message().await, (c.net.node, "hello".into()));
 }
 
-// docs/security.md: token leak
+// docs/operate/security.md: token leak
 #[tokio::test]
 async fn a_ticket_that_was_used_up_is_refused_with_the_reason_on_both_sides() {
     let (a, first, mut second) = (start(1, 1), newcomer(3), newcomer(4));
@@ -90,8 +90,8 @@ fn admin() -> Credential {
     Credential::new(key, founding.admin, &cluster().0).unwrap()
 }
 
-// docs/security.md: certificates that outlive a removal
-// docs/security.md: Removal is final
+// docs/operate/security.md: certificates that outlive a removal
+// docs/operate/security.md: Removal is final
 #[tokio::test]
 async fn a_removed_node_is_cut_off_and_learns_why() {
     let (mut a, mut b) = (start(1, 1), start(2, 1));

@@ -25,20 +25,20 @@ async fn assert_outsider_is_refused(mut member: Node, mut outsider: Node) {
     );
 }
 
-// docs/security.md: outsiders among peers
+// docs/operate/security.md: outsiders among peers
 #[tokio::test]
 async fn an_outsider_is_refused() {
     assert_outsider_is_refused(start(1, 1), start(2, 9)).await;
 }
 
-// docs/security.md: outsiders among peers
+// docs/operate/security.md: outsiders among peers
 #[tokio::test]
 async fn an_outsider_is_refused_on_tcp_too() {
     let tcp = |seed, key| start_with(seed, key, Listen::TcpOnly);
     assert_outsider_is_refused(tcp(1, 1), tcp(2, 9)).await;
 }
 
-// docs/security.md: plaintext overlay
+// docs/operate/security.md: plaintext overlay
 #[tokio::test]
 async fn a_node_that_answers_under_another_name_is_refused() {
     let (mut a, b) = (start(1, 1), start(2, 1));
@@ -73,7 +73,7 @@ async fn a_connection_that_never_speaks_is_closed() {
     assert!(node.net.events.try_recv().is_err());
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn one_host_cannot_open_connections_without_end_and_gets_its_turn_again() {
     let (node, friend) = (start_with(1, 1, Listen::TcpOnly), start(2, 1));
@@ -94,7 +94,7 @@ fn control_of(node: &Node) -> SocketAddr {
     SocketAddr::new(node.address.ip(), node.address.port() + 1)
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn a_member_that_announces_too_large_a_message_is_cut_off() {
     let mut node = start(1, 1);
@@ -109,7 +109,7 @@ async fn a_member_that_announces_too_large_a_message_is_cut_off() {
     assert_eq!(node.net.counters.read().messages_oversize, 1);
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn a_member_that_opens_too_many_streams_harms_no_other() {
     let (mut node, friend) = (start(1, 1), start(3, 1));
@@ -129,7 +129,7 @@ async fn a_member_that_opens_too_many_streams_harms_no_other() {
     assert_eq!(node.disconnected().await, from);
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn a_flooding_member_holds_up_no_other() {
     let (mut node, friend) = (start(1, 1), start(3, 1));

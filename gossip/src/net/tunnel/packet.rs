@@ -180,7 +180,7 @@ mod tests {
             .unwrap()
     }
 
-    // docs/security.md: relays that read or serve strangers
+    // docs/operate/security.md: relays that read or serve strangers
     #[test]
     fn only_the_next_node_accepts_a_packet_and_only_with_its_header_and_length() {
         let header = Header {
@@ -204,7 +204,7 @@ mod tests {
         }
     }
 
-    // docs/security.md: relays that read or serve strangers
+    // docs/operate/security.md: relays that read or serve strangers
     #[test]
     fn a_relay_cannot_reveal_a_datagram() {
         let sealed: Vec<u8> = (0..200).collect();

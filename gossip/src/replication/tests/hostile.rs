@@ -344,7 +344,7 @@ fn giant(number: u8) -> Pushed {
     whole(&sealed(invented, Version { boot: 1, seq: 1 }, report))
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[test]
 fn invented_nodes_take_a_bounded_part_of_the_memory_and_leave_room_for_the_known() {
     let mut machine = machine();
@@ -369,7 +369,7 @@ fn invented_nodes_take_a_bounded_part_of_the_memory_and_leave_room_for_the_known
     assert_eq!(heard.report.name, "longer");
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[test]
 fn a_node_that_was_heard_has_room_among_invented_ones() {
     let mut machine = machine();

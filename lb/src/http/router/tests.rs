@@ -267,7 +267,7 @@ fn paths_arrive_as_sent_unless_a_rule_depends_on_their_spelling() {
     }
 }
 
-// docs/security.md: another spelling of a path
+// docs/operate/security.md: another spelling of a path
 #[test]
 fn no_spelling_avoids_an_expression() {
     let admin = HttpRoute {

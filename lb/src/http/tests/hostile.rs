@@ -19,7 +19,7 @@ async fn house() -> House {
 
 /// When two headers give a request's length, one of them could hide a second request from the proxy and show it to the
 /// service.
-// docs/security.md: request forgery, open relays
+// docs/operate/security.md: request forgery, open relays
 #[tokio::test]
 async fn nothing_is_smuggled_behind_a_request() {
     let web = replica("web").await;
@@ -62,7 +62,7 @@ async fn nothing_is_smuggled_behind_a_request() {
 }
 
 /// The service's parser must not see one request where the proxy saw two, or the reverse.
-// docs/security.md: request forgery, open relays
+// docs/operate/security.md: request forgery, open relays
 #[tokio::test]
 async fn requests_that_can_be_read_in_two_ways_are_refused() {
     let mut house = house().await;
@@ -90,7 +90,7 @@ async fn requests_that_can_be_read_in_two_ways_are_refused() {
     }
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn heads_have_an_end() {
     let mut house = house().await;
@@ -109,7 +109,7 @@ async fn heads_have_an_end() {
 }
 
 /// A client that starts a request and stalls holds its connection only until a timeout.
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn slow_clients_lose_their_place() {
     let mut house = house().await;

@@ -130,7 +130,7 @@ async fn a_stop_lets_requests_finish_and_closes_idle_connections() {
     assert!(last.ends_with("Connection: close\r\n\r\n!"), "{last}");
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn a_client_that_stalls_after_a_request_loses_its_place() {
     let services = vec![("web", at("a.lan"), vec![replica("web").await])];

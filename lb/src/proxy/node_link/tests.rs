@@ -145,7 +145,7 @@ async fn proxy(n: usize, node: &Node) -> SocketAddr {
     address
 }
 
-// docs/security.md: plaintext overlay
+// docs/operate/security.md: plaintext overlay
 #[tokio::test]
 async fn connections_reach_replicas_of_other_nodes_and_end_as_they_ended() {
     let (a, b) = (node(0), node(1));
@@ -257,7 +257,7 @@ fn target(at: SocketAddr) -> Target {
     }
 }
 
-// docs/security.md: request forgery, open relays
+// docs/operate/security.md: request forgery, open relays
 #[tokio::test]
 async fn a_node_opens_nothing_but_its_own_ready_replicas() {
     let (a, b) = (node(0), node(1));
@@ -327,7 +327,7 @@ async fn a_peer_that_opens_streams_without_an_end_leaves_places_to_others() {
     assert!(other.is_ok(), "{other:?}");
 }
 
-// docs/security.md: outsiders among peers
+// docs/operate/security.md: outsiders among peers
 #[tokio::test]
 async fn outsiders_and_impostors_are_refused_and_previous_members_cut_off() {
     let (a, b, c) = (node(0), node(1), node(2));

@@ -83,7 +83,7 @@ fn an_operator_cannot_pose_as_a_node() {
     assert_eq!(refused, Err(Distrust::NoNode("operator:a".to_owned())));
 }
 
-// docs/security.md: crashing parsers
+// docs/operate/security.md: crashing parsers
 #[test]
 fn damaged_certificates_are_refused_and_never_panic() {
     let whole = certified(&key(1), Some(&node(1))).unwrap().cert[0].to_vec();

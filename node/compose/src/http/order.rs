@@ -224,7 +224,7 @@ mod tests {
         }
     }
 
-    // docs/security.md: private sites made public
+    // docs/operate/security.md: private sites made public
     #[test]
     fn another_route_does_not_open_what_was_left_out() {
         let closed = |host: &str, path: &str| Ranked {

@@ -50,7 +50,7 @@ pub const RESERVATIONS: Section = Section {
         ),
         yes(
             "devices",
-            "the service runs on nodes that have the devices; a `count` of GPUs [reserves them for it](protocols/placement.md#devices)",
+            "the service runs on nodes that have the devices; a `count` of GPUs [reserves them for it](../guides/placement.md#devices)",
         ),
     ],
 };
@@ -70,7 +70,7 @@ pub const PLACEMENT: Section = Section {
     keys: &[
         yes(
             "constraints",
-            "[keys and operators](protocols/placement.md#constraints)",
+            "[keys and operators](../guides/placement.md#constraints)",
         ),
         yes("max_replicas_per_node", ""),
         yes("preferences", ""),
@@ -93,7 +93,7 @@ const POLICY: &[Entry] = &[
     yes("delay", ""),
     yes(
         "order",
-        "`stop-first` or `start-first` ([on another node](protocols/rollouts.md#order))",
+        "`stop-first` or `start-first` ([on another node](../guides/deploy.md#order))",
     ),
     yes(
         "monitor",

@@ -44,7 +44,7 @@ pub const HTTP: Section = Section {
         ),
         yes(
             "certificate",
-            "`acme`, `internal`, `off`, or a secret ([sources](http.md#certificates)); default: by the name",
+            "`acme`, `internal`, `off`, or a secret ([sources](../guides/https.md#certificates)); default: by the name",
         ),
         yes(
             "plain",

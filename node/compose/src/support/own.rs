@@ -23,14 +23,14 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "http",
-            "[requests by host name](http.md): `HOST[:PORT][/PATH]`, a list of such, or mappings",
+            "[requests by host name](../guides/https.md): `HOST[:PORT][/PATH]`, a list of such, or mappings",
         ),
         yes("runtime", "`process`, `docker` or `auto` (the default)"),
         yes("disk", "space that placement reserves, such as `2g`"),
-        yes("job", "[a job that runs to completion](protocols/jobs.md)"),
+        yes("job", "[a job that runs to completion](../guides/jobs.md)"),
         yes(
             "autoscale",
-            "[replicas follow the load](protocols/autoscaling.md)",
+            "[replicas follow the load](../guides/autoscaling.md)",
         ),
         yes("hooks", "jobs before and after a deploy"),
         yes("schedule", "a job that runs at these times"),
@@ -51,27 +51,27 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "priority",
-            "-1000 to 1000, default 0: decides [which replicas are preempted](protocols/placement.md#priorities) when there is no room",
+            "-1000 to 1000, default 0: decides [which replicas are preempted](../guides/placement.md#priorities) when there is no room",
         ),
         yes(
             "rebalance",
-            "whether running replicas [may be moved](protocols/rebalancing.md#which-moves) to even out nodes",
+            "whether running replicas [may be moved](../operate/rebalancing.md#which-moves) to even out nodes",
         ),
         yes(
             "together",
-            "`false`: its data may be on [another node](protocols/placement.md#data-of-one-project) than that of the project's other services",
+            "`false`: its data may be on [another node](../guides/placement.md#data-of-one-project) than that of the project's other services",
         ),
         yes(
             "follow",
-            "a time such as `5m`: [updates the service](protocols/images.md#updates-by-themselves) when its tag was pushed again; or a mapping",
+            "a time such as `5m`: [updates the service](../guides/images.md#automatic-updates) when its tag was pushed again; or a mapping",
         ),
         yes(
             "singleton",
-            "a slot [never runs twice](protocols/placement.md#strict-singletons)",
+            "a slot [never runs twice](../guides/placement.md#strict-singletons)",
         ),
         yes(
             "on_isolation",
-            "`keep` (the default), or `stop-after 30s`: [on nodes that are cut off](protocols/placement.md#liveness)",
+            "`keep` (the default), or `stop-after 30s`: [on nodes that are cut off](../guides/placement.md#nodes-that-are-cut-off)",
         ),
         yes(
             "balance",
@@ -110,7 +110,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "drain",
-            "how long connections [go on](protocols/rollouts.md#order) to a replica that has left; default `10s`",
+            "how long connections [go on](../guides/deploy.md#order) to a replica that has left; default `10s`",
         ),
     ],
 };
@@ -121,7 +121,7 @@ pub const FOLLOW: Section = Section {
         yes("every", "interval between checks of the registry"),
         yes(
             "tag",
-            "a range of versions such as `~1.4`, of which the service gets [the newest](protocols/images.md#newest-version)",
+            "a range of versions such as `~1.4`, of which the service gets [the newest](../guides/images.md#newest-version)",
         ),
     ],
 };

@@ -12,7 +12,7 @@ pub const SERVICE: Section = Section {
         yes("env_file", ""),
         yes(
             "ports",
-            "published ports answer on every node; at most 1,000, or 128 of processes and in mode `host`; of a range for one container port the first is taken",
+            "published ports answer on every node; at most 1,000, or 128 of processes and in mode `host`; of a range for one container port the first is used",
         ),
         yes("expose", ""),
         yes("deploy", ""),
@@ -25,7 +25,7 @@ pub const SERVICE: Section = Section {
         yes("healthcheck", ""),
         yes(
             "volumes",
-            "replicas run [where their data is](protocols/volumes.md)",
+            "replicas run [where their data is](../guides/volumes.md)",
         ),
         yes("stop_signal", ""),
         yes("stop_grace_period", ""),
@@ -63,7 +63,7 @@ pub const SERVICE: Section = Section {
         yes("cpu_shares", ""),
         yes("cpuset", ""),
         skip("credential_spec", ""),
-        yes("depends_on", "[how it waits](protocols/dependencies.md)"),
+        yes("depends_on", "[how it waits](../guides/dependencies.md)"),
         pass("develop", ""),
         yes("device_cgroup_rules", ""),
         yes("devices", "the service runs on nodes that have the devices"),
@@ -103,7 +103,7 @@ pub const SERVICE: Section = Section {
         ),
         yes(
             "networks",
-            "services that share no network [cannot connect](protocols/networks.md)",
+            "services that share no network [cannot connect](../guides/networks.md)",
         ),
         yes("oom_kill_disable", ""),
         yes("oom_score_adj", ""),
@@ -112,7 +112,7 @@ pub const SERVICE: Section = Section {
         yes("post_start", ""),
         yes(
             "pre_start",
-            "each step is a [job](protocols/jobs.md), `<service>-pre-start-<n>`, with the service's volumes and networks",
+            "each step is a [job](../guides/jobs.md), `<service>-pre-start-<n>`, with the service's volumes and networks",
         ),
         yes("pre_stop", ""),
         yes("privileged", ""),

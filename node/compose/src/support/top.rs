@@ -117,11 +117,11 @@ pub const VOLUME_DUNLIN: Section = Section {
         ),
         yes(
             "backup",
-            "when it is [backed up](protocols/backups.md), and where to",
+            "when it is [backed up](../guides/backups.md), and where to",
         ),
         yes(
             "standby",
-            "[copies on other nodes](protocols/volumes.md#standby-copies)",
+            "[copies on other nodes](../guides/standby.md#standby-copies)",
         ),
     ],
 };
@@ -178,7 +178,7 @@ pub const STANDBY: Section = Section {
         ),
         yes(
             "failover",
-            "when the node with the data is lost, `ask` (the default): the service waits for `dunlin volume promote`; `auto`: it [switches to the newest copy](protocols/volumes.md#standby-copies) automatically; `never`: no copy is offered",
+            "when the node with the data is lost, `ask` (the default): the service waits for `dunlin volume promote`; `auto`: it [switches to the newest copy](../guides/standby.md#standby-copies) automatically; `never`: no copy is offered",
         ),
     ],
 };

@@ -149,7 +149,7 @@ fn a_profile_of_system_calls_is_read_from_its_file() {
     assert!(bad(&file("security_opt: ['seccomp:gone.json']")).contains("cannot read the profile"));
 }
 
-// docs/security.md: dropped protection
+// docs/operate/security.md: dropped protection
 #[test]
 fn a_process_is_not_run_without_the_protection_of_a_container() {
     let process = |lines: &str| {

@@ -27,7 +27,7 @@ fn a_billion_laughs() {
     refused(&text, "aliases expanded");
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[test]
 fn merge_keys_cannot_multiply() {
     let pairs: Vec<String> = (0..1_000).map(|n| format!("k{n}: 1")).collect();

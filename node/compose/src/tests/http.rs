@@ -149,7 +149,7 @@ fn a_route_never_loses_what_keeps_people_out() {
 }
 
 /// A route that other proxies keep off the internet must not be exposed by the HTTP proxy.
-// docs/security.md: private sites made public
+// docs/operate/security.md: private sites made public
 #[test]
 fn private_routes_do_not_become_public() {
     for (label, reason) in [
@@ -227,7 +227,7 @@ fn nginx_proxys_internal_network_is_a_list_of_addresses() {
     );
 }
 
-// docs/security.md: private sites made public
+// docs/operate/security.md: private sites made public
 #[test]
 fn a_site_that_needs_client_certificates_is_left_out() {
     let of = |label: &str| {
@@ -306,7 +306,7 @@ fn expressions_for_some_names_are_not_for_all() {
 }
 
 /// Requests that an expression protects must not reach the open site next to it.
-// docs/security.md: private sites made public
+// docs/operate/security.md: private sites made public
 #[test]
 fn expressions_keep_people_out_as_for_traefik() {
     for (rule, open, expected) in [

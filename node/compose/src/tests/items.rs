@@ -89,7 +89,7 @@ configs: {cfg: {external: true}}
     assert!(project.items.is_empty());
 }
 
-// docs/security.md: path traversal
+// docs/operate/security.md: path traversal
 #[test]
 fn reports_faults_without_any_content() {
     let large = "x".repeat(MAX_ITEM_BYTES + 1);

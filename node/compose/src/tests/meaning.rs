@@ -154,7 +154,7 @@ fn a_port_may_be_published_in_several_places() {
     assert_eq!(places("ports: ['[::]:80:80']"), [":::80"]);
     let range = good(&file("ports: ['8000-8010:80']"));
     assert_eq!(range.services[0].spec.ports[0].published, Some(8000));
-    assert!(range.warnings[0].text.contains("the port 8000 is taken"));
+    assert!(range.warnings[0].text.contains("only port 8000"));
 }
 
 #[test]
@@ -544,10 +544,13 @@ fn every_honoured_key_is_read_and_every_other_is_named() {
 
 #[test]
 fn documentation_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compose.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/compose.md"
+    );
     let wanted = documentation();
     if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(path, &wanted).expect("docs/compose.md can be written");
+        std::fs::write(path, &wanted).expect("docs/reference/compose.md can be written");
     }
     let found = std::fs::read_to_string(path).unwrap_or_default();
     assert!(

@@ -82,7 +82,7 @@ fn gives(from: PublicKey, chain: &Chain, revoked: &[PublicKey]) -> bool {
     !out.is_empty()
 }
 
-// docs/security.md: wrong scope
+// docs/operate/security.md: wrong scope
 #[test]
 fn a_node_that_may_write_a_secret_gets_its_key_by_proof() {
     let table = [

@@ -155,7 +155,7 @@ pub(crate) fn outdated(items: &[ProjectItem], snapshot: &Snapshot) -> Vec<ItemKe
 mod tests {
     use super::*;
 
-    // docs/security.md: Secrets stay secret
+    // docs/operate/security.md: Secrets stay secret
     #[test]
     fn files_that_are_named_like_secrets_are_secrets() {
         for (name, expected) in [

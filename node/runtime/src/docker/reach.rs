@@ -270,7 +270,7 @@ mod tests {
     }
 
     /// Needs `iptables` and permission to change its rules, and tests nothing without them.
-    // docs/security.md: the host's programs open to containers
+    // docs/operate/security.md: the host's programs open to containers
     #[test]
     fn containers_reach_services_and_no_other_program_of_the_host() {
         let own = Ipv4Addr::new(127, 93, 0, 9);

@@ -233,7 +233,7 @@ fn nothing_is_left_behind_once_the_last_attempt_has_ended() {
     assert!(common.exists());
 }
 
-// docs/security.md: path traversal
+// docs/operate/security.md: path traversal
 #[test]
 fn a_link_in_the_way_is_not_followed() {
     let lab = Lab::new();

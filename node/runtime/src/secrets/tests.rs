@@ -62,7 +62,7 @@ fn read_by(vault: &SecretVault) -> Option<Vec<u8>> {
     contents.ok().map(|mut all| all.remove(0).bytes)
 }
 
-// docs/security.md: secrets in plain text
+// docs/operate/security.md: secrets in plain text
 #[test]
 fn a_secret_reaches_its_recipients_only() {
     let (a, b, c) = (tempdir().unwrap(), tempdir().unwrap(), tempdir().unwrap());
@@ -111,7 +111,7 @@ fn a_key_that_opens_nothing_is_not_taken() {
     }
 }
 
-// docs/security.md: readable key files
+// docs/operate/security.md: readable key files
 #[tokio::test]
 async fn keys_come_back_after_a_restart_and_lie_sealed_on_disk() {
     let dir = tempdir().unwrap();

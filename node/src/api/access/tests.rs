@@ -36,7 +36,7 @@ fn viewers_read_everything_and_change_nothing() {
     assert!(role("viewer").sees("a"));
 }
 
-// docs/security.md: wrong scope
+// docs/operate/security.md: wrong scope
 #[test]
 fn operators_act_in_exactly_their_namespaces() {
     let caller = role("operator:ab,c");
@@ -58,7 +58,7 @@ fn operators_act_in_exactly_their_namespaces() {
     assert!(!everywhere.contains(&("POST", routes::LEAVE)));
 }
 
-// docs/security.md: exposed API
+// docs/operate/security.md: exposed API
 #[test]
 fn outsiders_and_nodes_have_nothing_but_the_health_probe() {
     let none = Caller::anonymous(None, "who are you");
@@ -70,7 +70,7 @@ fn outsiders_and_nodes_have_nothing_but_the_health_probe() {
     assert_eq!(allowed(&role("node"), "default"), redeem);
 }
 
-// docs/security.md: exposed API
+// docs/operate/security.md: exposed API
 #[test]
 fn a_route_that_is_forgotten_here_is_closed() {
     for method in [Method::GET, Method::POST, Method::DELETE] {

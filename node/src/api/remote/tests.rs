@@ -160,7 +160,7 @@ fn forbidden(error: &ClientError) -> String {
     error.to_string()
 }
 
-// docs/security.md: wrong scope
+// docs/operate/security.md: wrong scope
 #[tokio::test]
 async fn roles_and_exact_namespaces_decide() {
     let cluster = Cluster::founded_by(1);
@@ -249,7 +249,7 @@ async fn other_clusters_are_refused_on_both_sides() {
     served.end().await;
 }
 
-// docs/security.md: certificates that outlive a removal
+// docs/operate/security.md: certificates that outlive a removal
 #[tokio::test]
 async fn a_removed_key_is_cut_off_also_in_the_middle_of_a_stream() {
     let cluster = Cluster::founded_by(1);
@@ -268,8 +268,8 @@ async fn a_removed_key_is_cut_off_also_in_the_middle_of_a_stream() {
     served.end().await;
 }
 
-// docs/security.md: exposed API
-// docs/security.md: Outsiders get no answer
+// docs/operate/security.md: exposed API
+// docs/operate/security.md: Outsiders get no answer
 #[tokio::test]
 async fn a_client_without_a_key_gets_only_the_health_probe() {
     let cluster = Cluster::founded_by(1);

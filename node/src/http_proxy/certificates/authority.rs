@@ -238,7 +238,7 @@ mod tests {
         }
     }
 
-    // docs/security.md: keys of certificates
+    // docs/operate/security.md: keys of certificates
     #[test]
     fn the_key_of_a_local_authority_cannot_forge_a_public_site() {
         let [wide, local] = [false, true].map(|kind| found("nest", (0, kind), NOW).unwrap());

@@ -163,8 +163,8 @@ mod tests {
         }
     }
 
-    // docs/security.md: Removal is final
-    // docs/security.md: keys of certificates
+    // docs/operate/security.md: Removal is final
+    // docs/operate/security.md: keys of certificates
     #[test]
     fn what_a_removed_node_had_is_replaced_and_nothing_else() {
         let (before, after) = (cluster(&[1, 2], &[]), cluster(&[1], &[2]));
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(now.better_authority(Some(known), old).holders, None);
     }
 
-    // docs/security.md: keys of certificates
+    // docs/operate/security.md: keys of certificates
     #[test]
     fn the_next_authority_wins_over_the_one_that_was_lost() {
         let (old, mut new) = (authority("old", 1, &[1, 2]), authority("new", 9, &[1]));

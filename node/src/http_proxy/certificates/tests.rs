@@ -111,7 +111,7 @@ async fn a_node_alone_vouches_for_its_hosts_also_after_a_restart() {
     }
 }
 
-// docs/security.md: keys of certificates
+// docs/operate/security.md: keys of certificates
 #[tokio::test]
 async fn only_admins_nodes_get_the_key_of_the_authority() {
     let dir = tempfile::tempdir().unwrap();

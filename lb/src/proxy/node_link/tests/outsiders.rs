@@ -13,7 +13,7 @@ fn destination(packet: &[u8]) -> Option<Vec<u8>> {
     is_long.then(|| packet[6..][..packet[5].into()].to_vec())
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[tokio::test]
 async fn unfinished_handshakes_keep_no_member_out() {
     let (a, b, outsider) = (node(0), node(1), node(2));

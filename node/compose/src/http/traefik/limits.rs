@@ -106,7 +106,7 @@ fn is_public(entry: &str) -> bool {
 mod tests {
     use super::*;
 
-    // docs/security.md: private sites made public
+    // docs/operate/security.md: private sites made public
     #[test]
     fn entry_points_are_private_unless_their_names_are_known() {
         for name in [

@@ -155,7 +155,7 @@ fn a_call_about_an_unknown_revision_waits_for_it_and_no_longer() {
     assert_eq!(bench.wait(BID_WINDOW_MS), [(id(9), stale)]);
 }
 
-// docs/security.md: resource exhaustion
+// docs/operate/security.md: resource exhaustion
 #[test]
 fn one_auctioneer_gets_a_quarter_of_the_room_and_all_together_no_more_than_there_is() {
     let mut bench = Bench::new(0);

@@ -306,7 +306,7 @@ mod tests {
         Ok(pieces.concat())
     }
 
-    // docs/security.md: an image under another's name
+    // docs/operate/security.md: an image under another's name
     #[tokio::test]
     async fn an_image_from_elsewhere_brings_no_tags_and_all_its_layers() {
         let layer = vec![7; 300_000];
@@ -366,7 +366,7 @@ mod tests {
         out.into_inner().unwrap()
     }
 
-    // docs/security.md: an image under another's name
+    // docs/operate/security.md: an image under another's name
     #[tokio::test]
     async fn no_spelling_of_a_name_brings_a_tag() {
         let (file, folder, link) = (EntryType::Regular, EntryType::Directory, EntryType::Symlink);

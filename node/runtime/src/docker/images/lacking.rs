@@ -134,7 +134,7 @@ mod tests {
         names.iter().map(PathBuf::from).collect()
     }
 
-    // docs/security.md: layers of private images by their digests
+    // docs/operate/security.md: layers of private images by their digests
     #[test]
     fn an_archive_may_lack_only_layers_that_are_here() {
         let config = json!({ "rootfs": { "diff_ids": ["sha256:a", "sha256:b"] } }).to_string();

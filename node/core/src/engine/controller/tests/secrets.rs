@@ -58,7 +58,7 @@ fn a_replica_waits_for_its_secret_and_says_so() {
     );
 }
 
-// docs/security.md: secrets in plain text
+// docs/operate/security.md: secrets in plain text
 #[test]
 fn only_nodes_with_a_slot_get_the_key_and_lose_it_with_the_slot() {
     let mut cluster = with_holder(9, 3);
@@ -149,7 +149,7 @@ fn a_new_version_is_brought_to_what_runs_without_a_restart() {
     assert_eq!(cluster.running(), before, "nothing was restarted");
 }
 
-// docs/security.md: secrets in plain text
+// docs/operate/security.md: secrets in plain text
 #[test]
 fn a_node_without_a_slot_is_not_given_the_key() {
     let mut cluster = with_holder(3, 1);
