@@ -12,6 +12,9 @@
 //!
 //! With LISTEN it is its own backend, so both sides of the proxy share a thread and the scheduler does not choose
 //! between them. Latency is measured from the time that a request was due.
+//!
+//! With persistent connections the clock starts when each of them has been answered once. `ticks` in the report is the
+//! processor time that the processes in `PROXY_PIDS` used while the clock ran.
 
 use std::cell::RefCell;
 use std::error::Error;
@@ -47,9 +50,6 @@ const LONGEST: usize = 512;
 
 /// A request that takes longer has failed.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// Requests in this initial period are not recorded, while the connections that stay are opened.
-const WARM_UP: Duration = Duration::from_millis(500);
 
 const CHUNK: usize = 64 * 1024;
 
@@ -170,6 +170,8 @@ struct Outcome {
     failed: u64,
     /// Connections that closed between two requests and were reopened.
     renewed: u64,
+    /// Processor time of the proxy, in clock ticks.
+    ticks: u64,
 }
 
 impl Outcome {
@@ -190,34 +192,40 @@ impl Outcome {
             self.times.get(index).map_or(0, |nanos| nanos / 1_000)
         };
         println!(
-            "rate {:.0} p50 {} p99 {} p999 {} answered {} failed {} renewed {}",
+            "rate {:.0} p50 {} p99 {} p999 {} answered {} failed {} renewed {} ticks {}",
             self.times.len() as f64 / time.as_secs_f64(),
             at(0.5),
             at(0.99),
             at(0.999),
             self.times.len(),
             self.failed,
-            self.renewed
+            self.renewed,
+            self.ticks
         );
     }
 }
 
 async fn load(target: &str, clients: u32, mode: Mode, time: Duration) -> Result<(), Failure> {
     let outcome = Rc::new(RefCell::new(Outcome::default()));
-    let start = match mode {
-        Mode::Kept { .. } => Instant::now() + WARM_UP,
-        Mode::Fresh => Instant::now(),
+    // A proxy may need a handshake with its next hop for each connection. Requests that fell due meanwhile would form
+    // a backlog, and their latency would be that of the handshakes.
+    let mut streams = match mode {
+        Mode::Kept { .. } => answered_connections(target, clients).await?,
+        Mode::Fresh => Vec::new(),
     };
+    let ticks_before = proxy_ticks()?;
+    let start = Instant::now();
     let end = start + time;
     let mut tasks = Vec::new();
     for n in 0..clients {
         let (target, outcome) = (target.to_owned(), Rc::clone(&outcome));
+        let mut stream = streams.pop();
         tasks.push(spawn_local(async move {
             match mode {
                 Mode::Kept { pace } => {
                     // Staggers the clients.
-                    let first = pace.map(|p| Instant::now() + p.pace * n / clients);
-                    keep(&target, first.zip(pace), (start, end), &outcome).await;
+                    let first = pace.map(|p| start + p.pace * n / clients);
+                    keep(&target, &mut stream, first.zip(pace), end, &outcome).await;
                 }
                 Mode::Fresh => {
                     while Instant::now() < end {
@@ -227,23 +235,53 @@ async fn load(target: &str, clients: u32, mode: Mode, time: Duration) -> Result<
                     }
                 }
             }
+            stream
         }));
     }
+    // All connections stay open until the end, so that closing one does not delay requests on the others.
     for task in tasks {
-        task.await?;
+        streams.extend(task.await?);
     }
-    outcome.borrow_mut().report(time);
+    let mut outcome = outcome.borrow_mut();
+    outcome.ticks = proxy_ticks()? - ticks_before;
+    // Requests in flight at the end are counted, so their time counts too.
+    outcome.report(start.elapsed());
     Ok(())
+}
+
+/// Opens connections and exchanges one request on each.
+async fn answered_connections(target: &str, count: u32) -> Result<Vec<TcpStream>, Failure> {
+    let mut all = Vec::new();
+    for _ in 0..count {
+        let mut stream = None;
+        timeout(PATIENCE, exchange(target, &mut stream)).await??;
+        all.extend(stream);
+    }
+    Ok(all)
+}
+
+/// User and system time of the processes in `PROXY_PIDS`.
+fn proxy_ticks() -> Result<u64, Failure> {
+    let pids = std::env::var("PROXY_PIDS").unwrap_or_default();
+    let mut ticks = 0;
+    for pid in pids.split_whitespace() {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        let after_name = stat.rsplit(')').next().unwrap_or_default();
+        for field in after_name.split_whitespace().skip(11).take(2) {
+            ticks += field.parse::<u64>()?;
+        }
+    }
+    Ok(ticks)
 }
 
 /// Requests on one connection, each at its time if there is a pace.
 async fn keep(
     target: &str,
+    stream: &mut Option<TcpStream>,
     mut pace: Option<(Instant, Pace)>,
-    (start, end): (Instant, Instant),
+    end: Instant,
     outcome: &RefCell<Outcome>,
 ) {
-    let mut stream = None;
     loop {
         let due = match &mut pace {
             Some((due, pace)) => {
@@ -265,17 +303,15 @@ async fn keep(
             !looked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
         };
         if stream.as_ref().is_some_and(ended) {
-            stream = None;
+            *stream = None;
             outcome.borrow_mut().renewed += 1;
         }
-        let answered = timeout(PATIENCE, exchange(target, &mut stream)).await;
+        let answered = timeout(PATIENCE, exchange(target, stream)).await;
         let answered = matches!(answered, Ok(Ok(())));
         if !answered {
-            stream = None;
+            *stream = None;
         }
-        if due >= start {
-            outcome.borrow_mut().note(due, answered);
-        }
+        outcome.borrow_mut().note(due, answered);
     }
 }
 
@@ -361,12 +397,7 @@ async fn bulk(target: &str, time: Duration) -> Result<(), Failure> {
 }
 
 async fn idle(target: &str, connections: u32) -> Result<(), Failure> {
-    let mut all = Vec::new();
-    for _ in 0..connections {
-        let mut stream = None;
-        timeout(PATIENCE, exchange(target, &mut stream)).await??;
-        all.push(stream);
-    }
+    let all = answered_connections(target, connections).await?;
     println!("{} open", all.len());
     let mut input = String::new();
     tokio::io::stdin().read_to_string(&mut input).await?;
