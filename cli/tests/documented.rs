@@ -1,10 +1,16 @@
-//! Runs the commands in the README, quickstart and operations pages exactly as written. Commands in the protocol,
-//! security and testing pages are only checked against the command line's grammar.
+//! Runs the commands of the README and the manual exactly as written, or checks them against the command line's
+//! grammar.
 //!
 //! The words after `sh` in a fenced block say how it is treated. `sh on a` is run on the node `a`, which the page
 //! itself starts with `dunlin up`. `sh shown` needs something that tests lack (root, Docker, systemd), so it is only
 //! checked against the grammar, as are commands within sentences. A block with neither fails the test. A small wrapper
 //! script around the real program gives each daemon on this machine its own name, address and folder.
+//!
+//! Pages for operators find the nodes `a` and `b` running, with the service `hello`. Guides find the node `a`. A
+//! `yaml` block with services must be a valid Compose file.
+
+mod links;
+mod reference;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,10 +18,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use clap::CommandFactory as _;
+use dunlin_cli::args::Cli;
+
 use crate::daemon::{base, program};
 
 /// Longest wait for something that should take a few seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Programs that pages show, and whose arguments are not checked.
+const OTHER_PROGRAMS: &[&str] = &[
+    "cargo", "cat", "cd", "curl", "docker", "export", "install", "printf", "rm", "tar",
+];
 
 /// The wrapper script that pages run as `dunlin`. Daemons write to a log file, because a test waits for every process
 /// that holds its pipes.
@@ -67,33 +81,30 @@ fn blocks(page: &str) -> Vec<Block> {
     blocks
 }
 
+/// A page without its fenced blocks.
+fn prose(page: &str) -> String {
+    page.split("```").step_by(2).collect()
+}
+
 /// Commands of `dunlin` within sentences.
 fn within_sentences(page: &str) -> Vec<String> {
-    let outside = page.split("```").step_by(2).collect::<String>();
+    let outside = prose(page);
     let spans = outside.split('`').skip(1).step_by(2);
     let commands = spans.filter(|span| span.starts_with("dunlin "));
     commands.map(str::to_owned).collect()
 }
 
-/// Checks that the command line accepts these words.
+/// Checks that the command line accepts these words. `--help` excuses the arguments that a sentence leaves out.
 fn check_words(words: &[&str]) {
-    let end = words
-        .iter()
-        .position(|word| *word == "--")
-        .unwrap_or(words.len());
+    let mut line = vec!["dunlin"];
+    line.extend(words.iter().copied().take_while(|word| *word != "--"));
     // The `help` command needs no `--help` flag.
-    let help = if words.first() == Some(&"help") {
-        &[][..]
-    } else {
-        &["--help"]
-    };
-    let output = base(&words[..end]).args(help).output().expect("it runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success(),
-        "dunlin {}: {said}",
-        words.join(" ")
-    );
+    if words.first() != Some(&"help") {
+        line.push("--help");
+    }
+    if let Err(error) = Cli::command().try_get_matches_from(line) {
+        assert!(!error.use_stderr(), "dunlin {}: {error}", words.join(" "));
+    }
 }
 
 /// Splits a line into words as a shell does: spaces within single quotes belong to the word.
@@ -120,13 +131,12 @@ fn spelled_out(line: &str) -> Vec<String> {
     all
 }
 
-/// The `dunlin` lines in all fenced blocks, including non-shell blocks.
-fn lines_of_dunlin(page: &str) -> Vec<String> {
+/// The `yaml` blocks of a page that are whole Compose files.
+fn compose_files(page: &str) -> Vec<&str> {
     let fenced = page.split("```").skip(1).step_by(2);
-    // The first line is the block's info string.
-    let lines = fenced.flat_map(|block| block.lines().skip(1));
-    let commands = lines.filter(|line| line.starts_with("dunlin "));
-    commands.map(str::to_owned).collect()
+    let yaml = fenced.filter_map(|block| block.strip_prefix("yaml\n"));
+    yaml.filter(|text| text.lines().any(|line| line == "services:"))
+        .collect()
 }
 
 /// Checks a documented line without running it.
@@ -136,12 +146,20 @@ fn check_line(line: &str) {
         .into_iter()
         .filter(|word| *word != "&")
         .collect();
-    let words = words.strip_prefix(&["sudo"]).unwrap_or(&words);
+    for command in words.split(|word| ["|", "&&"].contains(word)) {
+        let end = command.iter().position(|word| ["<", ">"].contains(word));
+        check_command(&command[..end.unwrap_or(command.len())], line);
+    }
+}
+
+fn check_command(words: &[&str], line: &str) {
     match words {
         [] => {}
+        [first, rest @ ..] if *first == "sudo" || first.contains('=') => check_command(rest, line),
         ["dunlin" | "./dunlin" | "target/release/dunlin", words @ ..]
+        | ["cargo", "run", "--", words @ ..]
         | ["cargo", "run", "--release", "--", words @ ..] => check_words(words),
-        ["cargo", "build", "--release"] | ["curl", _] | ["tar", "xzf", _] => {}
+        [program, ..] if OTHER_PROGRAMS.contains(program) => {}
         ["apt", "install", package] => assert!(package.ends_with(".deb"), "{line}"),
         [script] if script.ends_with("/install.sh") => {
             assert!(
@@ -153,7 +171,7 @@ fn check_line(line: &str) {
             matches!(words, ["daemon-reload"]) || words.last() == Some(&"dunlin"),
             "{line}"
         ),
-        [script, ..] if script.starts_with("scripts/") => {
+        [script, ..] if script.starts_with("scripts/") || *script == ".ci/run" => {
             assert!(root().join(script).exists(), "{line}");
         }
         _ => panic!("no rule for a command that is shown: {line}"),
@@ -193,9 +211,8 @@ impl Page {
 
     fn follow(&mut self, page: &str) {
         for block in blocks(page) {
-            match &block.on {
-                Some(node) => self.run(node, &block.text),
-                None => block.text.lines().for_each(check_line),
+            if let Some(node) = &block.on {
+                self.run(node, &block.text);
             }
         }
     }
@@ -329,6 +346,29 @@ fn page(name: &str) -> String {
     fs::read_to_string(root().join(name)).expect("the page")
 }
 
+/// All files below a folder of the repository, by their paths from its root.
+fn files(folder: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(root().join(folder)).expect("a folder") {
+        let entry = entry.expect("it is read");
+        let name = format!("{folder}/{}", entry.file_name().display());
+        if !entry.path().is_dir() {
+            found.push(name);
+        } else if entry.file_name() != "target" {
+            found.extend(files(&name));
+        }
+    }
+    found.sort();
+    found
+}
+
+fn pages() -> Vec<String> {
+    let mut names = files("docs");
+    names.retain(|name| Path::new(name).extension().is_some_and(|end| end == "md"));
+    names.extend(["README.md", "CHANGELOG.md", "examples/README.md"].map(str::to_owned));
+    names
+}
+
 #[test]
 fn the_readme_works() {
     Page::open(1).follow(&page("README.md"));
@@ -336,7 +376,7 @@ fn the_readme_works() {
 
 #[test]
 fn the_quickstart_works() {
-    Page::open(11).follow(&page("docs/quickstart.md"));
+    Page::open(11).follow(&page("docs/start/quickstart.md"));
 }
 
 #[test]
@@ -345,47 +385,65 @@ fn operations_work() {
     cluster.run("a", "dunlin up &\ndunlin ticket > ticket");
     cluster.run("b", "dunlin up --join ticket &");
     cluster.run("a", "dunlin deploy examples/hello/compose.yaml");
-    cluster.follow(&page("docs/operations.md"));
+    for name in files("docs/operate") {
+        cluster.follow(&page(&name));
+    }
 }
 
 #[test]
-fn commands_within_sentences_are_understood() {
-    let mut seen = 0;
-    for name in ["README.md", "docs/quickstart.md", "docs/operations.md"] {
-        for command in within_sentences(&page(name)) {
-            check_line(&command);
-            seen += 1;
-        }
+fn the_guides_work() {
+    let mut cluster = Page::open(31);
+    cluster.run("a", "dunlin up &");
+    for name in files("docs/guides") {
+        cluster.follow(&page(&name));
     }
-    assert!(seen > 10, "{seen}");
 }
 
 #[test]
-fn commands_of_the_other_pages_are_understood() {
-    let mut names = vec!["docs/security.md".to_owned(), "docs/testing.md".to_owned()];
-    for entry in fs::read_dir(root().join("docs/protocols")).expect("a folder") {
-        let name = entry.expect("it is read").file_name();
-        names.push(format!("docs/protocols/{}", name.display()));
-    }
-    let mut seen = 0;
-    for name in names {
+fn commands_of_all_pages_are_understood() {
+    let mut lines = std::collections::BTreeSet::new();
+    // Generated pages have tests of their own.
+    let is_written = |name: &String| !name.contains("benchmarks") && !name.contains("/commands.");
+    for name in pages().into_iter().filter(is_written) {
         let page = page(&name);
-        let mut commands = lines_of_dunlin(&page);
-        commands.extend(within_sentences(&page));
+        for block in blocks(&page).iter().filter(|block| block.on.is_none()) {
+            lines.extend(block.text.lines().map(str::to_owned));
+        }
+        let mut commands = within_sentences(&page);
         // Text with an ellipsis is a pattern, not a command.
         commands.retain(|command| !command.contains('…'));
-        for command in commands.iter().flat_map(|command| spelled_out(command)) {
-            check_line(&command);
+        lines.extend(commands.iter().flat_map(|command| spelled_out(command)));
+    }
+    assert!(lines.len() > 100, "{lines:?}");
+    for line in &lines {
+        check_line(line);
+    }
+}
+
+#[test]
+fn compose_files_of_all_pages_are_understood() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut seen = 0;
+    for name in pages() {
+        let page = page(&name);
+        for text in compose_files(&page) {
+            fs::write(folder.path().join("compose.yaml"), text).expect("it is written");
+            let mut command = base(&["deploy", "-p", "shop", "--dry-run", "--format", "compose"]);
+            let output = command
+                .current_dir(folder.path())
+                .output()
+                .expect("it runs");
+            assert!(output.status.success(), "{name}: {}", said(&output));
             seen += 1;
         }
     }
-    assert!(seen > 50, "{seen}");
+    assert!(seen > 5, "{seen}");
 }
 
 #[test]
 fn notation_is_read() {
-    let text = "```\ndunlin ls [n3]\nx\n```\n`dunlin ps`\n```sh\ndunlin nodes\n```\n";
-    assert_eq!(lines_of_dunlin(text), ["dunlin ls [n3]", "dunlin nodes"]);
+    let text = "```yaml\nvolumes:\n```\n```yaml\nservices:\n```\n";
+    assert_eq!(compose_files(text), ["services:\n"]);
     assert_eq!(spelled_out("ls [n3] a|b"), ["ls n3 a ", "ls n3 b "]);
     assert_eq!(words_of("a --at '1 2'  b"), ["a", "--at", "1 2", "b"]);
 }
