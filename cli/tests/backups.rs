@@ -252,3 +252,39 @@ fn recovered(one: &Daemon, address: &str, phrase: &str) {
     });
     assert_eq!(content(&new), "one\n");
 }
+
+#[test]
+fn backup_commands_run_only_in_the_service_that_declares_them() {
+    let place = tempfile::tempdir().expect("a directory");
+    let (marker, repository) = (place.path().join("marker"), place.path().join("repository"));
+    let node = Daemon::start("n1", &[]);
+    node.ask(&[
+        "backup",
+        "target",
+        "add",
+        "disk",
+        &repository.to_string_lossy(),
+    ])
+    .expect(0, &[]);
+    let deploy = |name: &str, volume: &str| {
+        let file = format!(
+            "services:
+  {name}: {{command: [sleep, '1000'], environment: [NAME={name}], volumes: ['data:/data'], x-dunlin: {{runtime: process}}}}
+volumes: {{data: {{name: shared, {volume}}}}}"
+        );
+        node.deploy(&file, &["--yes"]).expect(0, &[]);
+    };
+    deploy("db", "");
+    let before = format!("[sh, -c, 'echo $$NAME >> {}']", marker.display());
+    deploy(
+        "guest",
+        &format!("x-dunlin: {{backup: {{schedule: '0 3 1 1 *', before: {before}}}}}"),
+    );
+
+    node.ask(&["backup", "run", "default/shared"])
+        .expect(0, &[]);
+    node.ask(&["stop", "guest"]).expect(0, &[]);
+    node.ask(&["backup", "run", "default/shared"])
+        .expect(0, &[]);
+    assert_eq!(fs::read_to_string(marker).expect("it has run"), "guest\n");
+}

@@ -14,6 +14,7 @@ use dunlin_api::{
 };
 use dunlin_backup::{Restored, Subject};
 use dunlin_core::io::{VolumeEvent, WorkloadId};
+use dunlin_core::services::backups::commands_in;
 use dunlin_state::model::{BACKUP_TARGETS, BackupMark, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -251,9 +252,9 @@ async fn save(
     loop {
         let settled = settled(&path).await?;
         let writers = copies::writers(&server.engine, volume).await?;
-        let copy = match writers.first() {
-            None => None,
-            Some(writer) => Some(take(server, volume, writer, &path, to).await?),
+        let copy = match writers.is_empty() {
+            true => None,
+            false => Some(take(server, volume, writers.clone(), &path, to).await?),
         };
         let (name, tag, path) = (name_of(volume), tag(due), path.clone());
         let work = server.backups.with(&opened, move |open| {
@@ -330,21 +331,28 @@ async fn made_elsewhere(
 async fn take(
     server: &StreamServer,
     volume: &VolumeId,
-    writer: &WorkloadId,
+    writers: Vec<WorkloadId>,
     path: &Path,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Snapshot, ErrorBody> {
     let asked = volume.clone();
-    let policy = server
-        .engine
-        .ask(move |engine| engine.backup_policy(&asked).cloned());
-    let policy = policy.await.map_err(unanswered)?.unwrap_or_default();
-    let ready = patiently(to, run(server, writer, &policy.before)).await;
+    let found = server.engine.ask(move |engine| {
+        writers.into_iter().find_map(|writer| {
+            let (service, running) = (&writer.slot.service, engine.running_spec(&writer.slot));
+            let policy = commands_in(engine.desired(), service, running.as_deref(), &asked);
+            Some(policy.transpose()?.map(|policy| (writer, policy.clone())))
+        })
+    });
+    let Some(found) = found.await.map_err(unanswered)? else {
+        return copies::take(server, volume, path, to).await;
+    };
+    let (writer, policy) = found.map_err(|outdated| failed(&outdated))?;
+    let ready = patiently(to, run(server, &writer, &policy.before)).await;
     let copy = match ready {
         Ok(()) => copies::take(server, volume, path, to).await,
         Err(body) => Err(body),
     };
-    let after = patiently(to, run(server, writer, &policy.after)).await;
+    let after = patiently(to, run(server, &writer, &policy.after)).await;
     let copy = copy?;
     after.map(|()| copy)
 }

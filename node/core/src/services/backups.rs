@@ -5,9 +5,10 @@
 //! the node is back. The repository records the scheduled time of each backup, so that a node that takes over the data
 //! does not repeat one.
 
-use dunlin_state::desired::{Desired, Service};
-use dunlin_state::model::{BackupPolicy, HeldVolume, ServiceKey, VolumeId};
+use dunlin_state::desired::{Desired, Service, check_confined};
+use dunlin_state::model::{BackupPolicy, HeldVolume, ServiceKey, ServiceSpec, VolumeId};
 use dunlin_state::timetable::Timetable;
+use thiserror::Error;
 
 /// A backup that has to be made.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,15 +36,54 @@ fn among<'a>(
     services: &[(&'a ServiceKey, &'a Service)],
     volume: &VolumeId,
 ) -> Option<&'a BackupPolicy> {
-    services.iter().find_map(|(key, service)| {
-        let mut policies = service.spec.policy.backups.iter();
-        let (_, policy) = policies.find(|(source, _)| {
-            let named = ServiceKey::place_of(key.namespace(), source);
-            let is_own = |(owner, _)| owner == key.name();
-            named == (volume.namespace(), volume.name()) && volume.replica().is_none_or(is_own)
-        })?;
-        Some(policy)
-    })
+    services
+        .iter()
+        .find_map(|(key, service)| declared(key, &service.spec, volume))
+}
+
+/// A service's policy for a volume. It counts only if the service mounts the volume: rights are checked on mounts.
+fn declared<'a>(
+    service: &ServiceKey,
+    spec: &'a ServiceSpec,
+    volume: &VolumeId,
+) -> Option<&'a BackupPolicy> {
+    let mut policies = spec.policy.backups.iter();
+    let (_, policy) = policies.find(|(source, _)| {
+        ServiceKey::place_of(service.namespace(), source) == (volume.namespace(), volume.name())
+    })?;
+    volume.is_used_by(service, &spec.volumes).then_some(policy)
+}
+
+/// A replica may have more rights than the author of its service's backup commands.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error(
+    "{0} still runs an earlier revision, in which its backup commands cannot run; try again after its update"
+)]
+pub struct OutdatedReplica(ServiceKey);
+
+/// The policy whose `before` and `after` commands run in a replica of this service, if it has any. Commands never run
+/// in the replica of another service, which may have more rights than their author.
+///
+/// # Errors
+/// If an operator of single namespaces may have written the commands, but could not have deployed what is `running`.
+pub fn commands_in<'a>(
+    desired: &'a Desired,
+    service: &ServiceKey,
+    running: Option<&'a ServiceSpec>,
+    volume: &VolumeId,
+) -> Result<Option<&'a BackupPolicy>, OutdatedReplica> {
+    // The run of a job has no entry of its own.
+    let wanted = desired.services.get(service).map(|known| &*known.spec);
+    let Some(spec) = wanted.or(running) else {
+        return Ok(None);
+    };
+    let policy = declared(service, spec, volume)
+        .filter(|policy| !(policy.before.is_empty() && policy.after.is_empty()));
+    let is_confined = |spec| check_confined(spec).is_ok();
+    if policy.is_some() && is_confined(spec) && !running.is_some_and(is_confined) {
+        return Err(OutdatedReplica(service.clone()));
+    }
+    Ok(policy)
 }
 
 /// The due backups of the volumes that are authoritative here. Earlier copies on other nodes show which backups were
@@ -80,7 +120,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
     use std::sync::Arc;
 
-    use dunlin_state::model::{BackupMark, Schedule, ServiceSpec};
+    use dunlin_state::model::{BackupMark, RuntimeKind, Schedule, VolumeMount, VolumeScope};
 
     use super::*;
 
@@ -100,6 +140,11 @@ mod tests {
         };
         let mut spec = ServiceSpec::default();
         spec.policy.backups.insert("shop_data".to_owned(), policy);
+        spec.volumes.push(VolumeMount {
+            source: "shop_data".to_owned(),
+            scope: VolumeScope::Replica,
+            ..VolumeMount::default()
+        });
         let service = Service {
             spec: Arc::new(spec),
             revision: String::new(),
@@ -146,6 +191,45 @@ mod tests {
         };
         let due = due([&unused].into_iter(), |_| Vec::new(), &desired, START + DAY);
         assert!(due.is_empty());
+    }
+
+    /// Adds a copy of `shop/db` that runs in a container and has a backup command for `source`.
+    fn add_commands(desired: &mut Desired, name: &str, source: &str) -> ServiceKey {
+        let mut service = desired.services.values().next().unwrap().clone();
+        let spec = Arc::make_mut(&mut service.spec);
+        spec.runtime = RuntimeKind::Docker;
+        let policy = BackupPolicy {
+            before: vec!["id".to_owned()],
+            ..BackupPolicy::default()
+        };
+        spec.policy.backups = BTreeMap::from([(source.to_owned(), policy)]);
+        let key: ServiceKey = name.parse().unwrap();
+        desired.services.insert(key.clone(), service);
+        key
+    }
+
+    #[test]
+    fn a_policy_for_a_volume_that_is_not_mounted_is_ignored() {
+        let mut desired = desired();
+        add_commands(&mut desired, "blog/web", "default/data");
+        assert_eq!(policy_of(&desired, &"default/data".parse().unwrap()), None);
+    }
+
+    #[test]
+    fn commands_run_only_in_replicas_that_their_author_could_deploy() {
+        let mut desired = desired();
+        let app = add_commands(&mut desired, "shop/app", "shop_data");
+        let db: ServiceKey = "shop/db".parse().unwrap();
+        let (container, process) = (&*desired.services[&app].spec, &*desired.services[&db].spec);
+        let volume = "shop/shop_data".parse().unwrap();
+        let runs = |service, running| {
+            commands_in(&desired, service, running, &volume).map(|policy| policy.is_some())
+        };
+        assert_eq!(runs(&app, Some(container)), Ok(true));
+        assert_eq!(runs(&db, Some(process)), Ok(false));
+        for earlier in [Some(process), None] {
+            assert_eq!(runs(&app, earlier), Err(OutdatedReplica(app.clone())));
+        }
     }
 
     /// A year of three nodes that die at random. Now and then a user moves the data to another node, mostly when its
