@@ -105,6 +105,12 @@ impl<'a> ImageRef<'a> {
         ItemKey::new(namespace, &format!("image.{}", &hash.to_hex()[..32]))
     }
 
+    /// Whether a config's name has the form of [`Self::pushed_key`].
+    pub fn is_pushed_key(config: &ItemKey) -> bool {
+        let hash = config.name().strip_prefix("image.");
+        hash.is_some_and(|hash| hash.len() == 32 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
+    }
+
     /// The fact with which a node reports that it can fetch registry-less images from other nodes. From value 2 on, it
     /// finds them by content hash.
     pub const FACT: &'static str = "images";

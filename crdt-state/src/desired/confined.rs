@@ -6,6 +6,7 @@
 //! commands executed alongside replicas, to which an admin may have given more privileges.
 
 mod container;
+mod pushes;
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use thiserror::Error;
 use super::command::{Command, RolloutChange};
 use super::rejection::Rejection;
 use super::snapshot::Desired;
-use crate::model::{Hook, RuntimeKind, ServiceKey, ServiceSpec};
+use crate::model::{Hook, ItemKind, Policy, RuntimeKind, ServiceKey, ServiceSpec};
 
 /// A part of a specification that would escape its namespace. The message suggests an alternative.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -122,6 +123,30 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
     }
 }
 
+/// Checks that a policy names no volume of another namespace. Stored specifications are not checked, so that all
+/// releases read the same state: nodes ignore a policy for a volume that its service does not mount.
+fn check_policy(policy: &Policy) -> Result<(), Escape> {
+    // List every field, so that adding one forces a decision here.
+    let Policy {
+        backups,
+        standby,
+        priority: _,
+        stop_isolated_after_ms: _,
+        rebalance: _,
+        voters: _,
+        project: _,
+        apart: _,
+        keeps_node: _,
+        follow_ms: _,
+        follow_tag: _,
+    } = policy;
+    let mut volumes = backups.keys().chain(standby.keys());
+    match volumes.find(|volume| volume.contains('/')) {
+        Some(volume) => Err(Escape::Foreign(volume.clone())),
+        None => Ok(()),
+    }
+}
+
 /// Checks that a container shares no network, processes or memory with a more privileged container.
 fn check_joined<'a>(
     service: &ServiceKey,
@@ -158,7 +183,9 @@ pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rej
         known.map(|known| &*known.spec)
     };
     let check = |service: &ServiceKey, spec: &ServiceSpec| {
-        let checked = check_confined(spec).and_then(|()| check_joined(service, spec, known));
+        let checked = check_confined(spec)
+            .and_then(|()| check_policy(&spec.policy))
+            .and_then(|()| check_joined(service, spec, known));
         checked.map_err(|escape| Rejection::Escapes {
             service: service.clone(),
             escape,
@@ -186,6 +213,15 @@ pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rej
                     check(service, &known.spec)?;
                 }
             }
+            Command::PutItem {
+                kind: ItemKind::Config,
+                item,
+                new,
+            } => pushes::check(current, item, Some(&new.stored))?,
+            Command::RemoveItem {
+                kind: ItemKind::Config,
+                item,
+            } => pushes::check(current, item, None)?,
             Command::Scale { .. }
             | Command::SetRunning { .. }
             | Command::Proven { .. }

@@ -208,6 +208,11 @@ pub enum Rejection {
         "service '{service}': {escape}; operators of single namespaces may neither deploy that nor roll back to it, but admins and operators of all namespaces may"
     )]
     Escapes { service: ServiceKey, escape: Escape },
+    /// An operator limited to namespaces pushed or removed an image of a service that escapes them.
+    #[error(
+        "service '{0}' uses this image and has access outside its namespace, so operators of single namespaces may not change the image; use another image name, or ask an admin"
+    )]
+    PrivilegedImage(ServiceKey),
     /// A trust command contains an invalid key or role.
     #[error("'{0}' is not a key or a role")]
     BadTrust(String),

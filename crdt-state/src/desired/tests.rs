@@ -1,6 +1,7 @@
 //! Tests of the document, by theme. Helpers first.
 
 mod commands;
+mod confined;
 mod converge;
 mod disk;
 mod ended;

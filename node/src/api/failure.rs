@@ -98,6 +98,7 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         Rejection::RolloutIsOver(_) | Rejection::NothingBefore(_) => ErrorCode::Refused,
         Rejection::NotAllowed { .. }
         | Rejection::Escapes { .. }
+        | Rejection::PrivilegedImage(_)
         | Rejection::Certificate(_)
         | Rejection::GrantorRemoved => ErrorCode::Forbidden,
         Rejection::NotJoined => ErrorCode::Unavailable,
