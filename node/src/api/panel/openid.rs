@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, TrustCommand};
-use dunlin_state::model::PanelLogin;
+use dunlin_state::model::{PanelLogin, PanelSite};
 use dunlin_trust::{Chain, InviteKey, PublicKey};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
@@ -61,7 +62,9 @@ pub(super) struct Attempt {
 /// A login that the provider has approved.
 #[derive(Serialize, Deserialize)]
 pub(in crate::api) struct SignIn {
-    pub(super) login: PanelLogin,
+    /// Admin nodes of 0.1 need the settings in the request. They are never read from one: any member can send it.
+    #[serde(rename = "login", skip_deserializing)]
+    legacy_login: PanelLogin,
     pub(super) secret: Option<String>,
     pub(super) code: String,
     pub(super) redirect: String,
@@ -141,7 +144,7 @@ impl Attempt {
             return Err("this login was begun in another window: try again".to_owned());
         }
         Ok(SignIn {
-            login,
+            legacy_login: login,
             secret,
             code,
             redirect,
@@ -150,6 +153,18 @@ impl Attempt {
             key: key.to_string(),
         })
     }
+}
+
+/// The provider and the roles that the cluster has stored.
+pub(super) async fn provider(engine: &EngineHandle) -> Option<PanelLogin> {
+    let find = |engine: &Engine| {
+        let configs = &engine.desired().items.configs;
+        let config = configs.get(&PanelSite::config().ok()?)?;
+        serde_json::from_slice::<PanelSite>(&config.stored)
+            .ok()?
+            .login
+    };
+    engine.ask(find).await.ok()?
 }
 
 fn sha256(bytes: &[u8]) -> [u8; 32] {
@@ -173,8 +188,11 @@ impl SignIn {
         engine: &EngineHandle,
         people: &dyn Authority,
     ) -> Result<Chain, String> {
-        let claims = self.claims().await?;
-        let (who, role) = role(&self.login, &claims)?;
+        let login = provider(engine)
+            .await
+            .ok_or("no provider of logins is set")?;
+        let claims = self.claims(&login).await?;
+        let (who, role) = role(&login, &claims)?;
         let key: PublicKey = self
             .key
             .parse()
@@ -190,7 +208,7 @@ impl SignIn {
             uses: 1,
         });
         let made = engine
-            .propose(vec![command], format!("{who}, by {}", self.login.issuer))
+            .propose(vec![command], format!("{who}, by {}", login.issuer))
             .await;
         made.map_err(|error| error.to_string())?;
         let root = people
@@ -214,8 +232,7 @@ impl SignIn {
     }
 
     /// Exchanges the code for an ID token and returns its claims.
-    async fn claims(&self) -> Result<Value, String> {
-        let login = &self.login;
+    async fn claims(&self, login: &PanelLogin) -> Result<Value, String> {
         let endpoints = endpoints(login).await?;
         let mut fields = vec![
             ("grant_type", "authorization_code"),
@@ -426,6 +443,30 @@ mod tests {
         // Amazon Cognito sends the claim as text.
         assert!(role(json!({ "email": "ann@example.org", "email_verified": "false" })).is_err());
         assert!(role(json!({ "email": "ann@example.com", "sub": "ann@example.org" })).is_err());
+    }
+
+    #[test]
+    fn the_settings_in_a_request_of_a_member_are_dropped() {
+        let login = PanelLogin {
+            issuer: "https://forged.test".to_owned(),
+            roles: BTreeMap::from([("@forged.test".to_owned(), "operator".to_owned())]),
+            ..PanelLogin::default()
+        };
+        let attempt = Attempt::new().unwrap();
+        let state = attempt.state.clone();
+        let request = attempt.finish(
+            (&state, String::new()),
+            (login, None),
+            String::new(),
+            &PublicKey([1; 32]),
+        );
+        let sent = serde_json::to_value(request.unwrap()).unwrap();
+        assert_eq!(
+            sent["login"]["issuer"], "https://forged.test",
+            "0.1 reads it"
+        );
+        let received: SignIn = serde_json::from_value(sent).unwrap();
+        assert!(!serde_json::to_string(&received).unwrap().contains("forged"));
     }
 
     #[test]

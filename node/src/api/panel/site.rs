@@ -29,7 +29,7 @@ use hyper_util::service::TowerToHyperService;
 use serde::Deserialize;
 
 use super::super::{Authority, Caller, Context, judge, webhooks};
-use super::openid::Attempt;
+use super::openid::{Attempt, provider};
 use super::reader::{COOKIE, Published, html};
 use super::redeem::{redeem, sign_in};
 use super::{EDITION, finish};
@@ -146,14 +146,7 @@ fn value_of(headers: &HeaderMap, cookie: &str) -> String {
 
 impl Gate {
     async fn provider(&self) -> Option<PanelLogin> {
-        let find = |engine: &Engine| {
-            let configs = &engine.desired().items.configs;
-            let config = configs.get(&PanelSite::config().ok()?)?;
-            serde_json::from_slice::<PanelSite>(&config.stored)
-                .ok()?
-                .login
-        };
-        self.context.engine.ask(find).await.ok()?
+        provider(&self.context.engine).await
     }
 
     /// Starts a login attempt and returns the provider's authorization URL.
