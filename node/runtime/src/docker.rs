@@ -75,6 +75,7 @@ mod read_log;
 mod resolv;
 mod restarted;
 mod rules;
+mod setting;
 mod sources;
 mod start;
 mod stop;

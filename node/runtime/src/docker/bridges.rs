@@ -7,7 +7,6 @@
 //! and an internal bridge can reach only this host ([`rules`](super::rules)).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bollard::errors::Error;
@@ -75,22 +74,12 @@ pub(super) fn wanted(workload: &Workload) -> Wanted {
 }
 
 /// The bridges of one container: the bridge that it is created in, and the others.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(super) struct AttachedBridges {
     pub(super) first: String,
     pub(super) others: Vec<String>,
     /// The container's endpoint settings in each network.
     ends: BTreeMap<String, EndpointSettings>,
-}
-
-/// A container is recreated when this text changes. The endpoint settings are omitted, because the specification
-/// already covers them.
-impl fmt::Debug for AttachedBridges {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("Rooms");
-        shown.field("first", &self.first);
-        shown.field("others", &self.others).finish()
-    }
 }
 
 impl AttachedBridges {

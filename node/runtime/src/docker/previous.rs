@@ -10,8 +10,6 @@
 //! - A container that is running when the next attempt starts was either started by another program, or written off
 //!   while its engine was unavailable. It is taken over or stopped, so a slot never runs twice on this node.
 
-use std::net::IpAddr;
-
 use bollard::errors::Error;
 use bollard::models::{
     ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum, NetworkDisconnectRequest,
@@ -21,10 +19,9 @@ use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{RunId, ServiceSpec, SlotId};
 use tracing::{info, warn};
 
-use super::super::{Live, Resolver, StartContext, StartError};
+use super::super::{Live, StartContext, StartError};
 use super::bridges::AttachedBridges;
 use super::follow::is_alive;
-use super::join::Joined;
 use super::naming::Labelled;
 use super::start::{message, refused, status};
 use super::{Engine, Inner, restarted};
@@ -84,20 +81,6 @@ fn is_going(state: ContainerSummaryStateEnum) -> bool {
 /// Whether later attempts may reuse the replica's container.
 fn is_kept(workload: &Workload) -> bool {
     !workload.reports_outputs && RunId::of_service(&workload.id.slot.service).is_none()
-}
-
-/// A hash of a container's creation settings beyond its specification. They cannot be changed later, so the container
-/// is unusable once they differ.
-pub(super) fn setting(
-    workload: &Workload,
-    resolver: Option<&Resolver>,
-    (publish_on, attached, joined): (Option<IpAddr>, Option<&AttachedBridges>, &Joined),
-) -> String {
-    let text = format!(
-        "{:?}",
-        (&workload.given, resolver, publish_on, attached, joined)
-    );
-    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
 }
 
 impl Inner {

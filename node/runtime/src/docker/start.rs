@@ -16,7 +16,8 @@ use super::bridges::{self, AttachedBridges};
 use super::images::Image;
 use super::join::Joined;
 use super::naming::{Labelled, setting_label};
-use super::previous::{self, PreviousContainer};
+use super::previous::PreviousContainer;
+use super::setting::Setting;
 use super::{Engine, Inner, create, health, hooks, join, sources};
 
 const MAX_MESSAGE: usize = 300;
@@ -93,10 +94,15 @@ impl Inner {
             attached.call(workload);
         }
         let joined = self.joined(engine, workload).await?;
-        let publish_on = engine.rootless.then_some(self.advertise);
-        let all = (publish_on, attached.as_ref(), &joined);
+        let setting = Setting {
+            outputs: &workload.given,
+            resolver: self.resolver.as_ref(),
+            publish_on: engine.rootless.then_some(self.advertise),
+            bridges: attached.as_ref().map(|all| (&*all.first, &*all.others)),
+            joined: &joined,
+        };
         Ok(Surroundings {
-            setting: previous::setting(workload, self.resolver.as_ref(), all),
+            setting: setting.label(),
             attached,
             joined,
             _in_use: in_use,
