@@ -258,3 +258,35 @@ fn what_cannot_be_deployed_changes_nothing() {
     node.ask(&["ls", "-q"]).expect(0, &[]);
     assert_eq!(node.ask(&["ls", "-q"]).text, "");
 }
+
+#[test]
+fn orphans_end_before_their_dependencies() {
+    let node = Daemon::start("n1", &[]);
+    let folder = tempfile::tempdir().expect("a folder");
+    let log = node.directory.join("order");
+    let logged = || fs::read_to_string(&log).unwrap_or_default();
+    let service = |name: &str, shutdown: &str, more: &str| {
+        let log = log.display();
+        let script = format!(
+            r#"trap "{shutdown}; echo {name} >> {log}; exit" TERM; echo up >> {log}; sleep 1000 & wait"#
+        );
+        format!(
+            "  {name}: {{command: [sh, -c, '{script}'], x-dunlin: {{runtime: process}}, {more}}}\n"
+        )
+    };
+    let deploy = |services: &[String]| {
+        let text = format!("name: shop\nservices:\n{}", services.concat());
+        write(folder.path(), &[("compose.yaml", text)]);
+        send(&node, folder.path(), "remove_orphans=true")
+    };
+    let services = [
+        service("stays", "true", ""),
+        service("db", "true", ""),
+        service("web", "sleep 2", "depends_on: [db]"),
+    ];
+    deploy(&services);
+    until("three replicas", || logged().lines().count() == 3);
+    deploy(&services[..1]);
+    until("the end of both orphans", || logged().lines().count() == 5);
+    assert_eq!(logged(), "up\nup\nup\nweb\ndb\n");
+}

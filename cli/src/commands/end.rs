@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::client::{Client, ClientError};
-use dunlin_api::{ErrorCode, Exit, NodeState, RemoveRequest, Replica, ReplicaQuery, ServiceDetail};
-use dunlin_state::model::{RunId, ServiceKey, ServiceSpec, Slot};
+use dunlin_api::{ErrorCode, Exit, NodeState, RemoveRequest, Replica, ReplicaQuery};
+use dunlin_deploy::{StopStage, stop_order};
+use dunlin_state::model::{RunId, ServiceKey, Slot};
 use tokio::time::{Instant, sleep};
 
 use super::show;
@@ -20,10 +21,6 @@ const MAX_PART: usize = 100;
 /// Interval between checks whether the replicas have stopped.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Extra time beyond `stop_grace_period`: the node must learn of the stop, kill the process, and retry once if the
-/// runtime does not answer.
-const BEYOND_GRACE: Duration = Duration::from_secs(20);
-
 /// Stops services and waits until their processes have exited, for `timeout` or else for as long as their
 /// `stop_grace_period` allows. Returns the remaining replicas.
 pub(super) async fn stop(
@@ -31,23 +28,14 @@ pub(super) async fn stop(
     timeout: Option<Duration>,
     client: &Client,
 ) -> Result<Vec<Replica>, ClientError> {
-    let details = details(keys, client).await?;
     let mut left = Vec::new();
-    for turn in turns(needs(&details)) {
-        for key in &turn {
+    for stage in stages(keys, client).await? {
+        for key in &stage.services {
             client.stop(key).await?;
         }
-        let known = turn.iter().filter_map(|key| details.get(key)?.as_ref());
-        let longest = known.map(|detail| limit(&detail.spec)).max();
-        let longest = longest.unwrap_or(BEYOND_GRACE);
-        left.extend(remaining(&turn, timeout.unwrap_or(longest), client).await?);
+        left.extend(remaining(&stage.services, timeout.unwrap_or(stage.limit), client).await?);
     }
     Ok(left)
-}
-
-/// How long a replica may take to exit after it was asked to stop.
-pub(super) fn limit(spec: &ServiceSpec) -> Duration {
-    Duration::from_millis(spec.stop_grace_ms()) + BEYOND_GRACE
 }
 
 /// Removes services. Returns the removed services, even after an error, and the replicas that remain at the timeout.
@@ -73,66 +61,30 @@ async fn remove_in_turn(
 ) -> Result<Vec<Replica>, ClientError> {
     let began = Instant::now();
     let mut left = Vec::new();
-    for turn in turns(needs(&details(keys, client).await?)) {
-        remove_at_once(&turn, removed, client).await?;
+    for stage in stages(keys, client).await? {
+        remove_at_once(&stage.services, removed, client).await?;
         // A replica that does not stop in time must not keep later services from stopping.
         let rest = match timeout.is_zero() {
             true => timeout,
             false => timeout.saturating_sub(began.elapsed()).max(ASK_EVERY),
         };
-        left.extend(remaining(&turn, rest, client).await?);
+        left.extend(remaining(&stage.services, rest, client).await?);
     }
     Ok(left)
 }
 
-/// Fetches the details of services; `None` for those that no longer exist.
-async fn details(
-    keys: &[ServiceKey],
-    client: &Client,
-) -> Result<BTreeMap<ServiceKey, Option<ServiceDetail>>, ClientError> {
-    let mut details = BTreeMap::new();
+async fn stages(keys: &[ServiceKey], client: &Client) -> Result<Vec<StopStage>, ClientError> {
+    let mut specs = BTreeMap::new();
     for key in keys {
-        let detail = match client.inspect(key).await {
-            Ok(detail) => Some(detail),
+        let spec = match client.inspect(key).await {
+            Ok(detail) => Some(detail.spec),
             // The stop or removal itself will report the error.
             Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchService => None,
             Err(error) => return Err(error),
         };
-        details.insert(key.clone(), detail);
+        specs.insert(key, spec);
     }
-    Ok(details)
-}
-
-/// Maps each service to its dependencies among these services.
-fn needs(
-    details: &BTreeMap<ServiceKey, Option<ServiceDetail>>,
-) -> BTreeMap<ServiceKey, BTreeSet<ServiceKey>> {
-    let needs = details.iter().map(|(key, detail)| {
-        let dependencies = detail.iter().flat_map(|detail| &detail.spec.depends_on);
-        let services = dependencies.map(|dependency| dependency.service.clone());
-        let services = services.filter(|service| details.contains_key(service));
-        (key.clone(), services.collect())
-    });
-    needs.collect()
-}
-
-/// Groups services in stop order, starting with those that no other service depends on.
-fn turns(mut needs: BTreeMap<ServiceKey, BTreeSet<ServiceKey>>) -> Vec<Vec<ServiceKey>> {
-    let mut turns = Vec::new();
-    while !needs.is_empty() {
-        let needed: BTreeSet<ServiceKey> = needs.values().flatten().cloned().collect();
-        let is_free = |key: &&ServiceKey| !needed.contains(*key);
-        let mut turn: Vec<ServiceKey> = needs.keys().filter(is_free).cloned().collect();
-        if turn.is_empty() {
-            // A dependency cycle, which a deploy would have refused.
-            turn = needs.keys().cloned().collect();
-        }
-        for key in &turn {
-            needs.remove(key);
-        }
-        turns.push(turn);
-    }
-    turns
+    Ok(stop_order(keys, |key| specs.get(key)?.as_ref()))
 }
 
 /// Removes services as one change, or as several if there are many.
@@ -269,35 +221,4 @@ pub(super) fn report(left: &[Replica], context: &mut Context) -> Result<Exit, Fa
         context.out.note(text)?;
     }
     Ok(exit)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn order(needs: &[(&str, &[&str])]) -> Vec<String> {
-        let key = |name: &&str| name.parse::<ServiceKey>().unwrap();
-        let needs = needs
-            .iter()
-            .map(|(name, others)| (key(name), others.iter().map(key).collect()));
-        let names = |turn: Vec<ServiceKey>| {
-            let names: Vec<&str> = turn.iter().map(ServiceKey::name).collect();
-            names.join(" ")
-        };
-        turns(needs.collect()).into_iter().map(names).collect()
-    }
-
-    #[test]
-    fn dependents_end_before_their_dependencies() {
-        let shop: &[(&str, &[&str])] = &[
-            ("cache", &[]),
-            ("db", &[]),
-            ("front", &["web"]),
-            ("mail", &[]),
-            ("web", &["cache", "db"]),
-        ];
-        assert_eq!(order(shop), ["front mail", "web", "cache db"]);
-        assert_eq!(order(&[("a", &["b"]), ("b", &["a"])]), ["a b"]);
-        assert_eq!(order(&[]), [""; 0]);
-    }
 }

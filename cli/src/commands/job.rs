@@ -263,7 +263,7 @@ async fn cancel(args: &CancelArgs, context: &mut Context) -> Result<Exit, Failur
         .run
         .parse()
         .map_err(|e| Failure::usage(format!("{e}")))?;
-    let grace = end::limit(&context.client.inspect(&key).await?.spec);
+    let grace = dunlin_deploy::stop_limit(&context.client.inspect(&key).await?.spec);
     let changed = context.client.cancel_run(&key, &run).await?;
     let replicas = run.service(&key).filter(|_| !args.detach);
     let left = end::remaining(replicas.as_slice(), grace, &context.client).await?;

@@ -4,8 +4,8 @@
 
 use clap::Args;
 use dunlin_api::{
-    DeployRequest, DeployService, ErrorBody, ErrorCode, Exit, ImageContent, ImageLook,
-    ImageQuestion,
+    DeployRequest, ErrorBody, ErrorCode, Exit, ImageContent, ImageLook, ImageQuestion,
+    ServiceDetail,
 };
 use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
@@ -32,9 +32,11 @@ pub struct RestartArgs {
 pub async fn run(args: &RestartArgs, context: &mut Context) -> Result<Exit, Failure> {
     let names = context.with_projects(&args.services, false).await?;
     let keys = context.services(&names).await?;
-    let mut services = Vec::with_capacity(keys.len());
+    let mut request = DeployRequest::default();
     for key in keys {
-        let mut spec = context.client.inspect(&key).await?.spec;
+        let ServiceDetail {
+            mut spec, revision, ..
+        } = context.client.inspect(&key).await?;
         if spec.job.is_some() {
             let name = context.display(&key);
             let text = format!("{name} is a job, which ends by itself; nothing was restarted");
@@ -46,19 +48,8 @@ pub async fn run(args: &RestartArgs, context: &mut Context) -> Result<Exit, Fail
             renew(&key, &mut spec, context).await?;
         }
         spec.restarts = spec.restarts.saturating_add(1);
-        services.push(DeployService {
-            service: key,
-            spec,
-            replicas: None,
-            canary: None,
-            stopped: false,
-            runs_on: false,
-        });
+        request = request.replacing(key, revision, spec);
     }
-    let request = DeployRequest {
-        services,
-        ..DeployRequest::default()
-    };
     deploy::send(&request, &args.wait, context).await
 }
 

@@ -2,9 +2,7 @@
 
 use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
-use dunlin_api::{
-    DeployRequest, DeployService, ErrorCode, Exit, RolloutStatus, RolloutStep, UndoRequest,
-};
+use dunlin_api::{DeployRequest, ErrorCode, Exit, RolloutStatus, RolloutStep, UndoRequest};
 
 use super::{deploy, diff, show};
 use crate::context::Context;
@@ -162,19 +160,8 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
     let list = context.client.revisions(&key).await?.revisions;
     let entry = diff::find(&list, to)?;
     let mut spec = entry.spec.clone();
-    if let Some(now) = list.iter().find(|entry| entry.current) {
-        spec.policy.project.clone_from(&now.spec.policy.project);
-    }
-    let request = DeployRequest {
-        services: vec![DeployService {
-            service: key,
-            spec,
-            replicas: None,
-            canary: None,
-            stopped: false,
-            runs_on: false,
-        }],
-        ..DeployRequest::default()
-    };
+    let now = context.client.inspect(&key).await?;
+    spec.policy.project.clone_from(&now.spec.policy.project);
+    let request = DeployRequest::default().replacing(key, now.revision, spec);
     deploy::send(&request, &args.wait, context).await
 }

@@ -15,6 +15,7 @@ mod maintenance;
 mod names;
 mod namespaces;
 mod planning;
+mod preconditions;
 mod traffic;
 mod words;
 

@@ -34,6 +34,24 @@ pub struct DeployRequest {
     pub project: Option<KnownProject>,
 }
 
+impl DeployRequest {
+    /// Adds a specification that was derived from the service's `revision`. If another deploy has replaced that revision
+    /// by now, the request is refused instead of undoing that deploy.
+    #[must_use]
+    pub fn replacing(mut self, service: ServiceKey, revision: String, spec: ServiceSpec) -> Self {
+        self.decided_on.insert(service.clone(), Some(revision));
+        self.services.push(DeployService {
+            service,
+            spec,
+            replicas: None,
+            canary: None,
+            stopped: false,
+            runs_on: false,
+        });
+        self
+    }
+}
+
 /// A project's services in one namespace, as a deploy knew them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -25,6 +25,7 @@ mod options;
 mod orphans;
 mod ownership;
 mod refusal;
+mod stopping;
 #[cfg(test)]
 mod tests;
 
@@ -39,3 +40,4 @@ pub use once::Once;
 pub use options::{Kind, Options, Pull};
 pub use orphans::{VolumeCopy, not_replaced};
 pub use refusal::{Choice, Refusal, Setting};
+pub use stopping::{StopStage, stop_limit, stop_order};

@@ -101,7 +101,7 @@ pub async fn run(
         ended = attend(&job, context) => Some(ended),
         _ = tokio::signal::ctrl_c() => None,
     };
-    let grace = end::limit(&context.client.inspect(&job).await?.spec);
+    let grace = dunlin_deploy::stop_limit(&context.client.inspect(&job).await?.spec);
     context.client.remove(&job).await?;
     let left = end::remaining(std::slice::from_ref(&job), grace, &context.client).await?;
     end::report(&left, context)?;

@@ -1,7 +1,7 @@
 //! `dunlin service`: accepts the syntax of `docker service`.
 
 use clap::{Args, Subcommand};
-use dunlin_api::{DeployRequest, DeployService, Exit, ImageLook, ImageQuestion};
+use dunlin_api::{DeployRequest, Exit, ImageLook, ImageQuestion, ServiceDetail};
 use dunlin_state::model::ImageRef;
 
 use super::{Words, run_as, words};
@@ -122,7 +122,9 @@ async fn change_image(
     context: &mut Context,
 ) -> Result<Exit, Failure> {
     let service = context.service(&args.service).await?;
-    let mut spec = context.client.inspect(&service).await?.spec;
+    let ServiceDetail {
+        mut spec, revision, ..
+    } = context.client.inspect(&service).await?;
     if spec.image.is_empty() {
         return Err(Failure::Refused {
             message: format!("{} is a host process and has no image", args.service),
@@ -146,19 +148,8 @@ async fn change_image(
             dunlin_deploy::pin(&mut spec, &digest, &archs);
         }
     }
-    let services = vec![DeployService {
-        service,
-        spec,
-        replicas: None,
-        canary: None,
-        stopped: false,
-        runs_on: false,
-    }];
-    let request = DeployRequest {
-        services,
-        share_data: args.share.yes,
-        ..DeployRequest::default()
-    };
+    let mut request = DeployRequest::default().replacing(service, revision, spec);
+    request.share_data = args.share.yes;
     deploy::send(&request, &args.wait, context).await
 }
 

@@ -7,10 +7,10 @@ use axum::Form;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use dunlin_api::{
-    AvailabilityRequest, BackupOrder, ChangeResponse, DeployRequest, DeployResponse, DeployService,
-    ErrorBody, ErrorCode, ImageList, ImageLook, ImageQuestion, ImagesRequest, RestoreOrder,
-    RevisionList, RolloutRequest, RolloutStep, ScaleRequest, ServiceDetail, ServiceList,
-    SilenceRequest, VolumePromoted, VolumeTarget, routes,
+    AvailabilityRequest, BackupOrder, ChangeResponse, DeployRequest, DeployResponse, ErrorBody,
+    ErrorCode, ImageList, ImageLook, ImageQuestion, ImagesRequest, RestoreOrder, RevisionList,
+    RolloutRequest, RolloutStep, ScaleRequest, ServiceDetail, ServiceList, SilenceRequest,
+    VolumePromoted, VolumeTarget, routes,
 };
 use dunlin_panel::Found;
 use dunlin_state::model::{Availability, ImageRef, ItemKey, ServiceKey, ServiceSpec, VolumeId};
@@ -104,40 +104,26 @@ async fn change(api: &Api, key: &ServiceKey, form: &Pressed) -> Done {
         "pause" => steer(RolloutStep::Pause).await,
         "resume" => steer(RolloutStep::Resume).await,
         "rollback" => steer(RolloutStep::Rollback).await,
-        "restart" => restart(api, key, None).await,
-        "update" => {
-            let newest = newest(api, key).await?;
-            restart(api, key, Some(newest)).await
-        }
+        "restart" => restart(api, key, false).await,
+        "update" => restart(api, key, true).await,
         "back" => go_back(api, key, &form.revision).await,
         other => Err(unknown(other)),
     }
 }
 
 async fn deploy(api: &Api, key: &ServiceKey, spec: ServiceSpec, revision: String) -> Done {
-    let request = DeployRequest {
-        services: vec![DeployService {
-            service: key.clone(),
-            spec,
-            replicas: None,
-            canary: None,
-            stopped: false,
-            runs_on: false,
-        }],
-        decided_on: BTreeMap::from([(key.clone(), Some(revision))]),
-        ..DeployRequest::default()
-    };
+    let request = DeployRequest::default().replacing(key.clone(), revision, spec);
     let deployed: Result<DeployResponse, _> = api.post(routes::DEPLOY, &request).await;
     deployed.map(drop)
 }
 
-/// Restarts the replicas one after the other, with a new image if one is given.
-async fn restart(api: &Api, key: &ServiceKey, image: Option<String>) -> Done {
+/// Restarts the replicas one after the other, with the newest image of their tag if it `pulls`.
+async fn restart(api: &Api, key: &ServiceKey, pulls: bool) -> Done {
     let now: ServiceDetail = api.get(&routes::service(routes::SERVICE, key)).await?;
     let mut spec = now.spec;
     spec.restarts = spec.restarts.saturating_add(1);
-    if let Some(image) = image {
-        spec.image = image;
+    if pulls {
+        pin_newest(api, key, &mut spec).await?;
     }
     deploy(api, key, spec, now.revision).await
 }
@@ -162,14 +148,16 @@ async fn go_back(api: &Api, key: &ServiceKey, revision: &str) -> Done {
     deploy(api, key, spec, now.revision.clone()).await
 }
 
-/// Resolves a service's tag at its registry and returns the pinned image.
-async fn newest(api: &Api, key: &ServiceKey) -> Result<String, ErrorBody> {
-    let now: ServiceDetail = api.get(&routes::service(routes::SERVICE, key)).await?;
-    let tag = ImageRef::shown(&now.spec.image).to_owned();
+/// Pins the image to the digest that its tag now has.
+async fn pin_newest(api: &Api, key: &ServiceKey, spec: &mut ServiceSpec) -> Done {
+    let tag = ImageRef::shown(&spec.image).to_owned();
     let list = ask(api, key.namespace(), vec![question(&tag, None)]).await?;
     let answer = list.images.into_iter().next().unwrap_or_default();
     match answer.digest {
-        Some(digest) => Ok(ImageRef::pinned(&tag, &digest)),
+        Some(digest) => {
+            dunlin_deploy::pin(spec, &digest, &answer.archs);
+            Ok(())
+        }
         None => {
             let reason = answer.reason.unwrap_or_default();
             let text = format!("the present content of {tag} is unknown: {reason}");

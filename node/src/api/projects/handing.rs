@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use dunlin_api::{DeployedService, ErrorCode, NodeState};
 use dunlin_core::engine::Engine;
-use dunlin_deploy::{Deployment, VolumeCopy, not_replaced};
+use dunlin_deploy::{Deployment, StopStage, VolumeCopy, not_replaced, stop_order};
 use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Caller, Context, Failure, services, snapshot, views, volumes};
 use crate::daemon::handle::{Assumed, Unanswered};
-
-/// Time for replicas to stop. Their own grace period is 10 s unless the file sets another.
-const END_WITHIN: Duration = Duration::from_secs(60);
 
 /// How long orphaned services keep running while the file's services are not yet up to date.
 const REPLACED_WITHIN: Duration = Duration::from_secs(20);
@@ -40,25 +37,27 @@ impl<'c> Pause<'c> {
             caller,
             deployment,
         };
-        if deployment.stops.is_empty() {
-            return Ok(pause);
+        if let Err(failure) = pause.stop().await {
+            pause.end().await?;
+            return Err(failure);
         }
-        pause.run(deployment.stops.clone(), false).await?;
-        let began = Instant::now();
-        while let Some(still) = pause.first_running().await? {
-            if began.elapsed() > END_WITHIN {
-                pause.end().await?;
+        Ok(pause)
+    }
+
+    async fn stop(&self) -> Result<(), Failure> {
+        for stage in stages(self.context, &self.deployment.stops).await? {
+            self.run(stage.services.clone(), false).await?;
+            if let Some(still) = still_running(self.context, &stage).await? {
                 let text = format!(
                     "'{still}' still runs after {} s, and its data is needed; nothing was changed",
-                    END_WITHIN.as_secs()
+                    stage.limit.as_secs()
                 );
                 let failure = Failure::new(ErrorCode::Timeout, text);
                 let hint = format!("`dunlin ps {still}` says where");
                 return Err(Failure(failure.0.with_hint(hint)));
             }
-            sleep(LOOK_EVERY).await;
         }
-        Ok(pause)
+        Ok(())
     }
 
     /// Copies each replica's data to its replacement.
@@ -91,10 +90,26 @@ impl<'c> Pause<'c> {
         let proposed = services::propose(self.context, caller, commands, Assumed::default());
         proposed.await.map(drop)
     }
+}
 
-    /// The first of the services that still has a replica on a reachable node.
-    async fn first_running(&self) -> Result<Option<ServiceKey>, Unanswered> {
-        let services = self.deployment.stops.clone();
+async fn stages(context: &Context, services: &[ServiceKey]) -> Result<Vec<StopStage>, Unanswered> {
+    let services = services.to_vec();
+    let order = move |engine: &Engine| {
+        stop_order(&services, |key| {
+            Some(&*engine.desired().services.get(key)?.spec)
+        })
+    };
+    context.engine.ask(order).await
+}
+
+/// Waits until the stage has no replica left on a reachable node. Returns a service that still has one at the limit.
+async fn still_running(
+    context: &Context,
+    stage: &StopStage,
+) -> Result<Option<ServiceKey>, Unanswered> {
+    let began = Instant::now();
+    loop {
+        let services = stage.services.clone();
         let running = move |engine: &Engine| {
             services.into_iter().find(|service| {
                 let wanted = views::Wanted {
@@ -106,7 +121,11 @@ impl<'c> Pause<'c> {
                 replicas.iter().any(|replica| answers(replica.node_state))
             })
         };
-        self.context.engine.ask(running).await
+        let running = context.engine.ask(running).await?;
+        if running.is_none() || began.elapsed() > stage.limit {
+            return Ok(running);
+        }
+        sleep(LOOK_EVERY).await;
     }
 }
 
@@ -131,16 +150,15 @@ pub(super) async fn remove_orphans(
         }
         sleep(LOOK_EVERY).await;
     }
-    let remove = orphans.iter().cloned();
-    let remove = remove.map(|service| Command::Remove { service });
-    let proposed = services::propose(
-        context,
-        caller.clone(),
-        remove.collect(),
-        Assumed::default(),
-    );
-    match proposed.await {
-        Ok(_) => Ok(()),
-        Err(error) => Err(error.into()),
+    let mut stages = stages(context, orphans).await?.into_iter().peekable();
+    while let Some(stage) = stages.next() {
+        let remove = stage.services.iter().cloned();
+        let remove = remove.map(|service| Command::Remove { service }).collect();
+        services::propose(context, caller.clone(), remove, Assumed::default()).await?;
+        if stages.peek().is_some() {
+            // A replica that does not stop in time must not keep later services from stopping.
+            still_running(context, &stage).await?;
+        }
     }
+    Ok(())
 }
