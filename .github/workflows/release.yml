@@ -36,7 +36,7 @@ jobs:
           scripts/package --binary "$binary" --out packages --version "${GITHUB_REF_NAME#v}" ${{ matrix.kinds }}
       - name: Try the package in a clean Debian
         if: endsWith(matrix.target, '-gnu')
-        run: sudo scripts/packaging/test "target/${{ matrix.target }}/dist/dunlin"
+        run: sudo env "PATH=$PATH" "HOME=$HOME" scripts/packaging/test "target/${{ matrix.target }}/dist/dunlin"
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.target }}
