@@ -15,6 +15,8 @@ use tempfile::TempDir;
 /// Longest wait for something that should take a few seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+const POLL: Duration = Duration::from_millis(25);
+
 /// Timeout of a command: a daemon that should have refused to start would otherwise run forever.
 const ENDLESS: Duration = Duration::from_secs(180);
 
@@ -97,13 +99,13 @@ fn pid(child: &Child) -> Pid {
     id.and_then(Pid::from_raw).expect("a number")
 }
 
-/// Polls until the condition holds. Each check runs a whole process, so this does not spin.
+/// Polls until the condition holds. The pause leaves the processors to the daemons.
 #[track_caller]
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < PATIENCE, "{what} did not happen");
-        thread::yield_now();
+        thread::sleep(POLL);
     }
 }
 
@@ -355,6 +357,13 @@ pub(crate) fn end_supervisors(directory: &Path) {
             let _ended_meanwhile = kill_process(pid, Signal::KILL);
         }
     }
+}
+
+/// Containers and some distributions forbid the namespaces that [`Daemon::start_apart`] needs.
+pub(crate) fn can_set_apart() -> bool {
+    let (mut command, folder) = (program("true"), Path::new(env!("CARGO_TARGET_TMPDIR")));
+    set_apart(&mut command, folder, folder);
+    command.output().is_ok_and(|ended| ended.status.success())
 }
 
 fn set_apart(command: &mut Command, own: &Path, shared: &Path) {

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use tempfile::TempDir;
 
-use crate::daemon::{Daemon, Said, base, until};
+use crate::daemon::{Daemon, Said, base, can_set_apart, until};
 
 /// `db` and `side` share files, and `reader` only reads them.
 const COMPOSE: &str = "
@@ -46,7 +46,11 @@ struct Hosts {
 }
 
 impl Hosts {
-    fn new() -> Self {
+    fn new() -> Option<Self> {
+        if !can_set_apart() {
+            eprintln!("skipped: needs mount namespaces");
+            return None;
+        }
         let disk = tempfile::tempdir().expect("a directory");
         for folder in ["n1/data/inner", "n1/conf", "n2"] {
             fs::create_dir_all(disk.path().join(folder)).expect("a folder");
@@ -59,7 +63,7 @@ impl Hosts {
         until("a cluster of two", || one.sees(2) && two.sees(2));
         let hosts = Self { one, two, disk };
         hosts.write("n1/data/inner/rows", "rows");
-        hosts
+        Some(hosts)
     }
 
     fn at(&self, name: &str) -> PathBuf {
@@ -103,7 +107,7 @@ impl Hosts {
 
 #[test]
 fn services_move_with_their_folders_and_back() {
-    let hosts = Hosts::new();
+    let Some(hosts) = Hosts::new() else { return };
     hosts.write("n1/state.json", "state");
     hosts.deploy(COMPOSE).expect(0, &[]);
     until("the first words", || {
@@ -172,7 +176,7 @@ fn services_move_with_their_folders_and_back() {
 
 #[test]
 fn a_service_stays_if_its_file_names_the_node_or_others_use_its_files() {
-    let hosts = Hosts::new();
+    let Some(hosts) = Hosts::new() else { return };
     let named =
         format!("{ALONE}    deploy: {{placement: {{constraints: [node.hostname == n1]}}}}\n");
     hosts.deploy(&named).expect(0, &[]);
@@ -192,7 +196,7 @@ fn a_service_stays_if_its_file_names_the_node_or_others_use_its_files() {
 
 #[test]
 fn rebalancing_brings_folders_along() {
-    let hosts = Hosts::new();
+    let Some(hosts) = Hosts::new() else { return };
     let service = |name: &str| {
         format!(
             "  {name}:\n    command: [sleep, '1000']\n    volumes: ['./{name}:/data']\n    \
@@ -275,7 +279,9 @@ impl Hosts {
 
 #[test]
 fn a_crash_of_either_daemon_in_a_move_loses_no_row() {
-    let mut hosts = Hosts::new();
+    let Some(mut hosts) = Hosts::new() else {
+        return;
+    };
     hosts.deploy(WRITER).expect(0, &[]);
     for (kills_sender, is_late) in [(true, false), (false, false), (true, true), (false, true)] {
         let from = hosts.writer();

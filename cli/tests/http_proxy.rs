@@ -194,7 +194,7 @@ impl Pebble {
 fn one_node_orders_a_certificate_and_all_have_it() {
     let at = address();
     let Some((pebble, _names)) = Pebble::start(&at) else {
-        eprintln!("not run: install the package pebble");
+        eprintln!("skipped: needs pebble");
         return;
     };
     let root = pebble.home.path().join("cert.pem").display().to_string();
@@ -238,7 +238,7 @@ fn one_node_orders_a_certificate_and_all_have_it() {
 fn a_name_is_checked_by_tls_where_only_that_is_served() {
     let at = address();
     let Some((pebble, _names)) = Pebble::start(&at) else {
-        eprintln!("not run: install the package pebble");
+        eprintln!("skipped: needs pebble");
         return;
     };
     let root = pebble.home.path().join("cert.pem").display().to_string();
@@ -296,7 +296,7 @@ fn a_service_guards_others() {
 fn all_names_below_one_are_checked_in_dns() {
     let at = address();
     let Some((pebble, _names)) = Pebble::start(&at) else {
-        eprintln!("not run: install the package pebble");
+        eprintln!("skipped: needs pebble");
         return;
     };
     let root = pebble.home.path().join("cert.pem").display().to_string();

@@ -87,7 +87,7 @@ fn a_full_disk_refuses_changes_until_there_is_space() {
     let directory = home.path().join("d");
     fs::create_dir(&directory).expect("a directory");
     let Some(disk) = SmallDisk::mount(&directory) else {
-        return; // Only root can mount.
+        return eprintln!("skipped: needs the right to mount");
     };
     let node = Daemon::start_in(directory.clone(), None, "n1", &address(), &[]);
     node.deploy(&sleeper("web"), &["--timeout", "30s"])

@@ -118,7 +118,7 @@ fn reports_a_socket_without_permission() {
     let mut other = std::process::Command::new("setpriv");
     other.args(["--reuid=65534", "--regid=65534", "--clear-groups", "true"]);
     if !other.status().is_ok_and(|status| status.success()) {
-        return; // Only root can switch to another user.
+        return eprintln!("skipped: needs root");
     }
     let program = base(&[]).get_program().to_owned();
     let mut command = std::process::Command::new("setpriv");
@@ -126,7 +126,7 @@ fn reports_a_socket_without_permission() {
     command.arg(program).args(["-H", &node.host(), "ps"]);
     let answer = said(command);
     if answer.text.contains("failed to execute") {
-        return; // Other users cannot access the program itself.
+        return eprintln!("skipped: other users cannot access the build folder");
     }
     answer.expect(3, &["api.sock"]);
 }

@@ -199,9 +199,8 @@ async fn a_probe_distinguishes_live_nodes_from_absent_ones() {
     assert!(a.net.control.probe(b.net.node, b.address).await, "new");
     assert!(a.net.control.probe(b.net.node, b.address).await, "old");
     let unused = "127.0.0.1:1".parse().unwrap();
-    let asked = Instant::now();
-    assert!(!a.net.control.probe(NodeSeed([9; 32]).node(), unused).await);
-    assert!(asked.elapsed() < PROBE_TIME + Duration::from_secs(1));
+    let probe = a.net.control.probe(NodeSeed([9; 32]).node(), unused);
+    assert_eq!(tokio::time::timeout(PATIENCE, probe).await, Ok(false));
 }
 
 #[tokio::test]

@@ -86,9 +86,7 @@ async fn run(args: &Args, scenarios: &[Scenario]) -> Result<(), LabError> {
         match workloads.impossible() {
             _ if list.is_empty() => {}
             None => put_through(args, &binary, workloads, &list, &mut figures).await?,
-            Some(reason) => list
-                .iter()
-                .for_each(|s| println!("lab: {} is left out: {reason}", s.name())),
+            Some(reason) => println!("skipped: labs with containers: {reason}"),
         }
     }
     print!("{figures}");

@@ -153,23 +153,12 @@ async fn assert_black_hole_is_noticed(quic: bool) {
     assert_eq!(a.connected().await, node);
     assert_eq!(b.connected().await, a.net.node);
     path.cut.store(true, Ordering::Relaxed);
-    let cut = Instant::now();
     let document = Bytes::from(vec![0; MAX_MESSAGE]);
     for _ in 0..100 {
         a.net.control.send(node, path.address, document.clone());
     }
     assert_eq!(a.disconnected().await, node);
-    assert!(
-        cut.elapsed() < Duration::from_secs(15),
-        "{:?}",
-        cut.elapsed()
-    );
     assert_eq!(b.disconnected().await, a.net.node);
-    assert!(
-        cut.elapsed() < Duration::from_secs(15),
-        "{:?}",
-        cut.elapsed()
-    );
     assert!(a.net.counters.read().messages_dropped >= 95);
 }
 

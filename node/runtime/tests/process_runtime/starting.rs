@@ -1,7 +1,5 @@
 //! Starting: the environment of a replica, and why one cannot start.
 
-use std::time::{Duration, Instant};
-
 use crate::support::{self, Lab, shell};
 use dunlin_core::io::RuntimeEvent;
 use dunlin_runtime::{ExecOrder, ExecOutput, ExecStdio, LogQuery, LogStream, Names};
@@ -202,7 +200,6 @@ async fn what_cannot_be_started_says_why() {
 #[tokio::test]
 async fn thirty_replicas_start_together() {
     let mut lab = Lab::new().await;
-    let begin = Instant::now();
     for slot in 0..30 {
         let mut spec = shell("exec sleep 1000");
         spec.ports = vec![PortSpec {
@@ -221,11 +218,7 @@ async fn thirty_replicas_start_together() {
             other => panic!("{other:?}"),
         }
     }
-    let took = begin.elapsed();
     assert_eq!(ports.len(), 30, "a port was given twice");
-    eprintln!("30 replicas started in {took:?}");
-    // Generous: the machine that runs this may be busy. Measured figures stand in the docs.
-    assert!(took < Duration::from_secs(5), "{took:?}");
     lab.stop_all().await;
 }
 

@@ -20,7 +20,7 @@ const BACK: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(lab: &mut Lab, figures: &mut Figures) -> Result<(), LabError> {
     if !Router::is_possible() {
-        println!("behind: left out, nftables is not installed");
+        println!("skipped: needs nftables");
         return Ok(());
     }
     let last = lab.hosts.len() - 1;

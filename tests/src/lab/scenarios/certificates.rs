@@ -33,7 +33,7 @@ pub(super) async fn run(
     figures: &mut Figures,
 ) -> Result<(), LabError> {
     let Some(authority) = Authority::start(lab.folder()).await? else {
-        println!("lab: certificates is left out: install the package pebble");
+        println!("skipped: needs pebble");
         return Ok(());
     };
     restart_with(lab, &authority.flags()).await?;

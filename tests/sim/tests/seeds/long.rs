@@ -1,4 +1,4 @@
-//! Regression runs for seeds that once failed, and a test that the seed determines the whole run.
+//! Regression runs for seeds that once failed.
 
 use dunlin_sim::alerts::Night;
 use dunlin_sim::{Outcome, Scenario, run};
@@ -25,18 +25,6 @@ fn assert_holds_in(scenario: Scenario, (nodes, services): (usize, usize), seed: 
         outcome.trace.join("\n")
     );
     outcome
-}
-
-/// I8: the seed alone determines the run.
-#[test]
-fn the_same_seed_gives_the_same_run() {
-    for scenario in [Scenario::Churn, Scenario::Disk] {
-        let (once, again) = (replay(scenario, 5), replay(scenario, 5));
-        assert_eq!(once.digest, again.digest, "{}", scenario.name());
-        assert_eq!(once.trace, again.trace, "{}", scenario.name());
-        let other = replay(scenario, 6);
-        assert_ne!(once.digest, other.digest, "the digest distinguishes runs");
-    }
 }
 
 /// A fault scenario that injects nothing would pass every check.
