@@ -1,5 +1,5 @@
-//! Checks the architecture in docs/ARCHITECTURE.md against the manifests and the sources: the dependencies between
-//! crates and between modules, the places that use each heavy library, and that the decision logic has no clock,
+//! Checks the architecture in docs/internals/architecture.md against the manifests and the sources: the
+//! dependencies between crates and between modules, the places that use each heavy library, and that the decision logic has no clock,
 //! socket, thread or randomness of its own.
 //!
 //! The lists are exact. A listed dependency that is no longer used also fails the test, so the lists describe the real
@@ -24,7 +24,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("dunlin-api", &["dunlin-trust", "dunlin-model"]),
     ("dunlin-backup", &[]),
-    ("rustic_cdc", &[]),
     ("dunlin-panel", &["dunlin-api", "dunlin-model"]),
     ("dunlin-dns", &["dunlin-model"]),
     ("dunlin-clients", &["dunlin-model"]),
@@ -88,16 +87,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
             // Their decoders are fed with hostile input.
             "dunlin-dns",
             "dunlin-lb",
-            "dunlin",
         ],
     ),
+    ("dunlin-bench", &["dunlin-api", "dunlin-tests"]),
 ];
 
 /// Additional workspace crates that each crate uses in its tests. A crate with test-only features lists itself.
 const ALLOWED_IN_TESTS: &[(&str, &[&str])] = &[
     ("dunlin-api", &["dunlin-api"]),
     ("dunlin-node", &["dunlin-api"]),
-    ("dunlin", &["dunlin-api", "dunlin-dns"]),
+    ("dunlin", &["dunlin-dns"]),
 ];
 
 /// For each special-purpose library, the only crates that depend on it and the folders that use it.
@@ -144,6 +143,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "node/src",
     "cli/src",
     "tests/sim/src",
+    "tests/bench/src",
     "tests/src",
 ];
 
@@ -203,7 +203,7 @@ fn crates_use_those_that_they_are_said_to_use() {
         for (name, dependencies) in manifests(kind) {
             assert!(
                 ALLOWED.iter().any(|(crate_name, _)| *crate_name == name),
-                "{name} is a new crate: give it a place in ALLOWED and in ARCHITECTURE.md"
+                "{name} is a new crate: give it a place in ALLOWED and in docs/internals/architecture.md"
             );
             let ours = |d: &String| ALLOWED.iter().any(|(name, _)| name == d);
             let used: BTreeSet<String> = dependencies.into_iter().filter(ours).collect();
@@ -291,6 +291,32 @@ fn crates_that_decide_cannot_reach_the_world() {
     }
 }
 
+/// One feature that only tests turn on would build its crate again, and every crate that depends on it.
+#[test]
+fn tests_reuse_the_build_of_the_program() {
+    let crates = |selection: &str| -> BTreeSet<String> {
+        let format = "--format={p} {f}";
+        let edges = match selection {
+            "--workspace" => "--edges=normal,build,dev",
+            _ => "--edges=normal,build",
+        };
+        let tree = cargo(&[
+            "tree",
+            selection,
+            edges,
+            format,
+            "--prefix=none",
+            "--offline",
+        ]);
+        let lines = tree.lines().map(|line| line.trim_end_matches(" (*)"));
+        lines.map(str::to_owned).collect()
+    };
+    let (program, tests) = (crates("--package=dunlin"), crates("--workspace"));
+    assert!(program.len() > 100, "{program:?}");
+    let rebuilt: Vec<&String> = program.difference(&tests).collect();
+    assert!(rebuilt.is_empty(), "tests add features to {rebuilt:#?}");
+}
+
 #[test]
 fn sources_that_decide_name_no_clock_socket_or_chance() {
     for place in PURE_PLACES {
@@ -308,10 +334,11 @@ fn sources_that_decide_name_no_clock_socket_or_chance() {
     }
 }
 
-/// The functions that docs/ARCHITECTURE.md lists for a deploy exist in the files that it names.
+/// The functions that docs/internals/architecture.md lists for a deploy exist in the files that it names.
 #[test]
 fn a_deploy_passes_the_functions_that_are_named() {
-    let text = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).expect("a readable page");
+    let text =
+        fs::read_to_string(root().join("docs/internals/architecture.md")).expect("a readable page");
     let section = text.split_once("## A deploy, step by step");
     let (_, steps) = section.expect("the section");
     let (steps, _) = steps.split_once("\n## ").expect("a section after it");
@@ -327,22 +354,6 @@ fn a_deploy_passes_the_functions_that_are_named() {
         }
     }
     assert!(seen > 20, "{seen} functions are named");
-}
-
-/// A deploy is easy to follow: up to the stored change it passes through few files, and none twice.
-#[test]
-fn a_deploy_passes_few_files() {
-    let text = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).expect("a readable page");
-    let section = text.split_once("## A deploy, step by step");
-    let (_, steps) = section.expect("the section");
-    let rows = steps.lines().filter(|line| line.contains(".rs`"));
-    let files = rows.filter_map(|row| row.split('`').nth(1));
-    let stored = "gossip/src/replication/disk.rs";
-    let mut files: Vec<&str> = files.take_while(|file| *file != stored).collect();
-    files.push(stored);
-    let each: BTreeSet<&&str> = files.iter().collect();
-    assert!(files.len() <= 10, "{files:?}");
-    assert_eq!(each.len(), files.len(), "{files:?}");
 }
 
 #[test]

@@ -2,6 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 mod architecture;
-mod benchmarks;
 mod hostile_bytes;
 mod licences;
+mod summary;

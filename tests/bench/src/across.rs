@@ -1,0 +1,131 @@
+//! Measures Redis and a download between containers on two hosts, beside Swarm's overlay network.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use super::results::{Comparison, OWN};
+use super::scripts::{found, lacks, stdout};
+use super::swarm::Swarm;
+use super::{Bench, machine};
+use dunlin_tests::lab::{Lab, LabError, Workloads, eventually};
+
+const IMAGE: &str = "dunlin-bench:latest";
+const PROGRAMS: [&str; 4] = ["busybox", "curl", "redis-server", "redis-benchmark"];
+
+const SERVE: &str = "busybox truncate -s 500M /big; busybox httpd -h /; \
+    exec redis-server --protected-mode no --save \"\"";
+
+/// Each load with its arguments for `redis-benchmark`.
+const LOADS: [(&str, &str); 3] = [
+    ("1 client", "-c 1 -n 10000"),
+    ("50 clients", "-c 50 -n 60000"),
+    ("a connection per request", "-c 10 -n 3000 -k 0"),
+];
+
+pub(super) async fn run(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
+    if let Some(reason) = Workloads::Containers.impossible().or(lacks(&PROGRAMS)) {
+        taken.skipped.push(reason);
+        return Ok(());
+    }
+    for (name, program) in [("Docker", "dockerd"), ("Redis", "redis-server")] {
+        let version = machine::version(&found(program), &["--version"]);
+        taken.versions.insert(name.to_owned(), version);
+    }
+    let lab = Lab::start(&bench.binary, 2, Workloads::Containers).await?;
+    let _swarm = Swarm::form(&lab)?;
+    import_image(&lab)?;
+    let mut clients = [
+        (OWN, start_with_dunlin(&lab)?),
+        ("swarm overlay", start_on_overlay(&lab)?),
+    ];
+    for (_, client) in &clients {
+        eventually("Redis answers from the other host", 60, async || {
+            Ok(redis(&lab, client, "-c 1 -n 100").is_ok())
+        })
+        .await?;
+    }
+    for _ in 0..bench.times(5, 1) {
+        for (load, arguments) in LOADS {
+            for (who, client) in &clients {
+                taken.add("redis", "1/s", who, load, redis(&lab, client, arguments)?);
+            }
+        }
+        for (who, client) in &clients {
+            taken.add("download", "MiB/s", who, "500 MiB", download(&lab, client)?);
+        }
+        clients.reverse();
+    }
+    Ok(())
+}
+
+/// Makes an image of this machine's programs and their libraries, so that no registry is needed.
+fn import_image(lab: &Lab) -> Result<(), LabError> {
+    let mut files = BTreeSet::new();
+    for program in PROGRAMS.map(found) {
+        // `ldd` fails for a static program.
+        let needs = stdout(Command::new("ldd").arg(&program)).unwrap_or_default();
+        let libraries = needs.split_whitespace().filter(|w| w.starts_with('/'));
+        files.extend(libraries.map(str::to_owned));
+        files.insert(program.display().to_string());
+    }
+    let archive = lab.folder().join("image.tar").display().to_string();
+    stdout(Command::new("tar").args(["-chf", &archive]).args(files))?;
+    for host in &lab.hosts {
+        host.docker(&["import", &archive, IMAGE])?;
+    }
+    Ok(())
+}
+
+/// Starts the client on the first host and the server on the second. Returns the client's container.
+fn start_with_dunlin(lab: &Lab) -> Result<String, LabError> {
+    let on = |host: usize| {
+        let name = lab.hosts[host].name();
+        format!("image: {IMAGE}, deploy: {{placement: {{constraints: [node.hostname=={name}]}}}}")
+    };
+    let text = format!(
+        "name: across\nservices:\n  \
+         client: {{{}, command: [busybox, sleep, '9999'], labels: [client]}}\n  \
+         server: {{{}, command: [busybox, sh, -c, '{SERVE}'], expose: [80, 6379]}}\n",
+        on(0),
+        on(1)
+    );
+    let file = lab.folder().join("compose.yaml");
+    fs::write(&file, text).map_err(|e| LabError::new("write a Compose file", e))?;
+    stdout(lab.hosts[0].command().args(["deploy", "--file"]).arg(file))?;
+    lab.hosts[0].docker(&["ps", "--quiet", "--filter", "label=client"])
+}
+
+/// Like [`start_with_dunlin`]. The client reaches the server directly, without Swarm's load balancer.
+fn start_on_overlay(lab: &Lab) -> Result<String, LabError> {
+    lab.hosts[0].docker(&["network", "create", "-d=overlay", "--attachable", "peer"])?;
+    let run = |host: usize, name, script| {
+        let options = ["run", "--detach", "--network=peer", "--name", name];
+        lab.hosts[host].docker(&[options, [IMAGE, "busybox", "sh", "-c", script]].concat())
+    };
+    run(1, "server", SERVE)?;
+    run(0, "client", "exec busybox sleep 9999")
+}
+
+/// Requests per second.
+fn redis(lab: &Lab, client: &str, arguments: &str) -> Result<f64, LabError> {
+    let command = format!("redis-benchmark -h server -t get --csv {arguments}");
+    let output = exec(lab, client, &command)?;
+    let row = output.lines().find(|line| line.starts_with("\"GET\""));
+    let rate = row.and_then(|row| row.split('"').nth(3)?.parse().ok());
+    rate.ok_or_else(|| LabError::new("read the rate of redis-benchmark", output))
+}
+
+/// MiB per second.
+fn download(lab: &Lab, client: &str) -> Result<f64, LabError> {
+    let command = "curl -sSf -o /dev/null -w %{speed_download} http://server/big";
+    let speed = exec(lab, client, command)?.trim().parse::<f64>();
+    let speed = speed.map_err(|e| LabError::new("read the speed of curl", e))?;
+    Ok(speed / f64::from(1 << 20))
+}
+
+fn exec(lab: &Lab, container: &str, command: &str) -> Result<String, LabError> {
+    let mut words = vec!["exec", container.trim(), "busybox", "timeout", "60"];
+    words.extend(command.split(' '));
+    lab.hosts[0].docker(&words)
+}
