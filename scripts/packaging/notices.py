@@ -40,7 +40,9 @@ def linked_crates(target: str) -> list[Crate]:
     linked = {" ".join(line.split()[:2]) for line in tree.splitlines()}
     packages = json.loads(cargo("metadata", "--format-version=1", f"--filter-platform={target}"))["packages"]
     return [
-        Crate(name, each["license"] or "", each["repository"] or "", each["authors"], Path(each["manifest_path"]).parent)
+        Crate(
+            name, each["license"] or "", each["repository"] or "", each["authors"], Path(each["manifest_path"]).parent
+        )
         for each in packages
         if each["source"] and (name := f"{each['name']} v{each['version']}") in linked
     ]

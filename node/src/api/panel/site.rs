@@ -29,7 +29,7 @@ use hyper_util::service::TowerToHyperService;
 use serde::Deserialize;
 
 use super::super::{Authority, Caller, Context, judge, webhooks};
-use super::openid::{Attempt, provider};
+use super::openid::{self, Attempt};
 use super::reader::{COOKIE, Published, html};
 use super::redeem::{redeem, sign_in};
 use super::{EDITION, finish};
@@ -146,7 +146,7 @@ fn value_of(headers: &HeaderMap, cookie: &str) -> String {
 
 impl Gate {
     async fn provider(&self) -> Option<PanelLogin> {
-        provider(&self.context.engine).await
+        openid::provider(&self.context.engine).await
     }
 
     /// Starts a login attempt and returns the provider's authorization URL.
