@@ -200,7 +200,7 @@ async fn a_probe_distinguishes_live_nodes_from_absent_ones() {
     assert!(a.net.control.probe(b.net.node, b.address).await, "old");
     let unused = "127.0.0.1:1".parse().unwrap();
     let probe = a.net.control.probe(NodeSeed([9; 32]).node(), unused);
-    assert_eq!(tokio::time::timeout(PATIENCE, probe).await, Ok(false));
+    assert_eq!(timeout(PATIENCE, probe).await, Ok(false));
 }
 
 #[tokio::test]
