@@ -6,10 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_gossip::membership::Profile;
+use dunlin_ingress::http_proxy::HttpProxyConfig;
 use dunlin_runtime::ImageSettings;
 use dunlin_state::model::{Cidr, RuntimeKind};
-
-use crate::http_proxy::HttpProxyConfig;
 
 /// All user settings of a node. Everything else is detected or generated.
 #[derive(Debug, Clone)]

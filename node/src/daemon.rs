@@ -6,67 +6,62 @@
 
 mod asleep;
 mod call_limiter;
-pub(crate) mod clock;
 mod closed;
 mod connections;
 mod driver;
-pub(crate) mod handle;
 mod joining;
 mod measuring;
 mod memory;
 mod naming;
 mod own;
-mod peers;
 mod publishing;
 mod recovery;
-pub(crate) mod rejoin;
-pub(crate) mod rights;
 mod roles;
 mod setup;
-pub(crate) mod shares;
 mod trust;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dunlin_base::events::record_event;
+use dunlin_base::host;
+use dunlin_base::identity::{Identity, IdentityError};
+use dunlin_core::io::Effect;
+use dunlin_dns::{DnsServer, Suffix};
+use dunlin_gossip::net::{NetError, NetTasks};
+use dunlin_ingress::handover::Handover;
+use dunlin_ingress::http_proxy::HttpProxyTask;
+use dunlin_ingress::vips::Vips;
+use dunlin_lb::Publisher;
+use dunlin_lb::proxy::node_link::NodeLinkTask;
+use dunlin_members::cluster::{Belonging, ClusterError};
+use dunlin_members::rejoin;
+use dunlin_monitor::{Monitor, alerts};
+use dunlin_runtime::secrets::{KeyWriter, SecretVault};
+use dunlin_runtime::{OpenError, RuntimesError};
+use dunlin_server::listener::{ApiServer, BindError};
+use dunlin_server::remote::TlsError;
+use dunlin_server::{Subjects, peers};
+use dunlin_services::tags;
+use dunlin_state::route::RouteTable;
+use dunlin_trust::BadTicket;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::alerts;
-use crate::api::{ApiServer, BindError, Context, EventLog, TlsError};
-use crate::cluster::{Belonging, ClusterError};
+use self::asleep::SleepersPorts;
+use self::driver::Driver;
+use self::joining::Joining;
+use self::measuring::Measuring;
+use self::setup::BuiltNode;
+use self::trust::CertificateWriter;
 use crate::config::UpConfig;
-use crate::follower::Follower;
-use crate::handover::Handover;
-use crate::history;
-use crate::host;
-use crate::http_proxy::HttpProxyTask;
-use crate::identity::{Identity, IdentityError};
-use crate::shipping;
 use crate::store::{Store, StoreError};
-use crate::tags;
-use crate::vips::Vips;
-use asleep::SleepersPorts;
-use driver::Driver;
+
 pub use driver::DriverError;
-pub(crate) use driver::{KnownSources, record_event};
-use dunlin_core::io::Effect;
-use dunlin_dns::{DnsServer, Suffix};
-use dunlin_gossip::net::{NetError, NetTasks};
-use dunlin_lb::Publisher;
-use dunlin_lb::proxy::node_link::NodeLinkTask;
-use dunlin_runtime::secrets::{KeyWriter, SecretVault};
-use dunlin_runtime::{OpenError, RuntimesError};
-use dunlin_state::route::RouteTable;
-use dunlin_trust::BadTicket;
-use joining::Joining;
-use measuring::Measuring;
-use setup::BuiltNode;
-use trust::CertificateWriter;
 
 /// Timeout for stopping the node's parts. Workloads keep running and are adopted at the next start.
 const SHUTDOWN: Duration = Duration::from_secs(5);
@@ -123,7 +118,7 @@ pub enum UpError {
     #[error("cannot set up TLS for the HTTP proxy: {0}")]
     Certificates(String),
     #[error(transparent)]
-    Vips(#[from] crate::vips::VipError),
+    Vips(#[from] dunlin_ingress::vips::VipError),
     #[error(
         "cannot listen on UDP {address} for connections to replicas: {source}; choose another --port"
     )]
@@ -151,7 +146,9 @@ pub async fn run(config: UpConfig) -> Result<(), UpError> {
     loop {
         let mut config = config.clone();
         let data_dir = config.data_dir.clone();
-        let on_trial = rejoin::prepare(&mut config)?;
+        let ticket = rejoin::prepare(&data_dir)?;
+        let on_trial = ticket.is_some();
+        config.join = ticket.or(config.join);
         let ended = live(config, on_trial).await;
         let is_planned = rejoin::is_planned(&data_dir);
         match ended {
@@ -178,7 +175,7 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
     let refusal = parts.refusal.clone();
     let belonging = parts.writer.belonging.clone();
     let mut node = Node::start(parts, &data_dir);
-    let left = node.context.left.clone();
+    let left = node.subjects.members.left.clone();
     let result = tokio::select! {
         _ = terminate.recv() => Ok("stop requested; workloads go on running"),
         _ = interrupt.recv() => Ok("interrupted; workloads go on running"),
@@ -201,9 +198,8 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
         Store::forget(&data_dir)?;
         Belonging::forget(&data_dir)?;
         SecretVault::forget(&data_dir).map_err(IdentityError::from)?;
-        crate::http_proxy::forget(&data_dir)?;
-        EventLog::forget(&data_dir);
-        Follower::forget(&data_dir);
+        dunlin_ingress::http_proxy::forget(&data_dir)?;
+        Monitor::forget(&data_dir);
         dunlin_runtime::forget_logs(&data_dir);
         SleepersPorts::forget(&data_dir);
     }
@@ -224,7 +220,7 @@ async fn refused(mut refusal: watch::Receiver<Option<String>>) -> String {
 type Part = Result<&'static str, UpError>;
 
 struct Node {
-    context: Context,
+    subjects: Arc<Subjects>,
     /// The tasks that serve users, applications and other nodes.
     tasks: JoinSet<Part>,
     /// The tasks of the engine and the runtimes.
@@ -319,7 +315,7 @@ fn keep_ports(
 
 /// Returns the background work that records events and resource usage, and sends alerts.
 fn notify(
-    context: &Context,
+    context: &Monitor,
     driver: &mut Driver,
     stop: &CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
@@ -327,15 +323,8 @@ fn notify(
     driver.notify_through(alerts);
     let (context, stop) = (context.clone(), stop.clone());
     async move {
-        let events = context.events.clone();
-        tokio::join!(
-            events.keep(stop.clone()),
-            alerts::send_all(context.clone(), messages, stop.clone()),
-            alerts::watch(context.clone(), stop.clone()),
-            shipping::run(context.clone(), stop.clone()),
-            tags::follow(context.clone(), stop.clone()),
-            history::record(context, stop),
-        );
+        let sending = alerts::send_all(context.clone(), messages, stop.clone());
+        tokio::join!(sending, context.run(stop));
     }
 }
 
@@ -358,17 +347,37 @@ async fn watch_and_keep(
     );
 }
 
+async fn run_subjects(
+    subjects: Arc<Subjects>,
+    queues: setup::Queues,
+    stop: CancellationToken,
+) -> Part {
+    let services = &subjects.services;
+    tokio::join!(
+        services.data.run(queues.moves, stop.clone()),
+        services.images.run(stop.clone()),
+        tags::follow(services.clone(), stop.clone()),
+        peers::serve(
+            Arc::clone(&subjects),
+            queues.questions,
+            queues.streams,
+            stop
+        )
+    );
+    Ok("the server for peers' requests")
+}
+
 impl Node {
     fn start(parts: BuiltNode, data_dir: &Path) -> Self {
         let BuiltNode {
-            context,
+            subjects,
             api,
             mut driver,
             first,
             runtimes,
             commands,
             events,
-            servers: (peers, streams),
+            queues,
             joining,
             writer,
             key_writer,
@@ -388,19 +397,20 @@ impl Node {
         let mut tasks = JoinSet::new();
         spawn_listeners(&mut tasks, dns, http_proxy, &routes, &stop_rest);
         let ports = keep_ports(data_dir, &mut driver, &routes, &stop_rest);
-        let notifying = notify(&context, &mut driver, &stop_rest);
+        let context = &subjects.monitor;
+        let notifying = notify(context, &mut driver, &stop_rest);
         let (events_shown, stop) = (context.events.clone(), stop_rest.clone());
         let record = move |event| record_event(&events_shown, event);
-        let handle = context.info.runtimes.clone();
+        let handle = context.runtimes.clone();
         let ooms = dunlin_runtime::ooms::watch(data_dir.to_owned(), handle, record, stop);
         spawn_proxies(&mut tasks, publisher, node_link, routes.clone(), &stop_rest);
         let runtimes = async move { runtimes.run(commands, events).await };
         let engine = spawn_engine(driver, first, runtimes, routes, stop_driver.clone());
-        let stop = stop_rest.clone();
-        tasks.spawn(async move {
-            tokio::join!(peers.run(stop.clone()), streams.run(stop));
-            Ok("the server for peers' requests")
-        });
+        tasks.spawn(run_subjects(
+            Arc::clone(&subjects),
+            queues,
+            stop_rest.clone(),
+        ));
         let stop = stop_rest.clone();
         tasks.spawn(async move {
             let writers = (writer, key_writer);
@@ -408,13 +418,13 @@ impl Node {
             tokio::join!(kept, ooms);
             Ok("the watcher of members or load, or a manager of certificates, keys or memory")
         });
-        let (stop, served) = (stop_api.clone(), context.clone());
+        let (stop, served) = (stop_api.clone(), Arc::clone(&subjects));
         tasks.spawn(async move {
             ApiServer::serve(api, served, stop).await?;
             Ok("the API")
         });
         Self {
-            context,
+            subjects,
             tasks,
             engine,
             net,
@@ -449,7 +459,7 @@ impl Node {
     async fn shutdown(mut self) {
         self.identity.end();
         self.stop_api.cancel();
-        if self.context.left.is_cancelled() {
+        if self.subjects.members.left.is_cancelled() {
             // Give the leave datagrams time to go out. Otherwise peers would have to detect the failure by timeout.
             tokio::time::sleep(setup::GOODBYE).await;
             self.stop_driver.cancel();
@@ -459,7 +469,7 @@ impl Node {
         // Peers reschedule the replicas of a silent node, so the engine keeps running until connections have drained.
         self.stop_driver.cancel();
         end("the engine or the runtimes", &mut self.engine).await;
-        self.context.events.flush().await;
+        self.subjects.monitor.events.flush().await;
         if !self.net.shutdown().await {
             tracing::warn!("the network did not stop in time and was cut off");
         }

@@ -5,7 +5,6 @@
 //! detected and reported on read and is never mistaken for an empty cluster.
 
 mod database;
-mod journal;
 #[cfg(test)]
 mod power_cuts;
 #[cfg(test)]
@@ -20,8 +19,7 @@ use dunlin_gossip::replication::PersistId;
 use thiserror::Error;
 use tokio::sync::mpsc;
 
-use database::Database;
-pub(crate) use journal::Journal;
+use self::database::Database;
 
 /// Capacity of the write queue. The engine sends one request per accepted change and limits those itself, so a full
 /// queue means that the disk is not working.

@@ -1,6 +1,6 @@
 //! The frame protocol for running a command in a replica's environment.
 //!
-//! The request and the response of [`crate::routes::SERVICE_EXEC`] are concurrent streams of frames. A frame has one
+//! The request and the response of [`crate::op::Exec::PATH`] are concurrent streams of frames. A frame has one
 //! byte for its type, four bytes (big-endian) for the content length, and at most [`MAX_FRAME`] bytes of content. The
 //! request starts with [`ExecFrame::Start`]. The response starts with [`ExecFrame::Started`] once the replica is found,
 //! and ends with [`ExecFrame::Exit`] or [`ExecFrame::Failed`]. A peer that is silent for [`SILENCE`] is considered

@@ -1,7 +1,7 @@
 //! The API between the command line (or any other client) and a node: HTTP with JSON bodies under `/v1`, on a Unix
 //! socket, and from other hosts over mutual TLS (feature `tls`).
 //!
-//! Client and server share this crate. It has the request and response types, the paths ([`routes`]), the errors with
+//! Client and server share this crate. It has the request and response types, the [`operations`], the errors with
 //! their HTTP status and exit code ([`ErrorCode`]), the OpenAPI document ([`OPENAPI_JSON`], which a test generates with
 //! the feature `openapi`), and a typed client (feature `client`). Types that the cluster stores come from
 //! [`dunlin_model`]; this crate defines only the types for presentation.
@@ -36,6 +36,7 @@ mod metrics;
 mod namespace;
 #[cfg(feature = "openapi")]
 mod openapi;
+mod operation;
 mod plan;
 mod port;
 mod project;
@@ -47,6 +48,7 @@ mod snapshot;
 mod state;
 mod stats;
 mod stream;
+mod table;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "tls")]
@@ -94,6 +96,7 @@ pub use metrics::{BadSample, METRICS_TYPE, Sample, parse_metrics};
 pub use namespace::{NamespaceList, NamespaceSummary};
 #[cfg(feature = "openapi")]
 pub use openapi::openapi;
+pub use operation::{Empty, Operation, Right, Route, op};
 pub use plan::{
     DeployPlan, OustedReplica, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
     PlannedVolume,
@@ -113,7 +116,7 @@ pub use service::{
 pub use snapshot::{KnownService, Snapshot, SnapshotQuery};
 pub use state::{SavedItem, SavedService, SavedState, StateImported};
 pub use stats::{StatsQuery, StatsRecord};
-pub use stream::{EventQuery, EventRecord, LogQuery, LogRecord, LogStream};
+pub use stream::{EventQuery, EventRecord, LINES_TYPE, LogQuery, LogRecord, LogStream};
 pub use traffic::{
     PortRoute, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteQuery, RouteUsage,
     ServiceRoutes,

@@ -1,133 +1,139 @@
-//! The generated OpenAPI document. Each operation is a marker function that carries its description. The daemon's
-//! handlers live elsewhere and use the same [`routes`](crate::routes) and types.
+//! Generates the OpenAPI document from [the table](crate::operations).
 
-use utoipa::OpenApi;
+use dunlin_model::Quota;
+use serde_json::{Map, Value, json};
+use utoipa::openapi::path::ParameterIn;
+use utoipa::{IntoParams, ToSchema};
 
-pub fn openapi() -> utoipa::openapi::OpenApi {
-    Contract::openapi()
+use crate::*;
+
+const JSON: &str = "application/json";
+
+#[derive(Default)]
+struct Document {
+    paths: Value,
+    schemas: Map<String, Value>,
 }
 
-#[derive(OpenApi)]
-#[openapi(
-    info(
-        title = "Dunlin node API",
-        version = "1",
-        description = "Answered by every node, on a Unix socket, and over TLS where that is configured. Instants are milliseconds since \
-            the Unix epoch, durations milliseconds, sizes bytes. Every failure has an `ErrorBody`."
-    ),
-    paths(
-        nodes::redeem,
-        nodes::version,
-        nodes::openapi_document,
-        nodes::node,
-        nodes::nodes,
-        nodes::availability,
-        nodes::labels,
-        nodes::role,
-        nodes::maintenance,
-        nodes::remove_node,
-        nodes::audit,
-        services::deploy,
-        services::plan,
-        services::deploy_project,
-        services::remove_services,
-        services::state,
-        services::import_state,
-        services::undo,
-        services::services,
-        services::inspect,
-        services::remove,
-        services::scale,
-        services::stop,
-        services::start,
-        services::explain,
-        services::history,
-        services::revisions,
-        services::rollout,
-        services::steer,
-        services::ask_run,
-        services::cancel_run,
-        services::jobs,
-        services::logs,
-        services::exec,
-        services::namespaces,
-        services::quota,
-        nodes::rebalance_plan,
-        nodes::rebalance,
-        items::secrets,
-        items::secret,
-        items::put_secret,
-        items::remove_secret,
-        items::plan_secret,
-        items::configs,
-        items::config,
-        items::put_config,
-        items::remove_config,
-        items::images,
-        items::load_image,
-        items::image_layers,
-        items::stored_images,
-        items::prune_images,
-        items::check_login,
-        data::volumes,
-        data::volume,
-        data::create_volume,
-        data::remove_volume,
-        data::export_volume,
-        data::import_volume,
-        data::back_up_volume,
-        data::restore_volume,
-        data::backups,
-        data::backup_targets,
-        data::add_backup_target,
-        data::remove_backup_target,
-        data::check_backup_target,
-        data::recover,
-        data::move_volume,
-        data::promote_volume,
-        services::replicas,
-        services::convergence,
-        services::routing,
-        nodes::metrics,
-        nodes::ticket,
-        nodes::join_status,
-        nodes::join,
-        nodes::leave,
-        nodes::pause,
-        nodes::doctor,
-        services::snapshot,
-        nodes::events,
-        nodes::alerts,
-        nodes::test_alert,
-        nodes::silence_alert,
-        nodes::test_log_target,
-        services::stats,
-    )
-)]
-struct Contract;
+struct Row {
+    name: &'static str,
+    doc: &'static [&'static str],
+    transport: &'static str,
+    query: Option<Value>,
+    body: Option<Value>,
+    response: Value,
+}
 
-/// Writes the attribute that all operations share: a 200 with a body, and errors.
-macro_rules! operation {
-    ($(#[$doc:meta])* $name:ident: $method:ident $path:ident $(in $tag:literal)?
-        $(, params($($params:tt)*))? $(, takes $request:ident)? => $answer:ident $($kind:literal)?) => {
-        $(#[$doc])*
-        #[utoipa::path(
-            $method,
-            path = routes::$path,
-            $(tag = $tag,)?
-            $(params($($params)*),)?
-            $(request_body = $request,)?
-            responses(
-                (status = 200, description = "Done", body = $answer $(, content_type = $kind)?),
-                (status = "default", description = "Failed", body = ErrorBody)
-            )
-        )]
-        #[expect(dead_code, reason = "only its description is used")]
-        fn $name() {}
+macro_rules! describe {
+    ($($(#[doc = $doc:literal])* $name:ident: $method:ident $path:literal in $tag:literal needs $right:ident,
+        $transport:ident($(target $target:ident)? $(query $query:ident)? $(body $body:ident)?) -> $response:ident,
+        by $handler:path $(, client $client:ident)?;)*) => {
+        fn add_all(document: &mut Document) {$(
+            let row = Row {
+                name: stringify!($name),
+                doc: &[$($doc),*],
+                transport: stringify!($transport),
+                query: [$(json!($query::into_params(|| Some(ParameterIn::Query))))?].into_iter().next(),
+                body: [$(document.schema::<$body>())?].into_iter().next(),
+                response: document.schema::<$response>(),
+            };
+            document.add(op::$name::ROUTE, row);
+        )*}
     };
 }
 
-mod data;
-mod items;
-mod nodes;
-mod services;
+operations!(describe);
+
+pub fn openapi() -> Value {
+    let mut document = Document::default();
+    add_all(&mut document);
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Dunlin node API",
+            "version": "1",
+            "description": "Answered by every node, on a Unix socket, and over TLS where that is configured. Instants are \
+                milliseconds since the Unix epoch, durations milliseconds, sizes bytes. Every failure has an `ErrorBody`.",
+            "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
+        },
+        "paths": document.paths,
+        "components": { "schemas": document.schemas },
+    })
+}
+
+impl Document {
+    /// Adds a type and the types within it, and returns a reference to it.
+    fn schema<T: ToSchema>(&mut self) -> Value {
+        match &*T::name() {
+            "String" => json!({ "type": "string" }),
+            "Value" => json!({ "type": "object" }),
+            name => {
+                let mut all = vec![(name.to_owned(), T::schema())];
+                T::schemas(&mut all);
+                let all = all.into_iter().map(|(name, schema)| (name, json!(schema)));
+                self.schemas.extend(all);
+                json!({ "$ref": format!("#/components/schemas/{name}") })
+            }
+        }
+    }
+
+    fn add(&mut self, route: Route, row: Row) {
+        let content = |kind: &str, schema: Value| json!({ kind: { "schema": schema } });
+        let kind = match row.transport {
+            "lines" => LINES_TYPE,
+            "frames" => EXEC_TYPE,
+            "text" => "text/plain",
+            _ => JSON,
+        };
+        let doc: Vec<&str> = row.doc.iter().map(|line| line.trim()).collect();
+        let mut operation = json!({
+            "tags": [route.tag],
+            "summary": doc.join("\n"),
+            "operationId": snake_case(row.name),
+            "responses": {
+                "200": { "description": "Done", "content": content(kind, row.response) },
+                "default": { "description": "Failed", "content": content(JSON, self.schema::<ErrorBody>()) },
+            },
+        });
+        let mut parameters: Vec<Value> = route.path.split('/').filter_map(parameter).collect();
+        if let Some(Value::Array(query)) = row.query {
+            parameters.extend(query);
+        }
+        if !parameters.is_empty() {
+            operation["parameters"] = parameters.into();
+        }
+        let body = match row.transport {
+            "tar" => Some(content(ARCHIVE_TYPE, self.schema::<String>())),
+            _ => row.body.map(|schema| content(JSON, schema)),
+        };
+        if let Some(content) = body {
+            operation["requestBody"] = json!({ "content": content, "required": true });
+        }
+        self.paths[route.path][route.method.to_lowercase()] = operation;
+    }
+}
+
+fn parameter(segment: &str) -> Option<Value> {
+    let name = segment.strip_prefix('{')?.strip_suffix('}')?;
+    let description = match name {
+        "namespace" => "The namespace",
+        "node" => "The node's id, a unique prefix of it, or its name",
+        "volume" => "Its name, with @service.slot for a per-replica volume",
+        "run" => "Name of the run",
+        _ => "Its name",
+    };
+    Some(json!({
+        "name": name, "in": "path", "description": description, "required": true, "schema": { "type": "string" },
+    }))
+}
+
+fn snake_case(name: &str) -> String {
+    let mut text = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !text.is_empty() {
+            text.push('_');
+        }
+        text.push(letter.to_ascii_lowercase());
+    }
+    text
+}

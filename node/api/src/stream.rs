@@ -3,6 +3,9 @@
 use dunlin_model::{NodeId, ServiceKey, Slot};
 use serde::{Deserialize, Serialize};
 
+/// The media type of a stream with one JSON record per line.
+pub const LINES_TYPE: &str = "application/x-ndjson";
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(default)]

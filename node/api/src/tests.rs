@@ -24,11 +24,11 @@ fn codes_survive_the_wire_and_unknown_ones_are_internal() {
 fn paths_are_filled_in_and_escaped() {
     let key = "shop/web".parse().unwrap();
     assert_eq!(
-        routes::service(routes::SERVICE_SCALE, &key),
+        routes::fill(op::Scale::PATH, &key),
         "/v1/services/shop/web/scale"
     );
     assert_eq!(
-        routes::node(routes::NODE_LABELS, "a/b é?"),
+        routes::fill(op::Labels::PATH, "a/b é?"),
         "/v1/nodes/a%2Fb%20%C3%A9%3F/labels"
     );
 }

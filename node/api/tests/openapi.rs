@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use dunlin_api::{OPENAPI_JSON, openapi, routes};
+use dunlin_api::{OPENAPI_JSON, openapi};
 
 #[test]
 fn the_checked_in_description_is_current() {
@@ -21,27 +21,8 @@ fn the_checked_in_description_is_current() {
 }
 
 #[test]
-fn the_description_has_every_route_and_no_other() {
-    let document = serde_json::to_value(openapi()).unwrap();
-    let described: BTreeSet<(String, String)> = document["paths"]
-        .as_object()
-        .unwrap()
-        .iter()
-        .flat_map(|(path, item)| {
-            let methods = item.as_object().unwrap().keys();
-            methods.map(move |m| (m.to_uppercase(), path.clone()))
-        })
-        .collect();
-    let routed = routes::ALL
-        .iter()
-        .map(|(method, path)| ((*method).to_owned(), (*path).to_owned()))
-        .collect();
-    assert_eq!(described, routed);
-}
-
-#[test]
 fn parameters_of_paths_are_those_that_their_paths_name() {
-    let document = serde_json::to_value(openapi()).unwrap();
+    let document = openapi();
     for (path, methods) in document["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
             let parameters = operation["parameters"].as_array().into_iter().flatten();
@@ -72,7 +53,7 @@ fn every_reference_in_the_description_leads_somewhere() {
             _ => {}
         }
     }
-    let document = serde_json::to_value(openapi()).unwrap();
+    let document = openapi();
     let mut found = BTreeSet::new();
     references(&document, &mut found);
     assert!(found.len() > 30, "{found:?}");

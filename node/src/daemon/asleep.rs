@@ -1,10 +1,9 @@
 //! Saves the ports of services that are scaled to zero until a client connects. After a host restart, no replica is
 //! running to report those ports.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use dunlin_state::route::{RouteTable, SavedPorts, saved_ports};
 use tokio::sync::watch;

@@ -14,7 +14,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_api::EventRecord;
+use dunlin_base::clock::{Clock, wall_millis};
+use dunlin_base::events::{EventLog, record_event};
+use dunlin_base::handle::Request;
+use dunlin_base::host;
+use dunlin_base::sources::KnownSources;
+use dunlin_base::streams::IncomingStream;
 use dunlin_core::alerts::Message;
 use dunlin_core::engine::Engine;
 use dunlin_core::handover;
@@ -23,31 +28,25 @@ use dunlin_gossip::membership;
 use dunlin_gossip::net::{Control, ControlEvent, Datagram, DatagramSender, Reaches, TrustEvent};
 use dunlin_gossip::paths::Reach;
 use dunlin_gossip::replication::PersistId;
+use dunlin_runtime::Offer;
+use dunlin_runtime::secrets::SecretVault;
+use dunlin_server::peers::PeerRequest;
 use dunlin_state::model::{ContainerOptions, NodeId, SlotId};
 use dunlin_state::route::{LastingPorts, ReplicaNumbers, RouteTable, SavedPorts};
 use thiserror::Error;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use self::discovery::Elsewhere;
+use self::sources::Sources;
 use super::call_limiter::CallLimiter;
-use super::clock::{Clock, wall_millis};
 use super::closed::ClosedPorts;
 use super::connections::Connections;
-use super::handle::Request;
 use super::measuring::Followed;
 use super::trust::{TrustAction, TrustManager};
-use crate::api::EventLog;
-use crate::host;
 use crate::store::{Store, Written};
-use crate::streams::IncomingStream;
-use discovery::Elsewhere;
-use dunlin_runtime::Offer;
-use dunlin_runtime::secrets::SecretVault;
-use sources::Sources;
-
-pub(crate) use sources::KnownSources;
 
 /// Interval for checking free disk space, and for retrying a disk that has failed a write.
 const DISK_TICK: Duration = Duration::from_secs(5);
@@ -104,14 +103,6 @@ pub(crate) struct Outbox {
     pub(crate) data_dir: PathBuf,
     pub(crate) sources: KnownSources,
     pub(crate) handovers: mpsc::Sender<handover::Task>,
-}
-
-/// A request from another node that is answered outside the engine.
-#[derive(Debug)]
-pub(crate) struct PeerRequest {
-    pub(crate) from: NodeId,
-    pub(crate) bytes: bytes::Bytes,
-    pub(crate) reply: oneshot::Sender<bytes::Bytes>,
 }
 
 /// Runs the engine and connects it to network, disk and runtimes.
@@ -527,21 +518,4 @@ impl Driver {
             None => self.perform(effects),
         }
     }
-}
-
-pub(crate) fn record_event(events: &EventLog, event: Event) {
-    if event.warning {
-        tracing::warn!("{}", event.text);
-    } else {
-        tracing::info!("{}", event.text);
-    }
-    events.push(EventRecord {
-        at: wall_millis(),
-        warning: event.warning,
-        text: event.text,
-        service: event.slot.as_ref().map(|s| s.service.clone()),
-        slot: event.slot.map(|s| s.slot),
-        node: event.node,
-        ..EventRecord::default()
-    });
 }

@@ -11,18 +11,17 @@ use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use dunlin_base::events::{EventLog, record_event};
+use dunlin_base::handle::EngineHandle;
 use dunlin_core::io::Event;
 use dunlin_gossip::net::{Control, Trust, Tunnel};
+use dunlin_members::node::alone;
+use dunlin_server::peers::ask_for_calls;
 use dunlin_state::model::NodeId;
 use dunlin_trust::Admission;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-use super::driver::record_event;
-use super::peers::ask_for_calls;
-use crate::api::{EventLog, alone};
-use crate::daemon::handle::EngineHandle;
 
 /// Time for members to answer before a warning. Several attempts are made in this time.
 const PATIENCE: Duration = Duration::from_secs(8);

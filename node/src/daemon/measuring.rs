@@ -8,17 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_base::handle::EngineHandle;
 use dunlin_core::engine::Engine;
 use dunlin_core::io::WorkloadId;
 use dunlin_lb::publish::Views;
+use dunlin_runtime::{RuntimesHandle, Usage};
 use dunlin_state::model::{Load, Metric, Phase, ServiceKey};
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
-
-use super::handle::EngineHandle;
-use dunlin_runtime::{RuntimesHandle, Usage};
 
 /// Interval between measurements. Four are averaged before the autoscaler acts on them.
 const EVERY: Duration = Duration::from_secs(3);

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use dunlin_clients::{Origin, Origins as _, Peer};
 use dunlin_dns::{Allow, BindError, Bound, Counters, DnsServer, Guests, Suffix, Upstreams};
 use dunlin_lb::publish::Sockets;
+use dunlin_runtime::{Names, Resolver, RuntimesHandle};
 use dunlin_state::model::{Networks, Protocol, VipRange};
 use dunlin_state::route::RouteTable;
 use tokio::sync::watch;
 
 use super::UpError;
 use crate::config::{DnsChoice, UpConfig};
-use dunlin_runtime::{Names, Resolver, RuntimesHandle};
 
 /// The standard DNS port; resolv.conf cannot name another one.
 const PORT: u16 = 53;

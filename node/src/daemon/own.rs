@@ -4,16 +4,16 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
+use dunlin_base::clock::wall_millis;
+use dunlin_base::host::{self, addresses, listen};
+use dunlin_base::identity::{Identity, IdentityError, io_error};
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_lb::proxy::node_link::PORT_OFFSET;
+use dunlin_members::cluster::Belonging;
 use dunlin_trust::{SecretKey, Ticket};
 
-use super::clock::wall_millis;
 use super::{UpError, publishing};
-use crate::cluster::Belonging;
 use crate::config::UpConfig;
-use crate::host::{self, addresses, listen};
-use crate::identity::{Identity, IdentityError, io_error};
 
 pub(super) struct Own {
     pub(super) member: MemberId,

@@ -5,11 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use dunlin_api::EventRecord;
+use dunlin_base::clock::wall_millis;
+use dunlin_base::events::EventLog;
 use dunlin_lb::{Limits, PublishEvent, Publisher};
 use dunlin_state::model::NodeId;
-
-use super::clock::wall_millis;
-use crate::api::EventLog;
 
 /// Time for connections through this node to drain at shutdown. It is shorter than the overall shutdown timeout, so
 /// that one idle client does not make a stop look like a failure.
@@ -107,7 +106,7 @@ mod tests {
             ..tcp.clone()
         };
         let (routes, watched) = watch::channel(table(vec![tcp, nowhere]));
-        let (log, stop) = (EventLog::new(), CancellationToken::new());
+        let (log, stop) = (EventLog::in_memory(), CancellationToken::new());
         let node = NodeId::from_bytes([7; 32]);
         let running = publisher(ip, node, log.clone()).run(watched, stop.clone());
         let running = tokio::spawn(running);

@@ -4,19 +4,19 @@ mod found;
 
 use std::sync::Arc;
 
+use dunlin_base::clock::{Clock, wall_millis};
+use dunlin_base::host;
 use dunlin_core::engine::{Engine, StartError};
 use dunlin_core::io::{Effect, NodeConfig, Recovered};
+use dunlin_runtime::RuntimesHandle;
 use dunlin_state::model::{Facts, NodeId, VipRange};
 use tokio::sync::mpsc;
 
 use super::UpError;
-use super::clock::{Clock, wall_millis};
 use super::own::Own;
 use crate::config::UpConfig;
-use crate::host;
 use crate::seal::NodeSeal;
 use crate::store::{Store, StoreError, Written};
-use dunlin_runtime::RuntimesHandle;
 
 /// Opens the store and builds the engine from it. A damaged state is moved aside if there is a peer to fetch the state
 /// from. Otherwise the start fails, because an empty cluster must never pass for the old one. `returns` says whether

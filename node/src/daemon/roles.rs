@@ -4,12 +4,12 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use dunlin_members::cluster::read_root;
 use dunlin_state::desired::{Command, TrustCommand, TrustRecords};
 use dunlin_trust::{Chain, PublicKey, Role, Seconds, issue_admin, issue_role};
 use tokio::time::Instant;
 
 use super::trust::{TrustAction, TrustManager, report};
-use crate::cluster::read_root;
 
 /// Time for a proposed record to appear before it is proposed again.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);

@@ -1,6 +1,5 @@
 //! Builds the parts of a node in dependency order.
 
-mod servers;
 mod tunnel;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -10,53 +9,59 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_api::DnsStatus;
+use dunlin_base::Context;
+use dunlin_base::clock::Clock;
+use dunlin_base::context::NodeInfo;
+use dunlin_base::events::EventLog;
+use dunlin_base::gate::GateAuthority;
+use dunlin_base::handle::{EngineHandle, Request};
+use dunlin_base::identity::Identity;
+use dunlin_base::sources::KnownSources;
+use dunlin_base::streams::{IncomingStream, Streams};
 use dunlin_clients::Transparent;
 use dunlin_core::engine::Engine;
+use dunlin_core::handover::Task;
 use dunlin_core::io::{Effect, RuntimeCommand, RuntimeEvent};
 use dunlin_dns::{DnsServer, Suffix};
 use dunlin_gossip::net::{
     ControlEvent, Datagram, Net, NetConfig, NetTasks, NodeSeed, TrustEvent, Tunnel,
 };
+use dunlin_ingress::Traffic;
+use dunlin_ingress::carriers::Carriers;
+use dunlin_ingress::handover::{self, Handover};
+use dunlin_ingress::http_proxy::{
+    self, Certificates, HttpProxyConfig, HttpProxyTask, Setup as CertificateSetup,
+};
+use dunlin_ingress::vips::{Owner, Vips};
 use dunlin_lb::Publisher;
 use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig, NodeLinkTask, TunnelConfig};
 use dunlin_lb::publish::Sockets;
+use dunlin_members::{Members, rejoin};
+use dunlin_monitor::Monitor;
+use dunlin_runtime::secrets::{KeyWriter, SecretVault};
+use dunlin_runtime::{Runtimes, RuntimesConfig, RuntimesHandle, supervisor};
+use dunlin_server::Subjects;
+use dunlin_server::listener::ApiServer;
+use dunlin_server::peers::{self, PeerRequest};
+use dunlin_services::Services;
 use dunlin_state::model::NodeId;
 use dunlin_state::route::RouteTable;
 use dunlin_trust::{SecretKey, Ticket};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::UpError;
-use super::clock::Clock;
 use super::closed::ClosedPorts;
 use super::connections::Connections;
-use super::driver::{Driver, Inbox, KnownSources, Outbox};
-use super::handle::{EngineHandle, Request};
+use super::driver::{Driver, Inbox, Outbox};
 use super::joining::Joining;
 use super::measuring::Measuring;
 use super::naming::{self, Naming};
 use super::own::{Own, absolute, found, invitation, of_this_host_only, settle};
-use super::peers::PeerServer;
-use super::publishing;
 use super::recovery::recover;
-use super::rejoin;
 use super::trust::{CertificateWriter, TrustManager};
-use crate::api::{ApiServer, Context, EventLog, GateAuthority, LogSource, NodeInfo, Traffic};
-use crate::backups::Backups;
-use crate::carriers::Carriers;
+use super::{UpError, publishing};
 use crate::config::UpConfig;
-use crate::handover::{self, Handover};
-use crate::http_proxy::{
-    self, Certificates, HttpProxyConfig, HttpProxyTask, Setup as CertificateSetup,
-};
-use crate::identity::Identity;
 use crate::store::{Store, Written};
-use crate::streams::{StreamServerTask, Streams};
-use crate::vips::{Owner, Vips};
-use dunlin_runtime::secrets::{KeyWriter, SecretVault};
-use dunlin_runtime::supervisor;
-use dunlin_runtime::{Runtimes, RuntimesConfig, RuntimesHandle, VolumeRoot};
-use servers::Servers;
 
 /// Capacity of the runtimes' command queue. A node with thousands of replicas starts them all at once.
 const COMMANDS: usize = 8_192;
@@ -67,16 +72,26 @@ const WRITTEN: usize = 1_024;
 /// Time for the leave message to go out before the sockets close.
 pub(super) const GOODBYE: Duration = Duration::from_millis(500);
 
+/// Maximum incoming streams that await handling.
+const STREAMS: usize = 16;
+
+/// The work that the driver passes to the subjects.
+pub(super) struct Queues {
+    pub(super) questions: mpsc::Receiver<PeerRequest>,
+    pub(super) streams: mpsc::Receiver<IncomingStream>,
+    pub(super) moves: mpsc::Receiver<Task>,
+}
+
 /// A node, built and not started.
 pub(super) struct BuiltNode {
-    pub(super) context: Context,
+    pub(super) subjects: Arc<Subjects>,
     pub(super) api: ApiServer,
     pub(super) driver: Driver,
     pub(super) first: Vec<Effect>,
     pub(super) runtimes: Runtimes,
     pub(super) commands: mpsc::Receiver<RuntimeCommand>,
     pub(super) events: mpsc::Sender<RuntimeEvent>,
-    pub(super) servers: (PeerServer, StreamServerTask),
+    pub(super) queues: Queues,
     pub(super) joining: Joining,
     pub(super) writer: CertificateWriter,
     pub(super) key_writer: KeyWriter,
@@ -142,7 +157,7 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
         notes,
         dns: naming.as_ref().map(dns_status),
         asked: asked(&engine, invitation.as_ref(), me.member.address),
-        ..info(&config, &me, api_path, started, (&runtimes_handle, &net))
+        ..info(&config, &me, api_path, started, &net)
     };
     let built = Built {
         me,
@@ -198,31 +213,6 @@ struct Succession {
     handover: Arc<Handover>,
 }
 
-fn context(
-    engine: EngineHandle,
-    info: NodeInfo,
-    (logs, streams, backups): (LogSource, Streams, Backups),
-    (events, traffic): (EventLog, Traffic),
-    (removed, left): (CancellationToken, CancellationToken),
-    vault: Arc<SecretVault>,
-) -> Context {
-    Context {
-        engine,
-        info: Arc::new(info),
-        logs,
-        streams,
-        events,
-        traffic,
-        left,
-        removed,
-        vault,
-        backups,
-        roles: Arc::default(),
-        deploys: Default::default(),
-        unshipped: Default::default(),
-    }
-}
-
 /// Connects the parts by bounded queues.
 #[expect(
     clippy::too_many_lines,
@@ -251,16 +241,15 @@ fn assemble(
     let kept = (&config.http_proxy, cluster, dir.as_path(), &vault);
     let sockets = (me.data_plane, tunnel::for_node_link(&net));
     let places = (sockets, &routes, built.transparent);
-    let listeners = listeners(own, places, seen, kept, &info.carriers, &mut succession)?;
+    let carriers = Carriers::new(net.tunnel.clone(), &dir);
+    let listeners = listeners(own, places, seen, kept, &carriers, &mut succession)?;
     let (mut node_link, traffic) = (listeners.node_link, listeners.traffic);
     let (place, gate) = ((me.belonging, dir.clone()), net.trust.clone());
     let (trust_manager, belonging) = TrustManager::new(place, gate, ends.0.clone(), barred);
     let (followed, measuring) = Measuring::new(&handle, &runtimes_handle, &traffic.proxies);
-    let own_side = (node, me.name, runtimes_handle.clone(), handle.clone());
-    let volumes = VolumeRoot::below(&dir);
-    let held = (built.authority, volumes, listeners.certificates);
-    let links = (&net.control, &traffic.node_link);
-    let servers = Servers::new(own_side, held, &event_log, links, (&vault, &dir));
+    let (peer_requests, questions) = mpsc::channel(peers::QUEUE);
+    let (incoming, streams) = mpsc::channel(STREAMS);
+    let (handovers, moves) = mpsc::channel(dunlin_data::moves::QUEUE);
     let heard = (net.received, net.events, net.gate);
     let inputs = (requests, events, built.written);
     let inbox = inbox(
@@ -275,26 +264,51 @@ fn assemble(
         control: net.control.clone(),
         runtime: commands_tx,
         store: built.store,
-        peer_requests: servers.requests,
-        streams: servers.incoming_streams,
+        peer_requests,
+        streams: incoming.clone(),
         routes: routes_tx,
         followed,
         events: event_log.clone(),
         vault: Arc::clone(&vault),
         data_dir: dir.clone(),
         sources: info.sources.clone(),
-        handovers: servers.handovers,
+        handovers,
     };
     let (handles, asked) = ((&handle, &event_log), info.asked.clone());
     let joining = Joining::new(handles, &net.control, net.trust, me.follows, asked);
     let maps = config.port_mapping && !of_this_host_only(config);
     let joining = joining.mapping(&net.tunnel, NonZeroU16::new(config.port).filter(|_| maps));
     let dns = (built.naming).map(|n| n.serving(routes.clone(), runtimes_handle.clone()));
-    let observed = (event_log, traffic);
-    let context = context(handle, info, servers.reach, observed, ends, vault);
+    runtimes_handle.spare_members(Arc::new(handle.clone()));
+    let context = Context {
+        node,
+        name: me.name,
+        info: Arc::new(info),
+        streams: Streams {
+            node,
+            control: net.control.clone(),
+            engine: handle.clone(),
+            server: incoming,
+        },
+        engine: handle,
+        runtimes: runtimes_handle,
+        events: event_log,
+        vault,
+        authority: built.authority,
+        tasks: Default::default(),
+    };
+    let certificates = listeners.certificates;
+    certificates.connect(context.streams.clone());
+    certificates.ask_about_members(Arc::clone(&context.authority) as _);
+    let monitor = Monitor::new(context.clone(), traffic);
     Ok(BuiltNode {
         handover: succession.handover,
-        context,
+        subjects: Arc::new(Subjects {
+            services: Services::new(context),
+            members: Members::new(monitor.clone(), carriers, ends.1, ends.0),
+            monitor,
+            certificates,
+        }),
         api: built.api,
         driver: Driver::new(engine, built.clock, inbox, outbox, trust_manager),
         first,
@@ -302,7 +316,11 @@ fn assemble(
         commands,
         events: events_tx,
         dns,
-        servers: servers.tasks,
+        queues: Queues {
+            questions,
+            streams,
+            moves,
+        },
         joining: joining.asking(node_link.unreached()),
         writer: CertificateWriter { belonging, dir },
         key_writer,
@@ -490,13 +508,7 @@ fn announce(me: &Own, api: &Path, joining: bool) {
     );
 }
 
-fn info(
-    config: &UpConfig,
-    me: &Own,
-    api: PathBuf,
-    started: Instant,
-    (runtimes, net): (&RuntimesHandle, &Net),
-) -> NodeInfo {
+fn info(config: &UpConfig, me: &Own, api: PathBuf, started: Instant, net: &Net) -> NodeInfo {
     NodeInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster: me.belonging.cluster,
@@ -507,10 +519,10 @@ fn info(
         notes: Vec::new(),
         asked: Vec::new(),
         dns: None,
-        runtimes: runtimes.clone(),
+
         sources: KnownSources::default(),
         tunnel: net.tunnel.clone(),
-        carriers: Carriers::new(net.tunnel.clone(), &config.data_dir),
+
         net: Arc::clone(&net.counters),
         relay_limit: tunnel::relay_limit(config),
         metrics_labels: config.metrics_labels.clone(),

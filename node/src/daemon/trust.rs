@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_gossip::net::{Trust, TrustEvent};
+use dunlin_members::cluster::Belonging;
 use dunlin_state::desired::{Command, Desired, PERSON, Rules, TrustCommand, TrustRecords};
 use dunlin_state::model::NodeId;
 use dunlin_trust::{
@@ -20,7 +21,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::roles::{Recorded, role_record};
-use crate::cluster::Belonging;
 
 /// Time for the admin that ordered a removal to rotate the keyring, before this admin does it.
 const ROTATION_PATIENCE: Duration = Duration::from_secs(5);

@@ -47,7 +47,8 @@ impl Passage {
     }
 
     async fn connect(&self) -> Result<Link, ClientError> {
-        let opened = tokio::time::timeout(self.client.timeout, Link::open(&self.client));
-        opened.await.map_err(|_elapsed| self.client.too_late())?
+        self.client
+            .within(self.client.timeout, Link::open(&self.client))
+            .await
     }
 }

@@ -4,7 +4,7 @@ use dunlin_trust::{Chain, InviteKey, PublicKey, Role, Ticket};
 
 use super::connection::Link;
 use super::{Client, ClientError};
-use crate::{Membership, RedeemRequest, routes};
+use crate::{Membership, RedeemRequest, op};
 
 #[derive(Debug, Clone)]
 pub struct Redeemed {
@@ -39,7 +39,7 @@ pub(super) async fn redeem(client: &Client, ticket: &Ticket) -> Result<Redeemed,
         proof: hex(&signature.0),
     };
     let body = serde_json::to_vec(&request).map_err(ClientError::Unwritable)?;
-    let answer = link.call("POST", routes::REDEEM, Some(body)).await?;
+    let answer = link.call("POST", op::Redeem::PATH, Some(body)).await?;
     let answer: Membership =
         serde_json::from_slice(&answer).map_err(|error| garbled(error.to_string()))?;
     let chain = unhex(&answer.chain).and_then(|bytes| Chain::decode(&bytes).ok());

@@ -19,16 +19,16 @@ fn version() -> VersionInfo {
 
 /// Routes that this test skips: only other programs call the first, the second needs TLS, and the others are streams.
 const ELSEWHERE: [&str; 10] = [
-    routes::OPENAPI,
-    routes::REDEEM,
-    routes::SERVICE_EXEC,
-    routes::VOLUME_EXPORT,
-    routes::VOLUME_IMPORT,
-    routes::VOLUME_MOVE,
-    routes::VOLUME_BACKUP,
-    routes::VOLUME_RESTORE,
-    routes::BACKUP_CHECK,
-    routes::BACKUP_RECOVERY,
+    op::OpenapiDocument::PATH,
+    op::Redeem::PATH,
+    op::Exec::PATH,
+    op::ExportVolume::PATH,
+    op::ImportVolume::PATH,
+    op::MoveVolume::PATH,
+    op::BackUpVolume::PATH,
+    op::RestoreVolume::PATH,
+    op::CheckBackupTarget::PATH,
+    op::Recover::PATH,
 ];
 
 #[tokio::test]
@@ -93,7 +93,7 @@ async fn every_call_goes_to_a_route_of_the_contract() {
     let _ = client.events(&EventQuery::default()).await;
     let _ = client.stats(&StatsQuery::default()).await;
     let asked: Vec<String> = daemon.asked().into_iter().map(|a| a.line).collect();
-    for (method, template) in routes::ALL {
+    for (method, template) in op::ALL {
         let path = template
             .replace("{namespace}", "default")
             .replace("{name}", "web")

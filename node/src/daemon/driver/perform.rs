@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 
+use dunlin_base::events::record_event;
 use dunlin_core::io::{Effect, Input, Write};
 use dunlin_core::wire::encode;
 use dunlin_gossip::replication::PersistId;
 
-use super::{Driver, DriverError, record_event};
+use super::{Driver, DriverError};
 use crate::daemon::measuring;
 
 impl Driver {

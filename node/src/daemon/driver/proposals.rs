@@ -5,12 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use dunlin_base::handle::Proposal;
 use dunlin_core::io::Input;
 use dunlin_gossip::replication::ProposalId;
 use dunlin_state::desired::{Desired, Rejection};
 use tokio::sync::oneshot;
-
-use crate::daemon::handle::Proposal;
 
 /// Most changes that wait for their turn.
 const MAX_QUEUED: usize = 256;
@@ -67,7 +66,8 @@ mod tests {
     use dunlin_state::model::ServiceKey;
 
     use super::*;
-    use crate::daemon::handle::{Assumed, Basis};
+    use dunlin_base::handle::Assumed;
+    use dunlin_base::handle::Basis;
 
     /// Queues a change that assumes this revision of `web`. The receiver learns if it is outdated.
     fn push(proposals: &mut Proposals, revision: Option<&str>) -> oneshot::Receiver<ServiceKey> {

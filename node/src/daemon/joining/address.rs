@@ -3,13 +3,12 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use dunlin_base::handle::EngineHandle;
+use dunlin_base::host::addresses::{Changes, find};
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
 use dunlin_gossip::net::Control;
 use tokio_util::sync::CancellationToken;
-
-use crate::daemon::handle::EngineHandle;
-use crate::host::addresses::{Changes, find};
 
 /// Check interval when the network reports no change.
 const LOOK: Duration = Duration::from_secs(30);

@@ -7,10 +7,9 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use crab_nat::{GatewayAddress, InternetProtocol, PortMapping, PortMappingOptions, TimeoutConfig};
+use dunlin_base::host::addresses;
 use dunlin_gossip::net::Tunnel;
 use igd_next::{PortMappingProtocol, SearchOptions};
-
-use crate::host::addresses;
 
 const LIFETIME_S: u32 = 1_800;
 

@@ -5,13 +5,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use dunlin_gossip::net::{self, Net, RELAY_LIMIT, Tunnel};
+use dunlin_ingress::carriers;
 use dunlin_lb::proxy::node_link::{self, Addresses, lasting_endpoint};
 use dunlin_state::model::NodeId;
 use dunlin_state::route::METERED_LABEL;
 
-use super::super::own::of_this_host_only;
-use crate::carriers;
 use crate::config::UpConfig;
+use crate::daemon::own::of_this_host_only;
 
 /// Separates this use of the node's key from all others.
 const RESETS: &str = "dunlin 2026 tunnelled control stateless reset";

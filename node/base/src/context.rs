@@ -1,0 +1,68 @@
+//! The parts of a node that every subject uses.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use dunlin_api::{ChangeResponse, DnsStatus};
+use dunlin_gossip::net::{Counters, Tunnel};
+use dunlin_runtime::{RuntimesHandle, SecretVault};
+use dunlin_state::desired::Command;
+use dunlin_state::model::NodeId;
+use dunlin_trust::ClusterId;
+
+use crate::Caller;
+use crate::events::EventLog;
+use crate::failure::Answer;
+use crate::gate::GateAuthority;
+use crate::handle::EngineHandle;
+use crate::sources::KnownSources;
+use crate::streams::Streams;
+use crate::tasks::Tasks;
+
+/// Facts about the node that stay constant while the daemon runs.
+pub struct NodeInfo {
+    pub version: String,
+    pub cluster: ClusterId,
+    pub api: PathBuf,
+    pub profile: String,
+    pub data_dir: PathBuf,
+    pub started: Instant,
+    /// Addresses where other members are expected.
+    pub asked: Vec<SocketAddr>,
+    /// Descriptions of the problems that were repaired at startup.
+    pub notes: Vec<String>,
+
+    pub dns: Option<DnsStatus>,
+    /// The source addresses of other nodes' datagrams.
+    pub sources: KnownSources,
+    pub tunnel: Tunnel,
+
+    pub net: Arc<Counters>,
+    /// Bytes a second that this node passes on for other members.
+    pub relay_limit: u64,
+    /// Service labels that are added to metrics.
+    pub metrics_labels: Vec<String>,
+}
+
+#[derive(Clone)]
+pub struct Context {
+    pub node: NodeId,
+    pub name: String,
+    pub info: Arc<NodeInfo>,
+    pub engine: EngineHandle,
+    pub runtimes: RuntimesHandle,
+    pub streams: Streams,
+    pub events: EventLog,
+    pub vault: Arc<SecretVault>,
+    pub authority: Arc<GateAuthority>,
+    pub tasks: Tasks,
+}
+
+impl Context {
+    pub async fn change(&self, caller: &Caller, command: Command) -> Answer<ChangeResponse> {
+        let changed = self.engine.propose(caller, vec![command]).await?;
+        Ok(ChangeResponse { changed })
+    }
+}

@@ -1,0 +1,93 @@
+//! Converts internal errors to API errors.
+
+use dunlin_api::{ErrorBody, ErrorCode};
+use dunlin_state::desired::Rejection;
+use dunlin_state::model::{BadName, ServiceKey};
+
+use crate::handle::Unanswered;
+
+#[derive(Debug)]
+pub struct Failure(pub ErrorBody);
+
+pub type Answer<T> = Result<T, Failure>;
+
+impl Failure {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self(ErrorBody::new(code, message))
+    }
+
+    pub fn no_such_service(service: &ServiceKey) -> Self {
+        Self(
+            ErrorBody::new(
+                ErrorCode::NoSuchService,
+                format!("no service is named '{service}'"),
+            )
+            .with_hint("`dunlin ls` lists the services of all namespaces"),
+        )
+    }
+}
+
+impl From<Unanswered> for Failure {
+    fn from(error: Unanswered) -> Self {
+        let message = error.to_string();
+        let code = match error {
+            Unanswered::NotAllowed(refusal) => {
+                let body = ErrorBody::new(ErrorCode::Forbidden, message);
+                return Self(body.with_hint(refusal.hint));
+            }
+            Unanswered::Outdated(_) => {
+                return Self(ErrorBody::new(ErrorCode::Conflict, message).with_hint("try again"));
+            }
+            Unanswered::Forbidden(body) => return Self(body),
+            Unanswered::Closing => ErrorCode::Unavailable,
+            Unanswered::Busy => ErrorCode::Busy,
+            Unanswered::Slow => ErrorCode::NotDurable,
+            Unanswered::Rejected(rejection) => rejection_code(&rejection),
+        };
+        Self::new(code, message)
+    }
+}
+
+impl From<BadName> for Failure {
+    fn from(error: BadName) -> Self {
+        Self::new(ErrorCode::BadRequest, error.to_string())
+    }
+}
+
+fn rejection_code(rejection: &Rejection) -> ErrorCode {
+    match rejection {
+        Rejection::NoSuchService { .. } => ErrorCode::NoSuchService,
+        Rejection::NoSuchItem { .. } => ErrorCode::NoSuchItem,
+        Rejection::NoSuchRun { .. } => ErrorCode::NoSuchSlot,
+        Rejection::FollowsLoad { .. }
+        | Rejection::JobHasNoScale(_)
+        | Rejection::NoJob(_)
+        | Rejection::JobStopped(_)
+        | Rejection::TooManyRuns { .. } => ErrorCode::Refused,
+        Rejection::PortTaken { .. } | Rejection::ItemExists { .. } => ErrorCode::Conflict,
+        Rejection::OverQuota { .. } | Rejection::VotersInUse(_) => ErrorCode::Refused,
+        Rejection::BadNamespace(_) | Rejection::BadWindow { .. } => ErrorCode::BadRequest,
+        Rejection::ItemInUse { .. } | Rejection::TooManyItems { .. } => ErrorCode::Refused,
+        Rejection::TooManyServices { .. } | Rejection::GlobalHasNoScale(_) => ErrorCode::Refused,
+        Rejection::RolloutIsOver(_) | Rejection::NothingBefore(_) => ErrorCode::Refused,
+        Rejection::NotAllowed { .. }
+        | Rejection::Escapes { .. }
+        | Rejection::PrivilegedImage(_)
+        | Rejection::Certificate(_)
+        | Rejection::GrantorRemoved => ErrorCode::Forbidden,
+        Rejection::NotJoined => ErrorCode::Unavailable,
+        Rejection::BadTrust(_) => ErrorCode::BadRequest,
+        Rejection::TooManyReplicas { .. }
+        | Rejection::InvalidSpec { .. }
+        | Rejection::BadJobName { .. }
+        | Rejection::DependencyCycle(_)
+        | Rejection::InvalidItemLabels { .. }
+        | Rejection::InvalidLabels { .. } => ErrorCode::Invalid,
+        Rejection::ValueTooLarge { .. }
+        | Rejection::ItemTooLarge { .. }
+        | Rejection::ChangeTooLarge { .. }
+        | Rejection::TooManyCommands { .. } => ErrorCode::TooLarge,
+        // Kinds of rejection that are added later also land here; their text says what to do.
+        Rejection::Internal(_) | _ => ErrorCode::NotDurable,
+    }
+}

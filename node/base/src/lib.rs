@@ -1,0 +1,27 @@
+//! What all subjects of the daemon share: callers, the handle of the engine, views of its state, events, facts of the
+//! host, and requests between nodes.
+
+pub mod authority;
+mod caller;
+pub mod clock;
+pub mod context;
+pub mod events;
+mod failure;
+pub mod gate;
+pub mod handle;
+pub mod host;
+pub mod https;
+pub mod identity;
+pub mod journal;
+pub mod nodes;
+pub mod post;
+pub mod questions;
+pub mod rights;
+pub mod sources;
+pub mod streams;
+pub mod tasks;
+pub mod views;
+
+pub use caller::{ByteStream, Call, Caller, Upload};
+pub use context::Context;
+pub use failure::{Answer, Failure};

@@ -1,0 +1,144 @@
+//! Decides whether the node that opened a stream may make its request.
+
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use dunlin_api::tls::{Presented, Proof};
+use dunlin_api::{ErrorCode, ExecFrame, Right};
+use dunlin_core::engine::Engine;
+use dunlin_state::model::{NodeId, PanelSite, ServiceKey};
+use dunlin_trust::{Chain, Credential, PublicKey, Role};
+use tokio::io::AsyncWriteExt as _;
+
+use super::request::PeerRight;
+use super::{IncomingStream, Opening, Stream, StreamRequest, frames, take_opening};
+use crate::authority::{Authority as _, judge};
+use crate::clock::wall_millis;
+use crate::handle::EngineHandle;
+use crate::{Answer, Caller, Context, Failure};
+
+/// Time limit for the opening message of a stream.
+const OPENING: Duration = Duration::from_secs(10);
+
+/// The longest name that another node may put into events and history.
+const MAX_AUTHOR: usize = 200;
+
+/// A stream whose sender has the right that its request needs.
+#[non_exhaustive]
+pub struct Admitted {
+    /// `None` for this node itself.
+    pub from: Option<NodeId>,
+    /// The sending node's rights, under the name of its user.
+    pub caller: Caller,
+    pub request: StreamRequest,
+    pub stream: Stream,
+}
+
+/// Reads a stream's request. If it is refused, tells the sender why.
+pub async fn admit(context: &Context, incoming: IncomingStream) -> Option<Admitted> {
+    let IncomingStream { from, mut stream } = incoming;
+    let opening = tokio::time::timeout(OPENING, take_opening(&mut stream)).await;
+    let opening = opening.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let opening = opening
+        .inspect_err(|error| tracing::debug!(?from, %error, "a stream has no valid request"))
+        .ok()?;
+    match check(context, from, &opening).await {
+        Ok(caller) => Some(Admitted {
+            from,
+            caller,
+            request: opening.purpose,
+            stream,
+        }),
+        Err(Failure(body)) => {
+            tracing::info!(?from, "a request is refused: {}", body.message);
+            let _gone = frames::write(&mut stream, &ExecFrame::Failed(body)).await;
+            let _gone = stream.shutdown().await;
+            None
+        }
+    }
+}
+
+async fn check(context: &Context, from: Option<NodeId>, opening: &Opening) -> Answer<Caller> {
+    let right = opening.purpose.right();
+    let author: String = opening.author.chars().take(MAX_AUTHOR).collect();
+    if let PeerRight::Webhook(service) = right {
+        return webhook(context, service, author).await;
+    }
+    let sender = match from {
+        Some(node) if right.has_role() => peer(context, node, opening).await?,
+        Some(_) => Caller::member(),
+        None => credential(&context.engine, right)
+            .await?
+            .map_or_else(Caller::member, |own| holder(&own)),
+    };
+    match (right.check(&sender, from.is_none()), from) {
+        (Ok(()), _) => Ok(sender.named(author)),
+        (Err(refusal), Some(_)) => Err(refusal),
+        (Err(_), None) => Err(context.engine.not_allowed("volume".to_owned()).await.into()),
+    }
+}
+
+/// Every node serves webhooks, so any member can pretend that one was called, but not that a person acted.
+async fn webhook(context: &Context, service: &ServiceKey, author: String) -> Answer<Caller> {
+    let secret = PanelSite::webhook(service);
+    let exists = move |engine: &Engine| {
+        secret.is_ok_and(|secret| engine.desired().items.secrets.contains_key(&secret))
+    };
+    if author.starts_with("webhook of ") && context.engine.ask(exists).await? {
+        return Ok(Caller::image_trigger(service.clone(), author));
+    }
+    let text = format!("{service} has no such webhook");
+    Err(Failure::new(ErrorCode::Forbidden, text))
+}
+
+async fn peer(context: &Context, node: NodeId, opening: &Opening) -> Answer<Caller> {
+    let (key, now) = (PublicKey(*node.as_bytes()), wall_millis() / 1_000);
+    let chain = match &opening.chain {
+        Some(text) => {
+            let bytes = BASE64.decode(text.as_bytes()).ok();
+            bytes.and_then(|bytes| Chain::decode(&bytes).ok())
+        }
+        // Nodes of 0.1 send no certificate when they prune images.
+        None => {
+            let recorded =
+                move |engine: &Engine| engine.desired().trust.roles.get(&key)?.chain.clone();
+            context.engine.ask(recorded).await?
+        }
+    };
+    let (Some(own), Some(chain)) = (context.authority.proof(now), chain) else {
+        let reason = "the node that was asked may not change services: ask one whose ticket was for an operator, or one that runs the replica";
+        return Ok(Caller::anonymous(Some(key), reason));
+    };
+    let proof = Some(Proof {
+        root: own.root,
+        chain,
+    });
+    Ok(judge(
+        &*context.authority,
+        Some(&Presented { key, proof }),
+        now,
+    ))
+}
+
+/// This node's certificate for a right, if it needs one and has one.
+pub(super) async fn credential(
+    engine: &EngineHandle,
+    right: PeerRight<'_>,
+) -> Answer<Option<Credential>> {
+    if !right.has_role() {
+        return Ok(None);
+    }
+    let all = engine.ask(|engine| engine.credentials().to_vec()).await?;
+    Ok(all.into_iter().find(|credential| {
+        let own = holder(credential);
+        own.check(Right::Write, None).is_ok() && right.check(&own, false).is_ok()
+    }))
+}
+
+fn holder(credential: &Credential) -> Caller {
+    let verified = credential.verified();
+    Caller::certified(
+        verified.subject,
+        verified.role().cloned().unwrap_or(Role::Node),
+    )
+}

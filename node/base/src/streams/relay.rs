@@ -1,0 +1,124 @@
+//! Relays concurrent streams of frames between a client and the node that does the work.
+//!
+//! This module spawns no tasks. Polling the response drives both directions, so closing the connection stops
+//! everything behind it.
+
+use std::time::Duration;
+
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, FrameReader, SILENCE};
+use futures::stream::{self, StreamExt as _};
+use tokio::io::{ReadHalf, WriteHalf};
+use tokio::time::timeout;
+
+use super::frames::{Frames, write};
+use super::{Destination, Stream, StreamRequest, unreachable};
+use crate::caller::Caller;
+use crate::failure::Failure;
+use crate::{Answer, ByteStream, Context};
+
+/// Timeout for the replica's node to find the replica and send its first frame.
+const BEGIN: Duration = Duration::from_secs(15);
+
+/// Time for the client to close the connection after the last frame.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// Waits until the node has started the requested operation, then relays frames between it and the client.
+pub async fn converse(
+    context: &Context,
+    caller: &Caller,
+    input: Input,
+    to: Destination,
+    request: StreamRequest,
+) -> Answer<ByteStream> {
+    let stream = context.streams.open_for(caller, &to, request).await?;
+    let (from, into) = tokio::io::split(stream);
+    let mut frames = Frames::new(from);
+    let first = match timeout(BEGIN, frames.next()).await {
+        Ok(Ok(Some(ExecFrame::Failed(body)))) => return Err(Failure(body)),
+        Ok(Ok(Some(first))) => first,
+        Ok(Ok(None)) => return Err(unreachable(&to, &"it has closed the stream")),
+        Ok(Err(error)) => return Err(unreachable(&to, &error)),
+        Err(_elapsed) => return Err(unreachable(&to, &"it does not answer")),
+    };
+    Ok(answer(input, into, frames, first, to))
+}
+
+/// The response body; polling it also forwards the client's input.
+fn answer(
+    input: Input,
+    into: WriteHalf<Stream>,
+    frames: Frames<ReadHalf<Stream>>,
+    first: ExecFrame,
+    to: Destination,
+) -> ByteStream {
+    let outputs = stream::unfold(Some((frames, to)), |state| async move {
+        let (mut frames, to) = state?;
+        match timeout(SILENCE, frames.next()).await {
+            Ok(Ok(Some(frame))) => {
+                let ends = matches!(frame, ExecFrame::Exit(_) | ExecFrame::Failed(_));
+                Some((Some(frame), (!ends).then_some((frames, to))))
+            }
+            Ok(Ok(None)) => Some((Some(lost(&to, "it has closed the stream")), None)),
+            Ok(Err(error)) => Some((Some(lost(&to, &error)), None)),
+            Err(_elapsed) => Some((Some(lost(&to, "it has stopped answering")), None)),
+        }
+    });
+    let outputs = stream::once(std::future::ready(Some(first))).chain(outputs);
+    // The client closes the connection after the last frame. If the server closed it with client data still in flight,
+    // that frame could be lost.
+    let outputs = outputs.chain(stream::once(async {
+        tokio::time::sleep(LINGER).await;
+        None
+    }));
+    // The end of the client's input means that the client has disconnected.
+    let pass = stream::once(pass_on(input, into));
+    let both = stream::select(outputs, pass);
+    let frames = both.take_while(|frame| std::future::ready(frame.is_some()));
+    let bytes = frames.filter_map(|frame| {
+        let bytes = frame.map(|frame| Ok(frame.encode()));
+        std::future::ready(bytes)
+    });
+    Box::pin(bytes)
+}
+
+fn lost(to: &Destination, why: &(impl std::fmt::Display + ?Sized)) -> ExecFrame {
+    let text = format!("lost {}, and the command with it: {why}", to.name);
+    ExecFrame::Failed(ErrorBody::new(ErrorCode::PeerUnreachable, text))
+}
+
+/// Forwards the client's frames until its input ends. Always returns `None`, which ends the response.
+async fn pass_on(mut input: Input, mut into: WriteHalf<Stream>) -> Option<ExecFrame> {
+    let mut takes = true;
+    while let Ok(Some(frame)) = input.next().await {
+        // A command that has exited accepts no more input.
+        takes = takes && write(&mut into, &frame).await.is_ok();
+    }
+    None
+}
+
+pub struct Input {
+    body: ByteStream,
+    reader: FrameReader,
+}
+
+impl Input {
+    pub fn new(body: ByteStream) -> Self {
+        Self {
+            body,
+            reader: FrameReader::default(),
+        }
+    }
+
+    pub async fn next(&mut self) -> Result<Option<ExecFrame>, String> {
+        loop {
+            if let Some(frame) = self.reader.take().map_err(|bad| bad.to_string())? {
+                return Ok(Some(frame));
+            }
+            match self.body.next().await {
+                Some(Ok(bytes)) => self.reader.push(&bytes),
+                Some(Err(error)) => return Err(error.to_string()),
+                None => return Ok(None),
+            }
+        }
+    }
+}

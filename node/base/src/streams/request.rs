@@ -1,0 +1,252 @@
+//! The requests that open a stream, and the closed table of the rights that they need.
+
+use dunlin_api::{Backup, ExecStart, Right};
+use dunlin_runtime::archive::KeptData;
+use dunlin_runtime::transfer::CopyState;
+use dunlin_state::model::{NodeId, ServiceKey, SlotId, VolumeId};
+use serde::{Deserialize, Serialize};
+
+use crate::Caller;
+use crate::failure::Failure;
+
+/// A request that opens a stream to a node.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StreamRequest {
+    Exec {
+        slot: SlotId,
+        start: Box<ExecStart>,
+        /// Whether the user is confined to namespaces. The replica's node does the check, because it knows the running
+        /// specification.
+        #[serde(default)]
+        confined: bool,
+    },
+    Volume {
+        volume: VolumeId,
+        act: VolumeAct,
+    },
+    /// Load an image into the engine; its archive follows.
+    LoadImage {
+        /// The namespace in which services may use the image.
+        namespace: String,
+    },
+    /// Send an image for a replica of the requesting node.
+    Image {
+        image: String,
+        slot: SlotId,
+        /// The layers that need not be sent, each with those below it. Older releases send all layers.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        there: String,
+        /// The bytes of the archive that arrived before the connection broke. Older releases restart from the
+        /// beginning, and do not mark their reply as resumed.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        after: u64,
+    },
+    /// A blob of an image that the other node pulls too, from an offset on.
+    Blob {
+        image: String,
+        slot: SlotId,
+        digest: String,
+        offset: u64,
+    },
+    /// Describe an image, for a replica of the requesting node. Older releases close the stream.
+    DescribeImage {
+        image: String,
+        slot: SlotId,
+    },
+    /// Report whether the container engine has an image with this name. Older releases close the stream.
+    HasImage {
+        image: String,
+    },
+    /// List or prune the node's images. Older releases close the stream.
+    StoredImages {
+        act: StoredAct,
+    },
+    /// Resolve a service's tag at its registry and update the service. Older releases close the stream.
+    LookAtTag {
+        service: ServiceKey,
+    },
+    Certificate(CertificateRequest),
+    /// Older releases close the stream.
+    Backup(BackupRequest),
+    /// Move a volume to another node, together with the replicas that use it.
+    Move {
+        volume: VolumeId,
+        to: NodeId,
+        /// Rate limit in bytes per second while the services are running.
+        #[serde(default)]
+        limit: Option<u64>,
+    },
+    /// Keep a standby copy of a volume that is active on the requesting node.
+    Copy {
+        volume: VolumeId,
+        act: CopyAct,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeAct {
+    Export,
+    /// Replace the data with an uploaded archive.
+    Import {
+        /// Whether to overwrite existing data.
+        force: bool,
+    },
+    Remove,
+    /// Create an empty volume if none exists.
+    Create,
+    /// Promote this node's standby copy to replace the data on a lost node.
+    Promote,
+}
+
+fn is_zero(bytes: &u64) -> bool {
+    *bytes == 0
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupRequest {
+    Save {
+        volume: VolumeId,
+        target: String,
+    },
+    Restore(Box<Restore>),
+    Check {
+        target: String,
+        all: bool,
+    },
+    /// Recover a lost cluster from a backup target.
+    Recover {
+        target: String,
+    },
+    /// Serve the files of a repository that this node hosts.
+    Files {
+        target: String,
+    },
+    /// List the retained data of removed volumes.
+    Removed {
+        namespace: String,
+    },
+    PutBack(KeptData),
+    /// Delete the retained data of a removed volume.
+    Forget(VolumeId),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Restore {
+    /// The volume that gets the data.
+    pub volume: VolumeId,
+    pub backup: Backup,
+    /// Only this file or folder.
+    pub path: Option<String>,
+}
+
+/// A request from the node with a volume's data to a node that has, or should get, a standby copy.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyAct {
+    /// Fetch the images of the services that use the volume.
+    Prepare,
+    /// List the copy's content, which gets the given mark from now on. The copy's state follows the list.
+    List(CopyState),
+    /// Update the copy from content `base` to `next` with the differences that follow.
+    Update { base: String, next: CopyState },
+    /// Make the copies active. Each replaces an original of the given generation.
+    Take { generations: Vec<(VolumeId, u64)> },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StoredAct {
+    List,
+    /// Remove the images that Dunlin fetched and that have been unused for this many milliseconds.
+    Prune {
+        keep: u64,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CertificateRequest {
+    /// The certificate for a name, with its key.
+    Certificate(String),
+    /// The response to the ACME challenge with this token.
+    Challenge(String),
+}
+
+/// What the sender of a request must be allowed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PeerRight<'a> {
+    /// Any member may ask. Images go only to a node with a replica that uses them, and standby copies come only from
+    /// the node with the data: their subjects check that against the cluster's state.
+    Member,
+    /// Any member may use the repository of a known backup target. Beginning one takes the right to add targets.
+    Repository,
+    /// Any member may pass on the call of a webhook, if the service has one.
+    Webhook(&'a ServiceKey),
+    /// The right, unless a node asks itself: its own users have that host's replicas, images and files anyway.
+    Remotely(Right, &'a str),
+    /// The right, even if a node asks itself, because the request changes the cluster.
+    Always(Right, &'a str),
+}
+
+impl StreamRequest {
+    pub(super) fn right(&self) -> PeerRight<'_> {
+        use PeerRight::{Always, Member, Remotely, Repository, Webhook};
+        use Right::{Everywhere, WriteIn};
+        match self {
+            Self::Exec { slot, .. } => Remotely(WriteIn, slot.service.namespace()),
+            Self::Volume { volume, act } => match act {
+                // The node with the standby copy may be the only one that is left.
+                VolumeAct::Export | VolumeAct::Promote => Remotely(WriteIn, volume.namespace()),
+                VolumeAct::Import { .. } | VolumeAct::Remove | VolumeAct::Create => {
+                    Always(WriteIn, volume.namespace())
+                }
+            },
+            Self::Move { volume, .. } => Always(WriteIn, volume.namespace()),
+            Self::Backup(request) => match request {
+                BackupRequest::Save { volume, .. } => Remotely(WriteIn, volume.namespace()),
+                BackupRequest::Removed { namespace } => Remotely(WriteIn, namespace),
+                BackupRequest::Check { .. } => Remotely(Everywhere, ""),
+                BackupRequest::Restore(restore) => Always(WriteIn, restore.volume.namespace()),
+                BackupRequest::PutBack(kept) => Always(WriteIn, kept.volume.namespace()),
+                BackupRequest::Forget(volume) => Always(WriteIn, volume.namespace()),
+                BackupRequest::Recover { .. } => Always(Everywhere, ""),
+                BackupRequest::Files { .. } => Repository,
+            },
+            Self::LoadImage { namespace } => Remotely(WriteIn, namespace),
+            Self::StoredImages { act } => match act {
+                StoredAct::List => Member,
+                StoredAct::Prune { .. } => Remotely(Everywhere, ""),
+            },
+            Self::LookAtTag { service } => Webhook(service),
+            Self::Image { .. }
+            | Self::Blob { .. }
+            | Self::DescribeImage { .. }
+            | Self::HasImage { .. }
+            | Self::Copy { .. }
+            | Self::Certificate(_) => Member,
+        }
+    }
+}
+
+impl PeerRight<'_> {
+    /// Whether the sender's role makes a difference.
+    pub(super) fn has_role(self) -> bool {
+        !matches!(self, Self::Member | Self::Webhook(_))
+    }
+
+    pub(super) fn check(self, sender: &Caller, is_own: bool) -> Result<(), Failure> {
+        match self {
+            Self::Member | Self::Repository | Self::Webhook(_) => Ok(()),
+            Self::Remotely(..) if is_own => Ok(()),
+            Self::Remotely(right, namespace) | Self::Always(right, namespace) => {
+                sender.check(right, Some(namespace))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,152 @@
+//! The progress of jobs and hooks.
+
+use std::collections::BTreeSet;
+
+use dunlin_api::{JobRun, JobSummary};
+use dunlin_core::engine::Engine;
+use dunlin_state::desired::{Outcome, RunState, Service};
+use dunlin_state::model::{Mode, Outputs, Phase, RunId, ServiceKey};
+use dunlin_state::timetable::Timetable;
+
+use crate::clock::wall_millis;
+
+/// The key under which a service's replicas run: its own, or that of the newest run for a job.
+pub fn running(engine: &Engine, key: ServiceKey) -> ServiceKey {
+    let services = &engine.desired().services;
+    let job = services.get(&key).filter(|service| service.is_job());
+    let newest = job.and_then(|job| summary(engine, &key, job).runs.pop());
+    let run = newest.and_then(|newest| newest.run.parse::<RunId>().ok()?.service(&key));
+    run.filter(|run| services.contains_key(run)).unwrap_or(key)
+}
+
+/// Progress of a job that runs once per revision: the required and the finished completions, and the reason if it
+/// failed. `None` if the service is not a job.
+pub(crate) fn progress(service: &Service) -> Option<(u32, u32, Option<String>)> {
+    let job = service.spec.job.as_deref().filter(|_| service.is_job())?;
+    let at_once = job.schedule.is_none() && !job.manual && service.spec.mode == Mode::Replicated;
+    if !at_once || !service.running {
+        return Some((0, 0, None));
+    }
+    let id = RunId::Revision(service.revision.clone());
+    let nothing = RunState::default();
+    let state = service.jobs.runs.get(&id).unwrap_or(&nothing);
+    let failed = state
+        .result
+        .as_ref()
+        .filter(|r| r.outcome != Outcome::Succeeded);
+    let why = failed.map(|result| {
+        let reason = result.reason.as_deref().unwrap_or("no reason was recorded");
+        format!("its run did not succeed: {reason}")
+    });
+    Some((job.completions, count(state.done.len()), why))
+}
+
+/// The post-deploy hook, for which a deploy still waits once all replicas are up to date. `Ok` means that it is
+/// pending, `Err` that it failed.
+pub(crate) fn after_deploy(service: &Service) -> Option<Result<String, String>> {
+    hook(service, &service.post_hook()?, "post-deploy")
+}
+
+/// Like [`after_deploy`], for the pre-deploy hook. If only the hook's command has changed, replicas that already have
+/// the revision do not wait for it.
+pub(crate) fn before_deploy(service: &Service) -> Option<Result<String, String>> {
+    hook(service, &service.pre_hook()?, "pre-deploy")
+}
+
+fn hook(service: &Service, hook: &RunId, which: &str) -> Option<Result<String, String>> {
+    if !service.running {
+        // The hooks of a stopped service do not run until it is started.
+        return None;
+    }
+    let state = service.jobs.runs.get(hook);
+    match state.and_then(|state| state.result.as_ref()) {
+        None => Some(Ok(format!("its {which} hook has not ended"))),
+        Some(result) if result.outcome == Outcome::Succeeded => None,
+        Some(result) => {
+            let why = result.reason.as_deref().unwrap_or("no reason was recorded");
+            Some(Err(format!("its {which} hook has failed: {why}")))
+        }
+    }
+}
+
+fn count(n: usize) -> u32 {
+    u32::try_from(n).unwrap_or(u32::MAX)
+}
+
+pub fn summary(engine: &Engine, key: &ServiceKey, service: &Service) -> JobSummary {
+    let job = service.spec.job.as_deref();
+    let schedule = job.and_then(|job| job.schedule.as_ref());
+    let next = schedule.filter(|_| service.running).and_then(|schedule| {
+        let table = Timetable::of(schedule).ok()?;
+        table.next_after(wall_millis())
+    });
+    let derived = engine.desired().services.values();
+    let derived = derived.filter_map(|s| s.jobs.run.as_ref().filter(|run| run.job == *key));
+    let known = service.jobs.runs.keys().chain(service.jobs.asks.keys());
+    let ids: BTreeSet<&RunId> = derived.map(|run| &run.id).chain(known).collect();
+    let mut runs: Vec<JobRun> = ids
+        .into_iter()
+        .map(|id| run(engine, key, service, id))
+        .collect();
+    runs.sort_by_key(|run| (run.since.unwrap_or(u64::MAX), run.scheduled_at));
+    JobSummary {
+        service: key.clone(),
+        running: service.running,
+        schedule: schedule.map(|s| format!("{} {}", s.cron, s.timezone)),
+        next,
+        runs,
+    }
+}
+
+fn run(engine: &Engine, key: &ServiceKey, service: &Service, id: &RunId) -> JobRun {
+    let state = service.jobs.runs.get(id);
+    let result = state.and_then(|state| state.result.as_ref());
+    let name = id.service(key);
+    let claims = engine
+        .observed()
+        .filter(|register| engine.health(register.node).holds_claims())
+        .flat_map(|register| &register.report.claims)
+        .filter(|claim| Some(&claim.slot.service) == name.as_ref());
+    let claims: Vec<_> = claims.collect();
+    let with = |phase| claims.iter().filter(|c| c.phase == phase).count();
+    let wait = name.as_ref().and_then(|name| engine.waits_for(name));
+    let message = claims.iter().find_map(|claim| claim.message.clone());
+    let everywhere = service.is_job() && service.spec.mode == Mode::Global;
+    let (completions, done) = match everywhere {
+        true => (count(claims.len()), count(with(Phase::Completed))),
+        false => (
+            service.job_of(id).map_or(1, |job| job.completions),
+            state.map_or(0, |state| count(state.done.len())),
+        ),
+    };
+    JobRun {
+        run: id.to_string(),
+        scheduled_at: match id {
+            RunId::Instant(seconds) => Some(seconds.saturating_mul(1_000)),
+            RunId::Revision(_) | RunId::Asked(_) | RunId::Pre(..) | RunId::Post(..) => None,
+        },
+        since: state.map(|state| state.since),
+        outcome: result.map(|result| result.outcome),
+        ended_at: result.map(|result| result.at),
+        reason: match result {
+            Some(result) => result.reason.clone(),
+            None => wait.map(|wait| wait.text).or(message),
+        },
+        active: count(with(Phase::Running)),
+        done,
+        completions,
+        outputs: outputs(service, id),
+    }
+}
+
+/// The stored outputs of a run.
+fn outputs(service: &Service, id: &RunId) -> Outputs {
+    let last = service
+        .jobs
+        .last_outputs
+        .as_ref()
+        .filter(|last| last.run == *id);
+    let so_far = service.jobs.runs.get(id).map(|run| run.outputs.outputs());
+    let last = last.map(|last| &last.outputs);
+    last.or(so_far).cloned().unwrap_or_default()
+}

@@ -1,0 +1,217 @@
+//! A service's progress towards its desired state, and the obstacles.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_api::{NodeState, PortProblem, ServiceProgress};
+use dunlin_core::engine::Engine;
+use dunlin_state::desired::Service;
+use dunlin_state::model::{
+    Claim, Health, Mode, NodeId, NodeRegister, Phase, ServiceKey, Slot, SlotId, Trial,
+};
+
+use super::{Claims, jobs, ports, rollouts};
+
+const MAX_UNHEALTHY: usize = 3;
+
+/// The post-deploy and pre-deploy hooks; `None` for a hook that is neither pending nor failed.
+type Unended = [Option<Result<String, String>>; 2];
+
+pub(crate) fn progress(
+    engine: &Engine,
+    claims: &Claims<'_>,
+    key: &ServiceKey,
+    service: &Service,
+    states: &BTreeMap<NodeId, NodeState>,
+) -> ServiceProgress {
+    if let Some(progress) = of_job(engine, key, service) {
+        return progress;
+    }
+    // Lazy, because it evaluates every node.
+    let explained = LazyCell::new(|| engine.explain(key));
+    let living: Vec<(&NodeRegister, &Claim)> = living(claims, key, states).collect();
+    let tally = Tally::of(service, living.iter().map(|(_, claim)| *claim));
+    let wanted = match service.spec.mode {
+        Mode::Replicated => service.wanted_replicas(),
+        Mode::Global => explained.as_ref().map_or(0, |e| e.wanted),
+    };
+    let closed_ports = match wanted {
+        0 => Vec::new(),
+        _ => ports::problems(engine, key, service),
+    };
+    let unreachable = closed_ports.iter().find(|problem| problem.everywhere);
+    let hooks = [jobs::after_deploy(service), jobs::before_deploy(service)];
+    let runs = tally.ready >= wanted && tally.updated >= wanted && !tally.surplus;
+    let settled = runs && unreachable.is_none();
+    let converged = settled && !service.rollout.paused && hooks.iter().all(Option::is_none);
+    let unreachable = unreachable.filter(|_| runs).map(ports::line);
+    let stuck = match runs {
+        true => None,
+        false => match engine.waits_for(key) {
+            Some(wait) => wait.in_vain.then(|| format!("it {}", wait.text)),
+            None => explained.as_ref().and_then(|e| e.unstartable.clone()),
+        },
+    };
+    ServiceProgress {
+        service: key.clone(),
+        revision: service.revision.clone(),
+        wanted,
+        ready: tally.ready,
+        updated: tally.updated,
+        converged,
+        settled,
+        proven: tally.proven >= wanted,
+        reason: match converged {
+            true => None,
+            false => {
+                let cause = explained.as_ref().and_then(|e| e.cause.clone());
+                cause.or_else(|| pending(&hooks)).or(unreachable)
+            }
+        },
+        halted: match converged {
+            true => None,
+            false => halted(service, hooks).or_else(|| stuck.clone()),
+        },
+        stuck,
+        undone: rollouts::undone(service),
+        notes: notes(service, &living, &closed_ports),
+        closed_ports,
+    }
+}
+
+/// How many replicas are wanted, and how many are ready.
+pub(crate) fn count(
+    engine: &Engine,
+    claims: &Claims<'_>,
+    key: &ServiceKey,
+    service: &Service,
+    states: &BTreeMap<NodeId, NodeState>,
+) -> (u32, u32) {
+    if let Some((wanted, done, _)) = jobs::progress(service) {
+        return (wanted, done);
+    }
+    let wanted = match service.spec.mode {
+        Mode::Replicated => service.wanted_replicas(),
+        Mode::Global => engine.explain(key).map_or(0, |e| e.wanted),
+    };
+    let living = living(claims, key, states);
+    (
+        wanted,
+        Tally::of(service, living.map(|(_, claim)| claim)).ready,
+    )
+}
+
+fn living<'a>(
+    claims: &Claims<'a>,
+    key: &ServiceKey,
+    states: &BTreeMap<NodeId, NodeState>,
+) -> impl Iterator<Item = (&'a NodeRegister, &'a Claim)> {
+    let alive = |register: &NodeRegister| states.get(&register.node) == Some(&NodeState::Alive);
+    claims
+        .of_service(key)
+        .filter(move |(register, _)| alive(register))
+}
+
+fn of_job(engine: &Engine, key: &ServiceKey, service: &Service) -> Option<ServiceProgress> {
+    let (wanted, done, failed) = jobs::progress(service)?;
+    Some(ServiceProgress {
+        service: key.clone(),
+        revision: service.revision.clone(),
+        wanted,
+        ready: done,
+        updated: done,
+        converged: done >= wanted,
+        settled: done >= wanted,
+        proven: done >= wanted,
+        reason: match done >= wanted {
+            true => None,
+            false => engine.explain(key).and_then(|e| e.cause),
+        },
+        halted: failed,
+        stuck: None,
+        undone: None,
+        closed_ports: Vec::new(),
+        notes: Vec::new(),
+    })
+}
+
+struct Tally {
+    ready: u32,
+    updated: u32,
+    proven: u32,
+    surplus: bool,
+}
+
+impl Tally {
+    fn of<'a>(service: &Service, claims: impl Iterator<Item = &'a Claim>) -> Self {
+        let is_wanted = |slot: &SlotId| match (service.spec.mode, slot.slot) {
+            (Mode::Replicated, Slot::Replica(index)) => index < service.wanted_replicas(),
+            (Mode::Global, Slot::Node(_)) => service.running,
+            (Mode::Replicated, Slot::Node(_)) | (Mode::Global, Slot::Replica(_)) => false,
+        };
+        let (mut surplus, mut spare) = (false, 0);
+        // A slot that has completed its work no longer needs a node.
+        let slots = (0..service.wanted_replicas()).map(Slot::Replica);
+        let ended = slots.filter(|slot| service.has_ended(*slot));
+        let ended: BTreeSet<Slot> = ended.collect();
+        let [mut ready, mut updated, mut proven] = [ended.clone(), ended.clone(), ended];
+        for claim in claims {
+            let ended = claim.phase == Phase::Completed;
+            if !is_wanted(&claim.slot) {
+                surplus = true;
+                spare += u32::from(claim.ready);
+            } else if (claim.ready || ended)
+                && ready.insert(claim.slot.slot)
+                && claim.revision == service.target(claim.slot.slot).0
+            {
+                updated.insert(claim.slot.slot);
+                if ended || claim.trial == Trial::Proven {
+                    proven.insert(claim.slot.slot);
+                }
+            }
+        }
+        let count = |slots: BTreeSet<Slot>| u32::try_from(slots.len()).unwrap_or(u32::MAX);
+        // In a start-first update, an extra replica serves in place of the one that is being replaced.
+        let ready = count(ready);
+        let spare = spare.min(service.wanted_replicas().saturating_sub(ready));
+        Self {
+            ready: ready + spare,
+            updated: count(updated),
+            proven: count(proven),
+            surplus,
+        }
+    }
+}
+
+fn notes(
+    service: &Service,
+    living: &[(&NodeRegister, &Claim)],
+    closed: &[PortProblem],
+) -> Vec<String> {
+    let none = service.replicas == 0 && service.spec.mode == Mode::Replicated && !service.wakes();
+    let none = none.then(|| "it has no replicas; `dunlin scale` gives it some".to_owned());
+    let unwell = living.iter().filter(|(_, claim)| {
+        claim.ready && claim.phase == Phase::Running && claim.health == Some(Health::Unhealthy)
+    });
+    let unwell = unwell.take(MAX_UNHEALTHY).map(|(register, claim)| {
+        let why = claim.message.as_deref().unwrap_or("its health check fails");
+        let (slot, node) = (claim.slot.slot, &register.report.name);
+        format!("slot {slot} on {node} is unhealthy: {why}")
+    });
+    let closed = closed.iter().map(ports::line);
+    none.into_iter().chain(unwell).chain(closed).collect()
+}
+
+/// The hook that must finish before a change of the service is complete.
+fn pending(hooks: &Unended) -> Option<String> {
+    let mut hooks = hooks.iter().flatten();
+    hooks.find_map(|hook| hook.as_ref().ok().cloned())
+}
+
+/// Why a service cannot reach its desired state without user action.
+fn halted(service: &Service, [after, before]: Unended) -> Option<String> {
+    after
+        .and_then(Result::err)
+        .or_else(|| rollouts::halted(service))
+        .or_else(|| before?.err())
+}

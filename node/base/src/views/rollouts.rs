@@ -1,0 +1,35 @@
+//! Why a rollout is paused or rolled back.
+
+use dunlin_state::desired::Service;
+
+/// The prefix of the pause reason if a user paused the rollout. Other reasons describe a failure.
+pub const BY: &str = "by ";
+
+pub(crate) fn halted(service: &Service) -> Option<String> {
+    let held = service.rollout.paused;
+    held.then(|| format!("rollout paused: {}", why(service)))
+}
+
+/// Whether a rollout is paused because replicas failed, and not by a user.
+pub fn has_failed(service: &Service) -> bool {
+    let rollout = &service.rollout;
+    let reason = rollout.reason.as_deref();
+    rollout.paused && reason.is_some_and(|reason| !reason.starts_with(BY))
+}
+
+pub(crate) fn undone(service: &Service) -> Option<String> {
+    let undone = service.rollout.is_rollback;
+    undone.then(|| format!("rolled back: {}", why(service)))
+}
+
+/// Describes an automatic rollback. A rollback that a user requested is not reported.
+pub(crate) fn fell_back(service: &Service) -> Option<String> {
+    let reason = service.rollout.reason.as_deref();
+    let wanted = reason.is_some_and(|reason| reason.starts_with(BY));
+    undone(service).filter(|_| !wanted)
+}
+
+fn why(service: &Service) -> &str {
+    let reason = service.rollout.reason.as_deref();
+    reason.unwrap_or("no reason was given")
+}

@@ -1,0 +1,74 @@
+//! Users' data: volumes, their moves, standby copies and backups.
+
+pub mod backup;
+mod copies;
+pub mod files;
+pub mod moves;
+pub mod operations;
+mod removed;
+mod saved_state;
+pub mod standby;
+mod targets;
+pub mod volume;
+
+use std::ops::Deref;
+
+use dunlin_base::Context;
+use dunlin_core::handover::Task;
+use dunlin_runtime::VolumeRoot;
+use dunlin_runtime::transfer::Copies;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use crate::moves::{MoveTask, Moves};
+use crate::targets::Backups;
+
+#[derive(Clone)]
+pub struct Data {
+    context: Context,
+    volumes: VolumeRoot,
+    backups: Backups,
+    copies: Copies,
+    moves: Moves,
+}
+
+impl Deref for Data {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.context
+    }
+}
+
+impl Data {
+    pub fn new(context: Context) -> Self {
+        let dir = &context.info.data_dir;
+        let volumes = VolumeRoot::below(dir);
+        Self {
+            backups: Backups::new(&context.engine, &context.vault, &context.streams, dir),
+            copies: Copies::below(volumes.root()),
+            moves: Moves::default(),
+            volumes,
+            context,
+        }
+    }
+
+    /// Performs the engine's moves, and keeps standby copies and backups current.
+    pub async fn run(&self, tasks: mpsc::Receiver<Task>, stop: CancellationToken) {
+        if let Err(error) = standby::report(&self.engine, &self.copies).await {
+            tracing::warn!(%error, "the engine could not be notified of copies");
+        }
+        let sender = standby::Sender::new(self, self.streams.clone());
+        let keeping = standby::keep(self.clone(), sender.clone(), stop.clone());
+        let moves = MoveTask {
+            tasks,
+            server: self.clone(),
+            sender,
+        };
+        tokio::join!(
+            moves.run(stop.clone()),
+            keeping,
+            backup::follow(self.clone(), stop)
+        );
+    }
+}

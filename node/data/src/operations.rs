@@ -1,0 +1,7 @@
+//! The operations of this subject, as the node that a client asks performs them.
+
+pub mod backups;
+mod kept;
+pub mod state;
+pub mod undo;
+pub mod volumes;

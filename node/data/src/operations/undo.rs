@@ -1,0 +1,296 @@
+//! Restores removed services, with their secrets, configs and data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dunlin_api::{ErrorBody, ErrorCode, UndoRequest, Undone, op};
+use dunlin_base::streams::{BackupRequest, Destination};
+use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_deploy::PROJECT_LABEL;
+use dunlin_runtime::archive::KeptData;
+use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
+use dunlin_state::model::{ProjectFiles, ServiceKey, VolumeId};
+use tokio::time::{Instant, sleep};
+
+use super::backups;
+use super::kept::{alive, ask};
+use crate::Data;
+
+/// Services of a project that were removed within this many milliseconds of each other count as one removal. A
+/// project's services are removed one after the other.
+const TOGETHER: u64 = 10 * 60_000;
+/// Time for this node to learn that another node has restored a volume.
+const HEARD: Duration = Duration::from_secs(10);
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
+    let (caller, request) = (call.caller, call.body);
+    let found = context.engine.ask(move |engine| find(engine, &request));
+    let found = found.await??;
+    for namespace in &found.namespaces {
+        caller.may_write(namespace)?;
+    }
+
+    let volumes = put_back(context, &found, &caller).await?;
+    if found.services.is_empty() && volumes.is_empty() {
+        return Err(Failure(found.nothing()));
+    }
+    heard(context, &volumes).await?;
+    let mut undone = Undone {
+        volumes,
+        ..Undone::default()
+    };
+    let mut commands = Vec::new();
+    for RemovedItem { kind, item, new } in found.items {
+        undone.items.push(format!("{kind} {item}"));
+        commands.push(Command::PutItem { kind, item, new });
+    }
+    for removed in found.services {
+        undone.services.push(removed.service.clone());
+        commands.extend(again(removed));
+    }
+    backups::check_deploy(context, &commands).await?;
+    context.engine.propose(&caller, commands).await?;
+    Ok(undone)
+}
+
+/// The removed services or volume that a name refers to.
+struct Found {
+    name: String,
+    services: Vec<RemovedService>,
+    items: Vec<RemovedItem>,
+    /// The volume, if the request names one directly.
+    volume: Option<VolumeId>,
+    namespaces: BTreeSet<String>,
+    nodes: Vec<Destination>,
+    /// Volumes that have data.
+    present: BTreeSet<VolumeId>,
+}
+
+fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
+    let removed = engine.removed();
+    let services = choose(removed.services, request)?;
+    let desired = engine.desired();
+    let is_needed = |item: &RemovedItem| {
+        services.iter().any(|removed| {
+            let namespace = removed.service.namespace();
+            let project = removed.spec.labels.get(PROJECT_LABEL);
+            let files = project.and_then(|project| ProjectFiles::key(namespace, project));
+            files.as_ref() == Some(&item.item)
+                || mounted_items(&removed.spec, namespace, item.kind).any(|key| key == item.item)
+        })
+    };
+    let mut items = removed.items;
+    items.retain(|item| is_needed(item) && !desired.items.of(item.kind).contains_key(&item.item));
+    let full = match &request.namespace {
+        Some(namespace) if !request.name.contains('/') => format!("{namespace}/{}", request.name),
+        _ => request.name.clone(),
+    };
+    let volume = match services.is_empty() && full.contains('/') {
+        true => full.parse::<VolumeId>().ok(),
+        false => None,
+    };
+    let spaces = services.iter().map(|removed| removed.service.namespace());
+    let spaces = spaces.chain(items.iter().map(|item| item.item.namespace()));
+    let spaces = spaces.chain(volume.iter().map(VolumeId::namespace));
+    let namespaces: BTreeSet<String> = spaces.map(str::to_owned).collect();
+    let present = engine.volumes().into_iter().filter(|copy| copy.held.used);
+    Ok(Found {
+        name: request.name.clone(),
+        nodes: alive(engine).collect(),
+
+        present: present.map(|copy| copy.held.volume).collect(),
+        services,
+        items,
+        volume,
+        namespaces,
+    })
+}
+
+/// Selects the service with this name, or the most recent removal from the project with this name.
+fn choose(
+    removed: Vec<RemovedService>,
+    UndoRequest { name, namespace }: &UndoRequest,
+) -> Result<Vec<RemovedService>, Failure> {
+    let is_here = |key: &ServiceKey| namespace.as_ref().is_none_or(|n| n == key.namespace());
+    let is_it = |removed: &&RemovedService| {
+        let key = &removed.service;
+        key.to_string() == *name || key.name() == name && is_here(key)
+    };
+    let named: Vec<_> = removed.iter().filter(is_it).cloned().collect();
+    if named.len() > 1 {
+        let names: Vec<String> = named.iter().map(|n| n.service.to_string()).collect();
+        let text = format!(
+            "several services '{name}' were removed: {}",
+            names.join(", ")
+        );
+        let body = ErrorBody::new(ErrorCode::Ambiguous, text);
+        return Err(Failure(body.with_hint("write the name in full")));
+    }
+    if !named.is_empty() {
+        return Ok(named);
+    }
+    let own = ServiceKey::namespace_of(name);
+    let mut parts = removed;
+    parts.retain(|removed| {
+        let key = &removed.service;
+        match removed.spec.policy.project.as_deref() {
+            Some("") | None => key.namespace() == own && own != ServiceKey::DEFAULT_NAMESPACE,
+            Some(project) => project == name && is_here(key),
+        }
+    });
+    parts.sort_by_key(|removed| std::cmp::Reverse(removed.at));
+    let gap = parts
+        .windows(2)
+        .position(|pair| pair[0].at - pair[1].at > TOGETHER);
+    parts.truncate(gap.map_or(parts.len(), |at| at + 1));
+    Ok(parts)
+}
+
+fn again(removed: RemovedService) -> [Command; 2] {
+    let RemovedService {
+        service,
+        spec,
+        replicas,
+        running,
+        ..
+    } = removed;
+    [
+        Command::Deploy {
+            service: service.clone(),
+            spec: Box::new(spec.as_ref().clone()),
+            replicas: Some(replicas),
+        },
+        Command::SetRunning { service, running },
+    ]
+}
+
+impl Found {
+    fn nothing(&self) -> ErrorBody {
+        let text = format!("nothing named '{}' was removed", self.name);
+        let hint = "removed services can be restored for seven days, data for one day: name a service, a project, or a volume \
+                    with its namespace";
+        ErrorBody::new(ErrorCode::NoSuchService, text).with_hint(hint)
+    }
+
+    /// Whether a volume is to be restored: it is named directly, or it belongs to one of the services and has no data
+    /// now.
+    fn wants(&self, volume: &VolumeId) -> bool {
+        if let Some(named) = &self.volume {
+            return named == volume;
+        }
+        let is_of = |removed: &RemovedService| {
+            let key = &removed.service;
+            let owner = volume.replica().map(|(service, _)| service);
+            let is_mounted = removed.spec.volumes.iter().any(|mount| {
+                let place = ServiceKey::place_of(key.namespace(), &mount.source);
+                place == (volume.namespace(), volume.name())
+            });
+            match owner {
+                Some(owner) => owner == key.name() && volume.namespace() == key.namespace(),
+                None => is_mounted,
+            }
+        };
+        !self.present.contains(volume) && self.services.iter().any(is_of)
+    }
+}
+
+/// Asks nodes to restore the data that they kept of removed volumes. Among several copies, picks the one that was
+/// active last.
+async fn put_back(
+    context: &Data,
+    found: &Found,
+    caller: &Caller,
+) -> Result<Vec<VolumeId>, Failure> {
+    let mut kept: BTreeMap<VolumeId, (KeptData, &Destination)> = BTreeMap::new();
+    for node in &found.nodes {
+        for namespace in &found.namespaces {
+            let purpose = BackupRequest::Removed {
+                namespace: namespace.clone(),
+            };
+            let asked = ask(context, caller, node, purpose);
+            // Older releases keep no removed volumes.
+            let listed: Vec<KeptData> = asked.await.unwrap_or_default();
+            for data in listed.into_iter().filter(|data| found.wants(&data.volume)) {
+                let known = kept.get(&data.volume);
+                if known.is_none_or(|(known, _)| *known < data) {
+                    kept.insert(data.volume.clone(), (data, node));
+                }
+            }
+        }
+    }
+    let mut volumes = Vec::new();
+    for (volume, (data, node)) in kept {
+        let purpose = BackupRequest::PutBack(data);
+        ask::<()>(context, caller, node, purpose).await?;
+        volumes.push(volume);
+    }
+    Ok(volumes)
+}
+
+/// Waits until this node knows where the volumes are. A service that is placed earlier could create them empty on
+/// another node.
+async fn heard(context: &Data, volumes: &[VolumeId]) -> Result<(), Failure> {
+    let until = Instant::now() + HEARD;
+    loop {
+        let asked = volumes.to_vec();
+        let known = context.engine.ask(move |engine| {
+            let known = engine.volumes();
+            let is_known = |volume: &VolumeId| known.iter().any(|copy| copy.held.volume == *volume);
+            asked.iter().all(is_known)
+        });
+        if known.await? || until <= Instant::now() {
+            return Ok(());
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use dunlin_state::model::ServiceSpec;
+
+    use super::*;
+
+    fn removed(service: &str, project: &str, at: u64) -> RemovedService {
+        let mut spec = ServiceSpec::default();
+        spec.policy.project = Some(project.to_owned());
+        RemovedService {
+            service: service.parse().unwrap(),
+            at,
+            spec: Arc::new(spec),
+            replicas: 1,
+            running: true,
+        }
+    }
+
+    #[test]
+    fn a_name_means_a_service_or_the_last_removal_of_a_project() {
+        let all = || {
+            vec![
+                removed("shop/web", "shop", 100 * TOGETHER),
+                removed("shop/db", "shop", 100 * TOGETHER + 5),
+                removed("shop/old", "shop", 5),
+                removed("blog/web", "blog", 7),
+            ]
+        };
+        let find = |name: &str, namespace: Option<&str>| {
+            let request = UndoRequest {
+                name: name.to_owned(),
+                namespace: namespace.map(str::to_owned),
+            };
+            let found = choose(all(), &request).ok()?;
+            let names: Vec<String> = found.iter().map(|f| f.service.to_string()).collect();
+            Some(names.join(" "))
+        };
+        assert_eq!(find("shop/old", None).as_deref(), Some("shop/old"));
+        assert_eq!(find("db", None).as_deref(), Some("shop/db"));
+        assert_eq!(find("web", Some("blog")).as_deref(), Some("blog/web"));
+        assert_eq!(find("web", None), None, "there are two");
+        assert_eq!(find("shop", None).as_deref(), Some("shop/db shop/web"));
+        assert_eq!(find("other", None).as_deref(), Some(""));
+    }
+}

@@ -1,0 +1,458 @@
+//! Volume routes: locating, creating, moving and deleting data. This node relays archives to and from the node that has
+//! the data.
+
+mod begin;
+pub mod promote;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_api::{
+    ErrorBody, ErrorCode, ExecFrame, SILENCE, Volume, VolumeCopy, VolumeCreated, VolumeList,
+    VolumePromoted, VolumeRemoval, VolumeTarget, op,
+};
+use dunlin_base::nodes::{self, place};
+use dunlin_base::streams::frames::{Frames, write};
+use dunlin_base::streams::relay::{Input, converse};
+use dunlin_base::streams::{Destination, StreamRequest, VolumeAct, unreachable};
+use dunlin_base::views::standbys;
+use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
+use dunlin_core::engine::Engine;
+use dunlin_core::liveness::NodeHealth;
+use dunlin_state::model::VolumeId;
+use tokio::io::AsyncRead;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::begin::Beginning;
+use super::kept;
+use crate::Data;
+
+/// Timeout for a node to create an empty volume or delete a volume's data. It sends pings in the meantime.
+const REMOVE: Duration = Duration::from_secs(300);
+/// Within this time a suspect node either answers again or is marked down.
+const SETTLED: Duration = Duration::from_secs(10);
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+pub async fn list(context: &Data, call: Call<op::Volumes>) -> Answer<VolumeList> {
+    let (caller, query) = (call.caller, call.query);
+    if let Some(namespace) = &query.namespace {
+        caller.may_read(namespace)?;
+    }
+    let mut volumes = context.engine.ask(all).await?;
+    volumes.retain(|v| {
+        let namespace = v.volume.namespace();
+        caller.sees(namespace) && query.namespace.as_ref().is_none_or(|n| n == namespace)
+    });
+    Ok(VolumeList { volumes })
+}
+
+pub async fn inspect(context: &Data, call: Call<op::Volume>) -> Answer<Volume> {
+    let volume = call.target;
+    let found = context.engine.ask(move |engine| find(engine, &volume));
+    found.await?
+}
+
+/// Deletes a volume that no service uses, on all reachable nodes or on one.
+pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<VolumeRemoval> {
+    let (caller, volume, target) = (call.caller, call.target, call.query);
+    let (asked, now) = (volume.clone(), target.now);
+    let plan = context
+        .engine
+        .ask(move |engine| plan_removal(engine, &asked, &target));
+    let plan = plan.await?;
+
+    let mut removal = VolumeRemoval::default();
+    if let Err(failure) = &plan
+        && now
+        && failure.0.code == ErrorCode::NoSuchItem
+    {
+        // The volume may have been removed earlier, with its data still kept for an undo.
+        removal.removed = kept::forget(context, &volume, &caller).await?;
+        if !removal.removed.is_empty() {
+            return Ok(removal);
+        }
+    }
+    let holders = plan?;
+    for (to, reachable) in holders {
+        let name = to.name.clone();
+        if !reachable {
+            removal.unreachable.push(name);
+            continue;
+        }
+        let opening = act_on(&volume, VolumeAct::Remove);
+        match act_there(context, &caller, &to, opening).await {
+            Ok(()) => removal.removed.push(name),
+            Err(failure) if failure.0.code == ErrorCode::PeerUnreachable => {
+                removal.unreachable.push(name);
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    if now {
+        kept::forget(context, &volume, &caller).await?;
+    }
+    Ok(removal)
+}
+
+/// Creates an empty volume, unless it already exists.
+pub async fn create(context: &Data, call: Call<op::CreateVolume>) -> Answer<VolumeCreated> {
+    let (caller, volume, target) = (call.caller, call.target, call.query);
+    let asked = volume.clone();
+    let planned = context
+        .engine
+        .ask(move |engine| begin::plan(engine, &asked, &target));
+    let (to, superseded) = match planned.await?? {
+        Beginning::There(created) => return Ok(created),
+        Beginning::At { to, superseded } => (to, superseded),
+    };
+    let opening = act_on(&volume, VolumeAct::Create);
+    act_there(context, &caller, &to, opening).await?;
+    Ok(VolumeCreated {
+        volume,
+        node_name: to.name,
+        created: true,
+        superseded,
+    })
+}
+
+async fn act_there(
+    context: &Data,
+    caller: &Caller,
+    to: &Destination,
+    opening: StreamRequest,
+) -> Result<(), Failure> {
+    let stream = context.streams.open_for(caller, to, opening).await?;
+    let mut frames = Frames::new(stream);
+    let ended = timeout(REMOVE, async {
+        loop {
+            match frames.next().await {
+                Ok(Some(ExecFrame::Exit(_))) => return Ok(()),
+                Ok(Some(ExecFrame::Failed(body))) => return Err(Failure(body)),
+                Ok(Some(_)) => {}
+                Ok(None) => return Err(unreachable(to, &"it has closed the stream")),
+                Err(error) => return Err(unreachable(to, &error)),
+            }
+        }
+    });
+    ended
+        .await
+        .unwrap_or_else(|_elapsed| Err(unreachable(to, &"it does not answer")))
+}
+
+/// Sends the data of a volume as an archive.
+pub async fn export(context: &Data, call: Upload<op::ExportVolume>) -> Answer<ByteStream> {
+    let (caller, volume, target, request) = (call.caller, call.target, call.query, call.body);
+    let asked = volume.clone();
+    let found = context
+        .engine
+        .ask(move |engine| source(engine, &asked, &target));
+    let to = found.await??;
+    let opening = act_on(&volume, VolumeAct::Export);
+    converse(context, &caller, Input::new(request), to, opening).await
+}
+
+/// Replaces the data of a volume with an uploaded archive.
+pub async fn import(context: &Data, call: Upload<op::ImportVolume>) -> Answer<ByteStream> {
+    let (caller, volume, target, request) = (call.caller, call.target, call.query, call.body);
+    let (asked, force) = (volume.clone(), target.force);
+    let found = context
+        .engine
+        .ask(move |engine| destination(engine, &asked, &target));
+    let to = found.await??;
+    let act = VolumeAct::Import { force };
+    let opening = act_on(&volume, act);
+    converse(context, &caller, Input::new(request), to, opening).await
+}
+
+/// Copies a volume's data into an empty volume on the same node.
+pub async fn copy(
+    context: &Data,
+    caller: &Caller,
+    (from, to): (&VolumeId, &VolumeId),
+    node: &str,
+) -> Result<(), Failure> {
+    let target = VolumeTarget {
+        node: Some(node.to_owned()),
+        ..VolumeTarget::default()
+    };
+    let (asked, other) = (from.clone(), to.clone());
+    let found = context.engine.ask(move |engine| {
+        let source = source(engine, &asked, &target)?;
+        Ok::<_, Failure>((source, destination(engine, &other, &target)?))
+    });
+    let (here, there) = found.await??;
+
+    let sends = act_on(from, VolumeAct::Export);
+    let takes = act_on(to, VolumeAct::Import { force: false });
+    let (sending, taking) = (
+        context.streams.open_for(caller, &here, sends).await?,
+        context.streams.open_for(caller, &there, takes).await?,
+    );
+    let (answers, mut into) = tokio::io::split(taking);
+    let mut archive = Frames::new(sending);
+    // Signal the end only after the whole archive has arrived. Otherwise a partial archive could pass as complete.
+    loop {
+        let frame = match heard(&mut archive, &here).await? {
+            ExecFrame::Output(piece) => ExecFrame::Input(piece),
+            ExecFrame::Exit(_) => ExecFrame::InputEnd,
+            _ => ExecFrame::Ping,
+        };
+        // If the node has stopped reading, its answer says why.
+        let sent = write(&mut into, &frame).await;
+        if sent.is_err() || frame == ExecFrame::InputEnd {
+            break;
+        }
+    }
+    let mut answers = Frames::new(answers);
+    while !matches!(heard(&mut answers, &there).await?, ExecFrame::Exit(_)) {}
+    Ok(())
+}
+
+/// Reads the next frame from a node that is working on a volume.
+async fn heard(
+    frames: &mut Frames<impl AsyncRead + Unpin>,
+    from: &Destination,
+) -> Result<ExecFrame, Failure> {
+    match timeout(SILENCE, frames.next()).await {
+        Ok(Ok(Some(ExecFrame::Failed(body)))) => Err(Failure(body)),
+        Ok(Ok(Some(frame))) => Ok(frame),
+        Ok(Ok(None)) => Err(unreachable(from, &"it has closed the stream")),
+        Ok(Err(error)) => Err(unreachable(from, &error)),
+        Err(_elapsed) => Err(unreachable(from, &"it has stopped answering")),
+    }
+}
+
+/// Promotes a standby copy to replace data on a lost node, along with the other volumes that its services need.
+pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<VolumePromoted> {
+    let (caller, volume, target) = (call.caller, call.target, call.query);
+    let until = Instant::now() + SETTLED;
+    let plan = loop {
+        let (volume, target) = (volume.clone(), target.clone());
+        let is_last = until <= Instant::now();
+        let planned = context.engine.ask(move |engine| {
+            let waits = !is_last && !target.force && promote::is_in_doubt(engine, &volume);
+            (!waits).then(|| promote::plan(engine, &volume, &target))
+        });
+        match planned.await? {
+            Some(plan) => break plan?,
+            None => sleep(LOOK_AGAIN).await,
+        }
+    };
+
+    for volume in &plan.volumes {
+        let opening = act_on(volume, VolumeAct::Promote);
+        act_there(context, &caller, &plan.to, opening).await?;
+    }
+    Ok(VolumePromoted {
+        volumes: plan.volumes.into_iter().collect(),
+        node_name: plan.to.name,
+        at: plan.at,
+        lost: plan.lost,
+    })
+}
+
+/// Moves a volume to another node, together with the replicas that use it.
+pub async fn relocate(context: &Data, call: Upload<op::MoveVolume>) -> Answer<ByteStream> {
+    let (caller, volume, target, request) = (call.caller, call.target, call.query, call.body);
+    let (asked, node, force) = (volume.clone(), target.node, false);
+    let found = context.engine.ask(move |engine| {
+        let to = nodes::resolve(engine, &node)?;
+        let home = VolumeTarget {
+            force,
+            ..VolumeTarget::default()
+        };
+        let from = match asked.is_files() {
+            true => source_of_files(engine, &asked)?,
+            false => source(engine, &asked, &home)?,
+        };
+        Ok::<_, Failure>((to, from))
+    });
+    let (to, from) = found.await??;
+    let opening = StreamRequest::Move {
+        volume,
+        to,
+        limit: target.limit,
+    };
+    converse(context, &caller, Input::new(request), from, opening).await
+}
+
+pub fn all(engine: &Engine) -> Vec<Volume> {
+    let mut volumes: BTreeMap<VolumeId, Volume> = BTreeMap::new();
+    for copy in engine.volumes() {
+        let volume = copy.held.volume;
+        let entry = volumes.entry(volume.clone()).or_insert_with(|| Volume {
+            used_by: users(engine, &volume),
+            standbys: standbys::of(engine, &volume),
+            volume,
+            copies: Vec::new(),
+        });
+        entry.copies.push(VolumeCopy {
+            node: copy.node,
+            node_name: copy.name,
+            reachable: copy.health == NodeHealth::Alive,
+            counts: copy.counts,
+            used: copy.held.used,
+            generation: copy.held.generation,
+            since: copy.held.since,
+            backed_up: copy.held.backup.map(|backup| backup.at),
+        });
+    }
+    for volume in volumes.values_mut() {
+        volume.copies.sort_by_key(|copy| (!copy.counts, copy.node));
+    }
+    volumes.into_values().collect()
+}
+
+fn users(engine: &Engine, volume: &VolumeId) -> Vec<dunlin_state::model::ServiceKey> {
+    let services = engine.desired().services.iter();
+    let users = services.filter(|(key, service)| {
+        service.jobs.run.is_none() && volume.is_used_by(key, &service.spec.volumes)
+    });
+    users.map(|(key, _)| key.clone()).collect()
+}
+
+fn find(engine: &Engine, volume: &VolumeId) -> Result<Volume, Failure> {
+    let found = all(engine).into_iter().find(|v| v.volume == *volume);
+    found.ok_or_else(|| {
+        let text = format!("no node has data of a volume '{volume}'");
+        let hint = "`dunlin volume ls` lists the volumes of all namespaces";
+        Failure(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint))
+    })
+}
+
+/// The node that sends the data: the named node, or the node with the active copy.
+pub(crate) fn source(
+    engine: &Engine,
+    volume: &VolumeId,
+    target: &VolumeTarget,
+) -> Result<Destination, Failure> {
+    let found = find(engine, volume)?;
+    let node = match &target.node {
+        Some(text) => Some(nodes::resolve(engine, text)?),
+        None => None,
+    };
+    let mut copies = found.copies.iter();
+    let copy = copies.find(|copy| node.map_or(copy.counts, |node| node == copy.node));
+    let Some(copy) = copy else {
+        let text = format!("that node has no data of volume {volume}");
+        return Err(Failure::new(ErrorCode::NoSuchItem, text));
+    };
+    if !copy.reachable {
+        let text = format!(
+            "the data of volume {volume} is on {}, which does not answer",
+            copy.node_name
+        );
+        return Err(Failure::new(ErrorCode::PeerUnreachable, text));
+    }
+    let to = place(engine, copy.node, &copy.node_name);
+    Ok(to)
+}
+
+/// The node that has the files of a bind mount.
+fn source_of_files(engine: &Engine, files: &VolumeId) -> Result<Destination, Failure> {
+    let mut copies = engine.data().into_iter();
+    let Some(home) = copies.find(|copy| copy.counts && copy.held.volume == *files) else {
+        let text = format!("no node reports {files}: its service has not run yet");
+        return Err(Failure::new(ErrorCode::NoSuchItem, text));
+    };
+    if home.health != NodeHealth::Alive {
+        let text = format!("the files are on {}, which does not answer", home.name);
+        return Err(Failure::new(ErrorCode::PeerUnreachable, text));
+    }
+    let from = place(engine, home.node, &home.name);
+    Ok(from)
+}
+
+/// The node that gets the data: the named node, else the node with the active copy, else this node.
+fn destination(
+    engine: &Engine,
+    volume: &VolumeId,
+    target: &VolumeTarget,
+) -> Result<Destination, Failure> {
+    let known = find(engine, volume).ok();
+    let home = known.as_ref().and_then(|known| known.copies.first());
+    if let Some(copy) = home.filter(|_| !target.force) {
+        let text = format!("{} has the data of volume {volume}", copy.node_name);
+        let hint = "--force uses the archive from now on; other nodes keep their old data, unused";
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
+        ));
+    }
+    if let Some(slot) = running(engine, volume) {
+        let text = format!("{slot} runs with volume {volume}");
+        let hint = format!("stop it first: `dunlin stop {}`", slot.service);
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+        ));
+    }
+    let (node, name) = match (&target.node, home) {
+        (Some(text), _) => (nodes::resolve(engine, text)?, text.as_str()),
+        (None, Some(copy)) => (copy.node, copy.node_name.as_str()),
+        (None, None) => (engine.me().node, ""),
+    };
+    Ok(place(engine, node, name))
+}
+
+/// Finds a replica on a reachable node that mounts the volume or may soon do so.
+pub(crate) fn running(engine: &Engine, volume: &VolumeId) -> Option<dunlin_state::model::SlotId> {
+    let desired = engine.desired();
+    let mut claims = engine.observed().flat_map(|register| {
+        let alive =
+            register.node == engine.me().node || engine.health(register.node) == NodeHealth::Alive;
+        register.report.claims.iter().filter(move |_| alive)
+    });
+    let claim = claims.find(|claim| {
+        let service = desired.services.get(&claim.slot.service);
+        let spec = service.and_then(|service| service.spec_of(&claim.revision));
+        let mounts = spec.iter().flat_map(|spec| &spec.volumes);
+        let has = |mount: &dunlin_state::model::VolumeMount| {
+            mount.volume(&claim.slot).as_ref() == Some(volume)
+        };
+        claim.workload.is_some() && mounts.into_iter().any(has)
+    });
+    claim.map(|claim| claim.slot.clone())
+}
+
+type Plan = Vec<(Destination, bool)>;
+
+/// Selects the copies to delete. Fails while a service needs them.
+fn plan_removal(
+    engine: &Engine,
+    volume: &VolumeId,
+    target: &VolumeTarget,
+) -> Result<Plan, Failure> {
+    let found = find(engine, volume)?;
+    let only = match &target.node {
+        Some(text) => Some(nodes::resolve(engine, text)?),
+        None => None,
+    };
+    let copies: Vec<&VolumeCopy> = found
+        .copies
+        .iter()
+        .filter(|copy| only.is_none_or(|node| node == copy.node))
+        .collect();
+    if copies.is_empty() {
+        let text = format!("that node has no data of volume {volume}");
+        return Err(Failure::new(ErrorCode::NoSuchItem, text));
+    }
+    // No service uses a superseded copy.
+    if let Some(user) = found.used_by.first()
+        && copies.iter().any(|copy| copy.counts)
+    {
+        let text = format!("volume {volume} is used by {user}");
+        let hint = format!("remove the service first: `dunlin rm {user}`");
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+        ));
+    }
+    let holders = copies.into_iter().map(|copy| {
+        let to = place(engine, copy.node, &copy.node_name);
+        (to, copy.reachable)
+    });
+    Ok(holders.collect())
+}
+
+fn act_on(volume: &VolumeId, act: VolumeAct) -> StreamRequest {
+    let volume = volume.clone();
+    StreamRequest::Volume { volume, act }
+}

@@ -1,0 +1,149 @@
+//! Exports the desired state of a cluster and imports it into another.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use data_encoding::BASE64;
+use dunlin_api::{ErrorBody, ErrorCode, SavedItem, SavedService, SavedState};
+use dunlin_base::Caller;
+use dunlin_base::handle::EngineHandle;
+use dunlin_core::engine::Engine;
+use dunlin_runtime::SecretVault;
+use dunlin_state::desired::{Command, Desired, MAX_COMMANDS, NewItem};
+use dunlin_state::model::{BACKUP_TARGETS, ItemKey, ItemKind, Rebalancing, ServiceSpec};
+
+/// Collects the desired state without the values of secrets. Leaves out job runs, which are over, and backup targets,
+/// because a user who restores already has their credentials.
+pub(crate) fn gather(engine: &Engine) -> SavedState {
+    let desired = engine.desired();
+    let services = desired.services.iter();
+    let services = services.filter(|(_, service)| service.jobs.run.is_none());
+    let services = services.map(|(key, service)| SavedService {
+        service: key.clone(),
+        spec: ServiceSpec::clone(&service.spec),
+        replicas: service.replicas,
+        running: service.running,
+    });
+    let items = ItemKind::ALL.into_iter().flat_map(|kind| {
+        let items = desired.items.of(kind).iter();
+        items.map(move |(name, item)| SavedItem {
+            kind,
+            name: name.clone(),
+            value: match kind {
+                ItemKind::Config => BASE64.encode(&item.stored),
+                ItemKind::Secret => String::new(),
+            },
+            labels: item.labels.clone(),
+        })
+    });
+    SavedState {
+        services: services.collect(),
+        items: items
+            .filter(|item| item.name.namespace() != BACKUP_TARGETS)
+            .collect(),
+        quotas: BTreeMap::clone(&desired.quotas),
+        rebalancing: Rebalancing {
+            asked: None,
+            ..desired.rebalancing
+        },
+    }
+}
+
+/// Fills in the values of secrets. Fails with the first secret that this node cannot decrypt.
+pub(crate) fn fill<'a>(vault: &SecretVault, state: &'a mut SavedState) -> Result<(), &'a ItemKey> {
+    let items = state.items.iter_mut();
+    for secret in items.filter(|item| item.kind == ItemKind::Secret) {
+        match vault.value(&secret.name) {
+            Some(value) => secret.value = BASE64.encode(&value),
+            None => return Err(&secret.name),
+        }
+    }
+    Ok(())
+}
+
+/// The commands that create the missing secrets, configs and quotas.
+pub(crate) fn items(
+    vault: &SecretVault,
+    desired: &Desired,
+    state: &SavedState,
+) -> Result<Vec<Command>, ErrorBody> {
+    let mut commands = Vec::new();
+    for item in &state.items {
+        if !desired.items.of(item.kind).contains_key(&item.name) {
+            commands.push(put(vault, item)?);
+        }
+    }
+    let quotas = state.quotas.iter();
+    let new = quotas.filter(|(namespace, _)| !desired.quotas.contains_key(*namespace));
+    commands.extend(new.map(|(namespace, quota)| Command::SetQuota {
+        namespace: namespace.clone(),
+        quota: *quota,
+    }));
+    if desired.rebalancing == Rebalancing::default() && state.rebalancing != desired.rebalancing {
+        commands.push(Command::SetRebalancing(state.rebalancing));
+    }
+    Ok(commands)
+}
+
+fn put(vault: &SecretVault, item: &SavedItem) -> Result<Command, ErrorBody> {
+    let bad = |why: &dyn std::fmt::Display| {
+        let text = format!("{} {} cannot be taken over: {why}", item.kind, item.name);
+        ErrorBody::new(ErrorCode::Invalid, text)
+    };
+    let value = BASE64.decode(item.value.as_bytes()).map_err(|e| bad(&e))?;
+    let new = match item.kind {
+        ItemKind::Secret => vault
+            .seal(&item.name, &value, &BTreeSet::new())
+            .map_err(|error| bad(&error))?,
+        ItemKind::Config => NewItem {
+            stored: value.into(),
+            boxes: BTreeMap::new(),
+            labels: None,
+            existing: None,
+        },
+    };
+    Ok(Command::PutItem {
+        kind: item.kind,
+        item: item.name.clone(),
+        new: NewItem {
+            labels: Some(item.labels.clone()),
+            ..new
+        },
+    })
+}
+
+/// The commands that deploy a service without its references to particular nodes, which may be lost.
+pub(crate) fn deploy(saved: SavedService) -> [Command; 2] {
+    let SavedService {
+        service,
+        mut spec,
+        replicas,
+        running,
+    } = saved;
+    spec.original = None;
+    spec.policy.voters.clear();
+    let constraints = &mut spec.placement.constraints;
+    constraints.retain(|constraint| !constraint.is_about_names());
+    [
+        Command::Deploy {
+            service: service.clone(),
+            spec: Box::new(spec),
+            replicas: Some(replicas),
+        },
+        Command::SetRunning { service, running },
+    ]
+}
+
+/// Proposes the commands in as many batches as needed.
+pub(crate) async fn propose(
+    engine: &EngineHandle,
+    mut commands: Vec<Command>,
+    caller: &Caller,
+) -> Result<(), ErrorBody> {
+    while !commands.is_empty() {
+        let rest = commands.split_off(commands.len().min(MAX_COMMANDS));
+        let proposed = engine.propose(caller, commands).await;
+        proposed.map_err(|error| dunlin_base::Failure::from(error).0)?;
+        commands = rest;
+    }
+    Ok(())
+}

@@ -1,0 +1,470 @@
+//! This node's standby copies of volumes that are active on other nodes.
+//!
+//! The node with the active data lists the copy here, sends the differences, and hands the volume over once its
+//! replicas have stopped. That node controls the data anyway, so it needs no further permission.
+
+pub(crate) mod folders;
+mod keep;
+mod send;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY};
+use dunlin_base::streams::{CopyAct, Stream, frames};
+use dunlin_core::engine::Engine;
+use dunlin_core::io::{Expected, VolumeEvent};
+use dunlin_runtime::archive::{PieceReader, PieceWriter, discard, pieces, put_in_place, set_aside};
+use dunlin_runtime::transfer::{CopyError, CopyState};
+use dunlin_state::model::{HeldVolume, NodeId, Slot, SlotId, VolumeId};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::Data;
+use crate::backup::patiently;
+use crate::volume::{failed, take, unanswered};
+
+pub(crate) use keep::{report, run as keep};
+pub(crate) use send::{Pace, Sender, destination};
+
+/// Time for the record of newly received data to reach the disk.
+const SAVED: Duration = Duration::from_secs(10);
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
+
+/// The state of a copy, sent at the end of its listing.
+#[derive(Debug, Serialize, Deserialize)]
+struct Listed {
+    #[serde(flatten)]
+    state: CopyState,
+    /// Whether the node can rename files. Older releases do not send this.
+    #[serde(default)]
+    renames: bool,
+    /// The generation that the node gave to the requester, if the copy is that data and has not changed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    as_given: Option<u64>,
+}
+
+pub struct Order {
+    pub from: NodeId,
+    pub volume: VolumeId,
+    pub act: CopyAct,
+}
+
+pub async fn serve(server: &Data, stream: Stream, order: Order, stop: CancellationToken) {
+    let (from, mut to) = tokio::io::split(stream);
+    let done = match allows(server, &order).await {
+        Err(body) => Err(body),
+        Ok(seed) => tokio::select! {
+            done = act(server, &order, seed, from, &mut to) => done,
+            () = stop.cancelled() => {
+                Err(ErrorBody::new(ErrorCode::Unavailable, "the daemon stops"))
+            }
+        },
+    };
+    if !matches!(order.act, CopyAct::Prepare)
+        && let Err(error) = report(&server.engine, &server.copies).await
+    {
+        tracing::warn!(%error, "the engine could not be notified of a copy");
+    }
+    let last = match done {
+        Ok(()) => ExecFrame::Exit(0),
+        Err(body) => ExecFrame::Failed(body),
+    };
+    // The other side may have gone.
+    let _gone = frames::write(&mut to, &last).await;
+    let _gone = to.shutdown().await;
+}
+
+/// Checks that the requesting node has the active data, and that this node has none that would be lost. Returns the
+/// record of this node's data from an earlier move, which is older than all of the requester's.
+async fn allows(server: &Data, order: &Order) -> Result<Option<HeldVolume>, ErrorBody> {
+    if let CopyAct::List(state) | CopyAct::Update { next: state, .. } = &order.act
+        && state.from != order.from
+    {
+        let text = "it is a copy in the name of another node";
+        return Err(ErrorBody::new(ErrorCode::Forbidden, text));
+    }
+    let (me, name) = (server.node, server.name.clone());
+    let (from, volume) = (order.from, order.volume.clone());
+    let taking = matches!(order.act, CopyAct::Take { .. });
+    let asked = server.engine.ask(move |engine| {
+        let copies = engine.data().into_iter();
+        let copies: Vec<_> = copies.filter(|copy| copy.held.volume == volume).collect();
+        let own = copies.iter().find(|copy| copy.node == me);
+        let home = copies.iter().find(|copy| copy.counts).map(|copy| copy.node);
+        if home == Some(me) && taking {
+            // The copy was already made active, and the reply was lost.
+            return Ok(None);
+        }
+        if home != Some(from) {
+            let text = format!(
+                "as far as {name} knows, the sender does not have the data of volume {volume}"
+            );
+            return Err(ErrorBody::new(ErrorCode::Forbidden, text));
+        }
+        match own {
+            None => Ok(None),
+            // The files of the host show whether their place is free.
+            Some(_) if volume.is_files() => Ok(None),
+            Some(own) if own.held.given.is_some() => Ok(Some(own.held.clone())),
+            Some(own) if !own.held.used => Ok(None),
+            Some(_) => {
+                let text =
+                    format!("{name} has older data of volume {volume} that it did not give away");
+                let hint = format!(
+                    "save what you need of it, then `dunlin volume rm --node {name} {volume}`"
+                );
+                Err(ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint))
+            }
+        }
+    });
+    asked.await.map_err(unanswered)?
+}
+
+async fn act(
+    server: &Data,
+    order: &Order,
+    given: Option<HeldVolume>,
+    from: impl AsyncRead + Unpin,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    match &order.act {
+        CopyAct::Prepare => prepare(server, order, to).await,
+        CopyAct::List(named) => list(server, order, named, given, to).await,
+        CopyAct::Update { base, next } => update(server, order, (base, next), from, to).await,
+        CopyAct::Take { generations } => put_all(server, order.from, generations, to).await,
+    }
+}
+
+/// Fetches the images of the services that will move here, so that they start without delay.
+async fn prepare(
+    server: &Data,
+    order: &Order,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let (asked, from) = (order.volume.clone(), order.from);
+    folders::check_read(server, &asked, from).await?;
+    let slots = server
+        .engine
+        .ask(move |engine| users(engine, &asked, from))
+        .await;
+    for replica in slots.map_err(unanswered)? {
+        let name = replica.slot.service.clone();
+        let fetching = server.runtimes.fetch(replica);
+        let mut fetching = std::pin::pin!(fetching);
+        let fetched = loop {
+            match timeout(PING_EVERY, &mut fetching).await {
+                Ok(fetched) => break fetched,
+                Err(_elapsed) => frames::write(to, &ExecFrame::Ping)
+                    .await
+                    .map_err(|error| failed(&error))?,
+            }
+        };
+        let text = |why| format!("{name} cannot be started on {}: {why}", server.name);
+        fetched.map_err(|why| failed(&text(why)))?;
+    }
+    Ok(())
+}
+
+/// One slot of each running service that uses the volume.
+fn users(engine: &Engine, volume: &VolumeId, from: NodeId) -> Vec<Expected> {
+    let of_files = match volume.is_files() {
+        true => folders::users(engine, volume, from),
+        false => BTreeSet::new(),
+    };
+    let services = engine.desired().services.iter();
+    let slots = services
+        .filter(|(_, service)| service.running)
+        .filter_map(|(key, service)| {
+            let mut slots = (0..service.replicas.max(1)).map(|index| SlotId {
+                service: key.clone(),
+                slot: Slot::Replica(index),
+            });
+            let uses = |slot: &SlotId| {
+                let mut mounts = service.spec.volumes.iter();
+                of_files.contains(key)
+                    || mounts.any(|mount| mount.volume(slot).as_ref() == Some(volume))
+            };
+            Some(Expected {
+                slot: slots.find(uses)?,
+                revision: service.revision.clone(),
+                spec: std::sync::Arc::clone(&service.spec),
+            })
+        });
+    slots.collect()
+}
+
+async fn list(
+    server: &Data,
+    order: &Order,
+    named: &CopyState,
+    given: Option<HeldVolume>,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let volume = order.volume.clone();
+    let place = server.volumes.path(&volume);
+    let has_given = given.is_some();
+    if volume.is_files() {
+        patiently(to, folders::receive(server, &volume, order.from)).await?;
+    }
+    if has_given {
+        // The old data becomes the standby copy.
+        let event = VolumeEvent::Dropped(volume.clone());
+        server.engine.volume(event).map_err(unanswered)?;
+    }
+    let seed: Option<PathBuf> = has_given.then_some(place);
+    let (sender, mut list) = pieces();
+    let (copies, named) = (server.copies.clone(), named.clone());
+    let listing = spawn_blocking(move || {
+        let seed = seed.filter(|seed| seed.exists());
+        copies.list(&volume, &named, seed.as_deref(), PieceWriter(sender))
+    });
+    loop {
+        let frame = match timeout(PING_EVERY, list.recv()).await {
+            Ok(Some(piece)) => ExecFrame::Output(piece.map_err(|error| failed(&error))?),
+            Ok(None) => break,
+            Err(_elapsed) => ExecFrame::Ping,
+        };
+        frames::write(to, &frame)
+            .await
+            .map_err(|error| failed(&error))?;
+    }
+    let listed = listing.await.map_err(|panic| failed(&panic))?;
+    let is_unchanged = listed.map_err(|error| refusal(&error))?;
+    let to_sender = |held: &HeldVolume| held.given.is_some_and(|given| given.to == order.from);
+    let as_given = given.filter(|held| is_unchanged && to_sender(held));
+    let as_given = as_given.map(|held| held.generation);
+    // The state says whether the copy is consistent, which determines how it may be updated.
+    let renames = true;
+    let state = server.copies.state(&order.volume).map(|state| {
+        serde_json::to_vec(&Listed {
+            state,
+            renames,
+            as_given,
+        })
+    });
+    let state = state
+        .transpose()
+        .map_err(|error| failed(&error))?
+        .unwrap_or_default();
+    let last = ExecFrame::Error(Bytes::from(state));
+    frames::write(to, &last)
+        .await
+        .map_err(|error| failed(&error))
+}
+
+fn refusal(error: &CopyError) -> ErrorBody {
+    let code = match error {
+        CopyError::Busy => ErrorCode::Busy,
+        CopyError::Unknown => ErrorCode::Conflict,
+        CopyError::Io(_) => ErrorCode::Refused,
+    };
+    ErrorBody::new(code, error.to_string())
+}
+
+async fn update(
+    server: &Data,
+    order: &Order,
+    (base, next): (&str, &CopyState),
+    from: impl AsyncRead + Unpin,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let (sender, differences) = pieces();
+    let (copies, volume) = (server.copies.clone(), order.volume.clone());
+    let (base, next) = (base.to_owned(), next.clone());
+    let mut updating =
+        spawn_blocking(move || copies.update(&volume, &base, &next, PieceReader::new(differences)));
+    let mut taking = std::pin::pin!(take(from, sender));
+    let mut takes = true;
+    let updated = loop {
+        tokio::select! {
+            done = &mut updating => break done,
+            () = &mut taking, if takes => takes = false,
+            () = sleep(PING_EVERY) => {
+                frames::write(to, &ExecFrame::Ping).await.map_err(|error| failed(&error))?;
+            }
+        }
+    };
+    let updated = updated.map_err(|panic| failed(&panic))?;
+    updated.map_err(|error| refusal(&error))
+}
+
+/// Makes the copies active. Once the first is in place, any further error is reported as transient.
+async fn put_all(
+    server: &Data,
+    from: NodeId,
+    generations: &[(VolumeId, u64)],
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let me = server.node;
+    let copies = server.engine.ask(|engine| engine.data()).await;
+    let copies = copies.map_err(unanswered)?;
+    let has = |volume: &VolumeId, generation: u64| {
+        let mut own = copies.iter().filter(|copy| copy.node == me);
+        own.any(|copy| copy.held.volume == *volume && copy.held.generation > generation)
+    };
+    let mut missing = generations.to_vec();
+    missing.retain(|(volume, generation)| !has(volume, *generation));
+    let some_are_here = missing.len() < generations.len();
+    let all = generations
+        .iter()
+        .map(|(volume, _)| volume.clone())
+        .collect();
+    let copied = server
+        .engine
+        .ask(move |engine| folders::copied(engine, &all));
+    let copied = copied.await.map_err(unanswered)?;
+    // Files that are part of other files arrive with those.
+    missing.sort_by_key(|(volume, _)| !copied.contains(volume));
+    for (volume, generation) in &missing {
+        let mut theirs = copies
+            .iter()
+            .filter(|copy| copy.node == from && copy.counts);
+        let checked = match copied.contains(volume) {
+            true => patiently(to, check_copy(server, (volume, *generation), from)).await,
+            false if theirs.any(|copy| copy.held.volume == *volume) => Ok(()),
+            false => Err(failed(&format!("the sender does not have {volume}"))),
+        };
+        checked.map_err(|mut body| {
+            body.code = match some_are_here {
+                true => ErrorCode::Unavailable,
+                false => ErrorCode::Refused,
+            };
+            body
+        })?;
+    }
+    for (volume, generation) in missing {
+        let taken = VolumeEvent::Taken;
+        let put = match copied.contains(&volume) {
+            true => put(server, &volume, generation, taken).await,
+            false => record(server, &volume, taken(volume.clone(), generation)).await,
+        };
+        put.map_err(|mut body| {
+            body.code = ErrorCode::Unavailable;
+            body
+        })?;
+        frames::write(to, &ExecFrame::Ping)
+            .await
+            .map_err(|error| failed(&error))?;
+    }
+    Ok(())
+}
+
+/// Checks that this node has a complete copy of this generation from the node `from`, and can put it in place.
+async fn check_copy(
+    server: &Data,
+    (volume, generation): (&VolumeId, u64),
+    from: NodeId,
+) -> Result<(), ErrorBody> {
+    let is_it = |state: CopyState| {
+        state.at.is_some() && state.generation == generation && state.from == from
+    };
+    if !server.copies.state(volume).is_some_and(is_it) {
+        let name = &server.name;
+        return Err(failed(&format!(
+            "the copy of volume {volume} on {name} is incomplete"
+        )));
+    }
+    if volume.is_files() && server.copies.has_data(volume) {
+        folders::check_free(server, volume).await?;
+    }
+    Ok(())
+}
+
+/// Makes this node's standby copy active, or else its older data of the volume.
+pub(crate) async fn promote(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let (asked, me) = (volume.clone(), server.node);
+    let known = server.engine.ask(move |engine| {
+        let copies = engine.volumes().into_iter();
+        let copies: Vec<_> = copies.filter(|copy| copy.held.volume == asked).collect();
+        let is_here = copies.iter().any(|copy| copy.node == me && copy.held.used);
+        let generations = copies.iter().map(|copy| copy.held.generation);
+        (is_here, generations.max().unwrap_or(0))
+    });
+    let (is_here, generation) = known.await.map_err(unanswered)?;
+    if !is_here {
+        put(server, volume, generation, VolumeEvent::Taken).await?;
+        return report(&server.engine, &server.copies)
+            .await
+            .map_err(unanswered);
+    }
+    let event = VolumeEvent::Taken(volume.clone(), generation);
+    server.engine.volume(event).map_err(unanswered)
+}
+
+/// Makes this node's copy active in place of the data on a lost node, if the engine still wants that.
+pub(crate) async fn take_over(server: &Data, volume: &VolumeId, generation: u64) {
+    let put = put(server, volume, generation, VolumeEvent::TakenOver).await;
+    if let Err(body) = put {
+        tracing::warn!("the copy of volume {volume} is not used: {}", body.message);
+    }
+    if let Err(error) = report(&server.engine, &server.copies).await {
+        tracing::warn!(%error, "the engine could not be notified of a copy");
+    }
+}
+
+/// Makes a copy the volume's active data, in place of an original of this generation.
+async fn put(
+    server: &Data,
+    volume: &VolumeId,
+    generation: u64,
+    event: fn(VolumeId, u64) -> VolumeEvent,
+) -> Result<(), ErrorBody> {
+    match volume.is_files() {
+        true => folders::put(server, volume).await?,
+        false => put_volume(server, volume).await?,
+    }
+    record(server, volume, event(volume.clone(), generation)).await
+}
+
+async fn put_volume(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let (root, place) = (
+        server.volumes.root().to_owned(),
+        server.volumes.path(volume),
+    );
+    let (copies, taken) = (server.copies.clone(), volume.clone());
+    let put = spawn_blocking(move || {
+        copies.take(&taken, |data| {
+            // Any data in place is superseded. Do not swap the two: after a crash here, the retry would swap them back.
+            let aside = set_aside(&root, &place)?;
+            put_in_place(&root, data, &place)?;
+            aside.map_or(Ok(()), |aside| discard(&aside))
+        })
+    });
+    let put = put.await.map_err(|panic| failed(&panic))?;
+    put.map_err(|error| refusal(&error))
+}
+
+/// Records on disk that the data is here, and deletes what is left of its copy.
+async fn record(server: &Data, volume: &VolumeId, event: VolumeEvent) -> Result<(), ErrorBody> {
+    server.engine.volume(event).map_err(unanswered)?;
+    let until = Instant::now() + SAVED;
+    loop {
+        let asked = volume.clone();
+        let saved = server
+            .engine
+            .ask(move |engine| engine.is_volume_saved(&asked));
+        if saved.await.map_err(unanswered)? {
+            break;
+        }
+        if until <= Instant::now() {
+            return Err(failed(&"the volume could not be recorded on disk"));
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    let (copies, volume) = (server.copies.clone(), volume.clone());
+    let removed = spawn_blocking(move || copies.remove(&volume)).await;
+    let removed = removed
+        .map_err(io::Error::other)
+        .map(|removed| removed.map_err(io::Error::other));
+    if let Err(error) | Ok(Err(error)) = removed {
+        tracing::warn!(%error, "what a copy has left could not be deleted");
+    }
+    Ok(())
+}

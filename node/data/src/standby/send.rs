@@ -1,0 +1,429 @@
+//! Updates standby copies on other nodes.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY, SILENCE};
+use dunlin_base::clock::wall_millis;
+use dunlin_base::handle::EngineHandle;
+use dunlin_base::streams::frames::{self, Frames};
+use dunlin_base::streams::{CopyAct, Destination, Stream, StreamRequest, Streams};
+use dunlin_core::engine::Engine;
+use dunlin_runtime::archive::{PIECE, Piece, PieceReader, PieceWriter, pieces};
+use dunlin_runtime::transfer::{Copies, CopyState, Source};
+use dunlin_runtime::{Rate, RuntimesHandle, VolumeRoot};
+use dunlin_state::model::{HeldVolume, NodeId, VolumeId};
+use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
+use tokio::sync::mpsc;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Listed, folders};
+use crate::volume::{failed, unanswered};
+use crate::{Data, copies};
+
+/// Maximum copies for which this node caches the listing. A listing takes about 100 bytes per file and 24 per 16 KiB
+/// block.
+const MAX_KEPT: usize = 64;
+
+/// Time to wait for another transfer to end, and the poll interval.
+const BUSY: Duration = Duration::from_secs(30);
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+
+/// How the data is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// Read while the data changes, which leaves the copy inconsistent. A copy that was consistent is kept so, with a
+    /// short pause.
+    Live,
+    /// Read a point-in-time snapshot, with a short pause of the writers.
+    Paused,
+    /// There are no writers.
+    Still,
+}
+
+/// The cached listing and state of a copy.
+#[derive(Debug)]
+struct Kept {
+    source: Source,
+    state: CopyState,
+    /// Whether its node can rename files.
+    renames: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Sender {
+    node: NodeId,
+    streams: Streams,
+    engine: EngineHandle,
+    runtimes: RuntimesHandle,
+    volumes: VolumeRoot,
+    copies: Copies,
+    kept: Arc<Mutex<BTreeMap<(VolumeId, NodeId), Kept>>>,
+}
+
+pub(crate) fn destination(engine: &Engine, node: NodeId) -> Destination {
+    let report = engine.register(node).map(|register| &register.report);
+    Destination {
+        node,
+        name: report.map_or_else(|| node.short(), |report| report.name.clone()),
+        address: report.and_then(|report| report.address),
+    }
+}
+
+impl Sender {
+    pub(crate) fn new(server: &Data, streams: Streams) -> Self {
+        Self {
+            node: server.node,
+            streams,
+            engine: server.engine.clone(),
+            runtimes: server.runtimes.clone(),
+            volumes: server.volumes.clone(),
+            copies: server.copies.clone(),
+            kept: Arc::default(),
+        }
+    }
+
+    pub(crate) async fn ask(
+        &self,
+        to: &Destination,
+        volume: &VolumeId,
+        act: CopyAct,
+    ) -> Result<(), ErrorBody> {
+        let mut frames = self.open(to, volume, act).await?.1;
+        answer(&mut frames).await
+    }
+
+    /// Updates a copy at no more than `limit` bytes per second. It may first wait for another transfer to that copy.
+    /// Returns the bytes sent.
+    pub(crate) async fn bring(
+        &self,
+        to: &Destination,
+        volume: &VolumeId,
+        pace: Pace,
+        limit: Option<u64>,
+    ) -> Result<u64, ErrorBody> {
+        let until = Instant::now() + BUSY;
+        loop {
+            match self.try_bring(to, volume, pace, limit).await {
+                Err(body) if body.code == ErrorCode::Busy && Instant::now() < until => {
+                    sleep(LOOK_AGAIN).await;
+                }
+                brought => return brought,
+            }
+        }
+    }
+
+    async fn try_bring(
+        &self,
+        to: &Destination,
+        volume: &VolumeId,
+        pace: Pace,
+        limit: Option<u64>,
+    ) -> Result<u64, ErrorBody> {
+        let key = (volume.clone(), to.node);
+        let known = self.lock().remove(&key);
+        let is_known = known.is_some();
+        let known = match known {
+            Some(known) => known,
+            None => self.list(to, volume).await?,
+        };
+        let mut before = 0;
+        let known = match pace {
+            // Send most of a new copy live, so that it need not be staged on this disk.
+            Pace::Paused if known.state.at.is_none() => {
+                let (known, sent) = self.send(to, volume, known, (Pace::Live, limit)).await?;
+                before = sent;
+                known
+            }
+            Pace::Live | Pace::Paused | Pace::Still => known,
+        };
+        let sent = match self.send(to, volume, known, (pace, limit)).await {
+            // The copy has changed since it was listed.
+            Err(body) if is_known && body.code == ErrorCode::Conflict => {
+                let known = self.list(to, volume).await?;
+                self.send(to, volume, known, (pace, limit)).await
+            }
+            sent => sent,
+        };
+        let (known, sent) = sent?;
+        let mut kept = self.lock();
+        while kept.len() >= MAX_KEPT {
+            kept.pop_first();
+        }
+        kept.insert(key, known);
+        Ok(before + sent)
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<(VolumeId, NodeId), Kept>> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a copy may be updated while services are stopping. A consistent copy must stay consistent, which would
+    /// require freezing them.
+    pub(crate) fn may_send_any_time(&self, to: &Destination, volume: &VolumeId) -> bool {
+        let kept = self.lock();
+        let kept = kept.get(&(volume.clone(), to.node));
+        kept.is_some_and(|kept| kept.state.at.is_none())
+    }
+
+    /// Drops the cached listings of a volume that has moved to the node `to`, and stores that node's for a move back.
+    pub(crate) async fn forget(&self, volume: &VolumeId, to: NodeId) {
+        let given = self.lock().remove(&(volume.clone(), to));
+        self.lock().retain(|(other, _), _| other != volume);
+        let Some(given) = given.filter(|_| !volume.is_files()) else {
+            return;
+        };
+        let (copies, volume) = (self.copies.clone(), volume.clone());
+        let saved = spawn_blocking(move || copies.save_given(&volume, &given.source)).await;
+        if let Ok(Err(error)) = saved {
+            tracing::debug!(%error, "a move back will have to read all files");
+        }
+    }
+
+    async fn open(
+        &self,
+        to: &Destination,
+        volume: &VolumeId,
+        act: CopyAct,
+    ) -> Result<(WriteHalf<Stream>, Frames<ReadHalf<Stream>>), ErrorBody> {
+        let request = StreamRequest::Copy {
+            volume: volume.clone(),
+            act,
+        };
+        let stream = self.streams.open(to, request).await;
+        let (from, into) = tokio::io::split(stream.map_err(|failure| failure.0)?);
+        Ok((into, Frames::new(from)))
+    }
+
+    async fn list(&self, to: &Destination, volume: &VolumeId) -> Result<Kept, ErrorBody> {
+        let held = self.held(volume).await?;
+        let named = self.state(held.generation, None);
+        let mut source = match volume.is_files() {
+            true => {
+                let folder = folders::find(&self.engine, &self.volumes, volume).await?;
+                Source::of_entry(folder.path()).map_err(|error| failed(&error))?
+            }
+            false => Source::new(&self.volumes.path(volume)),
+        };
+        let (_input, mut frames) = self.open(to, volume, CopyAct::List(named)).await?;
+        let (sender, list) = pieces();
+        let learning =
+            spawn_blocking(move || source.learn(PieceReader::new(list)).map(|()| source));
+        let mut listed: Option<Listed> = None;
+        loop {
+            match next(&mut frames).await? {
+                ExecFrame::Output(piece) => {
+                    // The receiver ends early if the listing is malformed.
+                    let _ended = sender.send(Ok(piece)).await;
+                }
+                ExecFrame::Error(text) => listed = serde_json::from_slice(&text).ok(),
+                ExecFrame::Exit(_) => break,
+                _ => {}
+            }
+        }
+        drop(sender);
+        let source = learning.await.map_err(|panic| failed(&panic))?;
+        let mut source = source.map_err(|error| failed(&error))?;
+        let listed = listed.ok_or_else(|| failed(&"the other node does not describe its copy"))?;
+        let Listed {
+            state,
+            renames,
+            as_given,
+        } = listed;
+        if as_given.is_some_and(|given| given.checked_add(1) == Some(held.generation)) {
+            source.set_arrived(held.since);
+        }
+        Ok(Kept {
+            source,
+            state,
+            renames,
+        })
+    }
+
+    async fn held(&self, volume: &VolumeId) -> Result<HeldVolume, ErrorBody> {
+        let (asked, me) = (volume.clone(), self.node);
+        let found = self.engine.ask(move |engine| {
+            let mut copies = engine.data().into_iter();
+            let own = copies.find(|copy| copy.node == me && copy.held.volume == asked);
+            own.map(|own| own.held)
+        });
+        let found = found.await.map_err(unanswered)?;
+        found.ok_or_else(|| failed(&format!("the data of volume {volume} is not here")))
+    }
+
+    fn state(&self, generation: u64, at: Option<u64>) -> CopyState {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = now.unwrap_or_default().as_nanos();
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        CopyState {
+            mark: format!("{now:x}-{number:x}"),
+            at,
+            generation,
+            from: self.node,
+        }
+    }
+
+    async fn send(
+        &self,
+        to: &Destination,
+        volume: &VolumeId,
+        mut known: Kept,
+        (pace, limit): (Pace, Option<u64>),
+    ) -> Result<(Kept, u64), ErrorBody> {
+        let generation = self.held(volume).await?.generation;
+        // An update of a consistent copy may be replayed after a crash, so it must not use renames.
+        let renames = known.renames && known.state.at.is_none();
+        known.source.set_renames(renames);
+        let base = known.state.mark;
+        let pace = match pace {
+            Pace::Live if known.state.at.is_some() => Pace::Paused,
+            pace => pace,
+        };
+        let Reading {
+            differences,
+            source,
+            at,
+        } = self.read(volume, known.source, pace).await?;
+        let next = self.state(generation, (pace != Pace::Live).then_some(at));
+        let act = CopyAct::Update {
+            base,
+            next: next.clone(),
+        };
+        let (mut into, mut frames) = self.open(to, volume, act).await?;
+        // The peer replies early only if it fails.
+        let (sent, answered) = {
+            let mut answered = std::pin::pin!(answer(&mut frames));
+            tokio::select! {
+                answered = &mut answered => (Ok(0), answered),
+                sent = pass_on(differences, &mut into, limit) => match sent {
+                    Ok(sent) => (Ok(sent), answered.await),
+                    Err(error) => (Err(error), Ok(())),
+                },
+            }
+        };
+        let source = source.await.map_err(|panic| failed(&panic))?;
+        answered?;
+        let source = source.map_err(|error| failed(&error))?;
+        let bytes = sent.map_err(|error| failed(&error))?;
+        let known = Kept {
+            source,
+            state: next,
+            renames: known.renames,
+        };
+        Ok((known, bytes))
+    }
+
+    /// Starts reading the differences.
+    async fn read(
+        &self,
+        volume: &VolumeId,
+        mut source: Source,
+        pace: Pace,
+    ) -> Result<Reading, ErrorBody> {
+        let (sender, differences) = pieces();
+        if pace != Pace::Paused {
+            let at = wall_millis();
+            let source = spawn_blocking(move || {
+                let frozen = pace == Pace::Still;
+                let sent = source.send(frozen, PieceWriter(sender.clone()));
+                ended(&sender, sent.map(|_sent| source))
+            });
+            return Ok(Reading {
+                differences,
+                source,
+                at,
+            });
+        }
+        let asked = || -> futures::future::BoxFuture<'_, _> {
+            Box::pin(async {
+                let writers = copies::writers(&self.engine, volume).await;
+                writers.map_err(|body| body.message)
+            })
+        };
+        let spool = self.runtimes.differences(source, &asked).await;
+        let spool = spool.map_err(|error| failed(&error))?;
+        let at = spool.at.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let source = spawn_blocking(move || {
+            let poured = pour(&spool.file, PieceWriter(sender.clone()));
+            ended(&sender, poured.map(|()| spool.source))
+        });
+        Ok(Reading {
+            differences,
+            source,
+            at: u64::try_from(at.as_millis()).unwrap_or(u64::MAX),
+        })
+    }
+}
+
+/// Differences that are being read.
+struct Reading {
+    differences: mpsc::Receiver<Piece>,
+    /// Yields the copy's listing as it will be after all differences are applied.
+    source: JoinHandle<io::Result<Source>>,
+    /// The point in time that the copy will represent.
+    at: u64,
+}
+
+/// Forwards a read error, so that the receiver does not mistake partial data for complete.
+fn ended<T>(sender: &mpsc::Sender<Piece>, read: io::Result<T>) -> io::Result<T> {
+    if let Err(error) = &read {
+        let reported = io::Error::new(error.kind(), error.to_string());
+        // The receiver is gone if that was what caused the error.
+        let _gone = sender.blocking_send(Err(reported));
+    }
+    read
+}
+
+fn pour(mut file: &std::fs::File, mut to: PieceWriter) -> io::Result<()> {
+    let mut buffer = vec![0; PIECE];
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(()),
+            count => to.write_all(&buffer[..count])?,
+        }
+    }
+}
+
+/// Sends the chunks, with pings while there are none. Returns the bytes sent.
+async fn pass_on(
+    mut from: mpsc::Receiver<Piece>,
+    to: &mut (impl AsyncWrite + Unpin),
+    limit: Option<u64>,
+) -> io::Result<u64> {
+    let (rate, mut sent) = (Rate::new(limit), 0);
+    loop {
+        let frame = match timeout(PING_EVERY, from.recv()).await {
+            Ok(Some(piece)) => ExecFrame::Input(piece?),
+            Ok(None) => break,
+            Err(_elapsed) => ExecFrame::Ping,
+        };
+        frames::write(to, &frame).await?;
+        if let ExecFrame::Input(piece) = &frame {
+            sent += piece.len() as u64;
+            rate.wait_for(piece.len()).await;
+        }
+    }
+    frames::write(to, &ExecFrame::InputEnd).await?;
+    Ok(sent)
+}
+
+async fn next(frames: &mut Frames<impl AsyncRead + Unpin>) -> Result<ExecFrame, ErrorBody> {
+    let lost = |why: &str| ErrorBody::new(ErrorCode::PeerUnreachable, why.to_owned());
+    match timeout(SILENCE, frames.next()).await {
+        Ok(Ok(Some(ExecFrame::Failed(body)))) => Err(body),
+        Ok(Ok(Some(frame))) => Ok(frame),
+        Ok(Ok(None)) => Err(lost("the other node has closed the stream")),
+        Ok(Err(error)) => Err(lost(&error.to_string())),
+        Err(_elapsed) => Err(lost("the other node has stopped answering")),
+    }
+}
+
+async fn answer(frames: &mut Frames<impl AsyncRead + Unpin>) -> Result<(), ErrorBody> {
+    while !matches!(next(frames).await?, ExecFrame::Exit(_)) {}
+    Ok(())
+}

@@ -1,0 +1,354 @@
+//! Operations on a local volume's data, for the client at the other end of a stream.
+//!
+//! An archive is streamed in frames, so only a few chunks are in memory at a time. An incoming archive is unpacked next
+//! to the volumes, and moved into place only when it is complete.
+
+use std::io::{self, BufWriter};
+use std::path::{Path, PathBuf};
+
+use dunlin_api::{ErrorBody, ErrorCode, EventRecord, ExecFrame, PING_EVERY, SILENCE};
+use dunlin_base::clock::wall_millis;
+use dunlin_base::handle::Unanswered;
+use dunlin_base::streams::frames::{self, Frames};
+use dunlin_base::streams::{Stream, VolumeAct};
+use dunlin_core::io::VolumeEvent;
+use dunlin_runtime::archive::{
+    PIECE, Piece, PieceReader, PieceWriter, discard, pack_as, pieces, put_in_place, scratch,
+    set_aside, sync, unpack,
+};
+use dunlin_state::model::{MAX_VOLUMES, VolumeId};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::{Data, copies, removed, standby};
+
+pub struct Order {
+    pub volume: VolumeId,
+    pub act: VolumeAct,
+    pub author: String,
+}
+
+/// Serves the request until it is done, the client disconnects or the daemon stops.
+pub async fn serve(server: &Data, stream: Stream, order: Order, stop: CancellationToken) {
+    let (from, mut to) = tokio::io::split(stream);
+    let allowed = allows(server, &order).await;
+    let last = match allowed {
+        Err(body) => ExecFrame::Failed(body),
+        Ok(()) => {
+            // The first ping signals that the request is accepted.
+            if frames::write(&mut to, &ExecFrame::Ping).await.is_err() {
+                return;
+            }
+            let done = tokio::select! {
+                done = act(server, &order, from, &mut to) => done,
+                () = stop.cancelled() => Err(failed(&"the daemon stops")),
+            };
+            match done {
+                Ok(()) => ExecFrame::Exit(0),
+                Err(body) => ExecFrame::Failed(body),
+            }
+        }
+    };
+    record_event(server, &order, &last);
+    // The other side may have gone.
+    let _gone = frames::write(&mut to, &last).await;
+    let _gone = to.shutdown().await;
+}
+
+pub(crate) fn failed(why: &(impl std::fmt::Display + ?Sized)) -> ErrorBody {
+    ErrorBody::new(ErrorCode::Refused, why.to_string())
+}
+
+pub(crate) fn unanswered(error: Unanswered) -> ErrorBody {
+    ErrorBody::new(ErrorCode::Unavailable, error.to_string())
+}
+
+/// Checks that this node has the requested data, and that no replica uses data that would be replaced or deleted.
+pub(crate) async fn allows(server: &Data, order: &Order) -> Result<(), ErrorBody> {
+    let (volume, me) = (order.volume.clone(), server.node);
+    let asked = server.engine.ask(move |engine| {
+        let copies = engine.volumes().into_iter();
+        let mine: Vec<_> = copies.filter(|c| c.node == me).collect();
+        let here = mine.iter().any(|c| c.held.volume == volume);
+        let full = mine.len() >= MAX_VOLUMES;
+        (here, full, engine.volume_users(&volume))
+    });
+    let (here, full, users) = asked.await.map_err(unanswered)?;
+    let (volume, name) = (&order.volume, &server.name);
+    match order.act {
+        VolumeAct::Export if here => Ok(()),
+        VolumeAct::Export | VolumeAct::Remove if !here => {
+            let text = format!("{name} has no data of volume {volume}");
+            Err(ErrorBody::new(ErrorCode::NoSuchItem, text))
+        }
+        VolumeAct::Import { force: false } if here => {
+            let text = format!("{name} has data of volume {volume}, which would be lost");
+            let hint = "use --force to take the archive in its place";
+            Err(ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint))
+        }
+        VolumeAct::Create if here => {
+            let text = format!("{name} has data of volume {volume} already");
+            let hint = format!("`dunlin volume rm --node {name} {volume}` deletes it");
+            Err(ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint))
+        }
+        VolumeAct::Import { .. } | VolumeAct::Create if full && !here => {
+            let text =
+                format!("{name} has the data of {MAX_VOLUMES} volumes, and takes no further one");
+            let hint = "`dunlin volume rm` deletes unused ones, or name another node";
+            Err(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
+        }
+        VolumeAct::Import { .. }
+        | VolumeAct::Create
+        | VolumeAct::Remove
+        | VolumeAct::Export
+        | VolumeAct::Promote => match users.first() {
+            Some(user) => {
+                let text = format!("{user} runs on {name} with volume {volume}");
+                let hint = format!("stop it first: `dunlin stop {}`", user.service);
+                Err(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
+            }
+            None => Ok(()),
+        },
+    }
+}
+
+async fn act(
+    server: &Data,
+    order: &Order,
+    from: impl AsyncRead + Unpin,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    match order.act {
+        VolumeAct::Export => export(server, &order.volume, to).await,
+        VolumeAct::Remove => remove(server, &order.volume).await,
+        VolumeAct::Import { .. } => import(server, order, from, to).await,
+        VolumeAct::Create => create(server, &order.volume).await,
+        VolumeAct::Promote => standby::promote(server, &order.volume).await,
+    }
+}
+
+/// Sends a point-in-time view of the data. That needs a snapshot if replicas write to it.
+async fn export(
+    server: &Data,
+    volume: &VolumeId,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let path = server.volumes.path(volume);
+    if copies::writers(&server.engine, volume).await?.is_empty() {
+        send(Path::new(""), path, to).await?;
+        // The volume was read in place, so check that no writer has started.
+        return match copies::writers(&server.engine, volume).await?.first() {
+            None => Ok(()),
+            Some(id) => {
+                let text = format!(
+                    "{} was started meanwhile, and may have written to the volume",
+                    id.slot
+                );
+                Err(failed(&text).with_hint("export it again"))
+            }
+        };
+    }
+    let copy = copies::take(server, volume, &path, to).await?;
+    send(Path::new(""), copy.directory().to_owned(), to).await
+}
+
+/// Sends a directory as an archive under `name`, with pings while a large file is read.
+pub(crate) async fn send(
+    name: &Path,
+    path: PathBuf,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let (sender, mut archive) = pieces();
+    let name = name.to_owned();
+    let packing = spawn_blocking(move || {
+        let out = BufWriter::with_capacity(PIECE, PieceWriter(sender));
+        pack_as(&name, &path, out)
+    });
+    loop {
+        let frame = match timeout(PING_EVERY, archive.recv()).await {
+            Ok(Some(piece)) => ExecFrame::Output(piece.map_err(|e| failed(&e))?),
+            Ok(None) => break,
+            Err(_elapsed) => ExecFrame::Ping,
+        };
+        // Dropping the receiver ends the packing.
+        frames::write(to, &frame).await.map_err(|e| failed(&e))?;
+    }
+    let packed = packing.await.map_err(|panic| failed(&panic))?;
+    let skipped = packed.map_err(|e| failed(&format!("the archive is incomplete: {e}")))?;
+    if skipped > 0 {
+        let text = format!("{skipped} sockets or devices are not in the archive");
+        frames::note(to, text).await.map_err(|e| failed(&e))?;
+    }
+    Ok(())
+}
+
+async fn import(
+    server: &Data,
+    order: &Order,
+    from: impl AsyncRead + Unpin,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let (sender, archive) = pieces();
+    let root = server.volumes.root().to_owned();
+    let mut unpacking = spawn_blocking(move || {
+        let new = scratch(&root)?;
+        let unpacked = unpack(PieceReader::new(archive), &new).map_err(io::Error::other);
+        match unpacked.and_then(|()| sync(&new)) {
+            Ok(()) => Ok(new),
+            Err(error) => {
+                discard(&new)?;
+                Err(error)
+            }
+        }
+    });
+    let mut taking = std::pin::pin!(take(from, sender));
+    let mut takes = true;
+    let unpacked = loop {
+        tokio::select! {
+            done = &mut unpacking => break done,
+            () = &mut taking, if takes => takes = false,
+            () = tokio::time::sleep(PING_EVERY) => {
+                frames::write(to, &ExecFrame::Ping).await.map_err(|e| failed(&e))?;
+            }
+        }
+    };
+    let new = unpacked.map_err(|panic| failed(&panic))?;
+    let new = new.map_err(|e| failed(&format!("nothing was changed: {e}")))?;
+    // A replica may have started meanwhile.
+    if let Err(body) = allows(server, order).await {
+        delete(new, &order.volume).await;
+        return Err(body);
+    }
+    let old = place(server, &order.volume, new).await?;
+    let mut deleting = std::pin::pin!(async {
+        if let Some(old) = old {
+            delete(old, &order.volume).await;
+        }
+    });
+    while timeout(PING_EVERY, &mut deleting).await.is_err() {
+        // The import is complete whether or not the client learns of it.
+        let _gone = frames::write(to, &ExecFrame::Ping).await;
+    }
+    Ok(())
+}
+
+/// Deletes data that is not a volume's current data. Leftovers are deleted at the next start.
+pub(crate) async fn delete(data: PathBuf, volume: &VolumeId) {
+    let deleted = spawn_blocking(move || discard(&data)).await;
+    if !matches!(deleted, Ok(Ok(()))) {
+        tracing::warn!("old or refused data of volume {volume} is left until the next start");
+    }
+}
+
+/// Creates an empty volume directory, which becomes the current copy.
+async fn create(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let root = server.volumes.root().to_owned();
+    let made = spawn_blocking(move || {
+        use std::os::unix::fs::PermissionsExt as _;
+        let new = scratch(&root)?;
+        std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o755))?;
+        sync(&new)?;
+        Ok::<_, io::Error>(new)
+    });
+    let made = made.await.map_err(|panic| failed(&panic))?;
+    let new = made.map_err(|e| failed(&format!("nothing was changed: {e}")))?;
+    // There was no data here.
+    place(server, volume, new).await.map(drop)
+}
+
+/// Makes `new` the volume's data. Returns the path of the replaced data.
+pub(crate) async fn place(
+    server: &Data,
+    volume: &VolumeId,
+    new: PathBuf,
+) -> Result<Option<PathBuf>, ErrorBody> {
+    let (root, place) = (
+        server.volumes.root().to_owned(),
+        server.volumes.path(volume),
+    );
+    let placed = spawn_blocking(move || put_in_place(&root, &new, &place));
+    let old = placed.await.map_err(|panic| failed(&panic))?;
+    let old = old.map_err(|e| failed(&e))?;
+    let event = VolumeEvent::Put(volume.clone());
+    server.engine.volume(event).map_err(unanswered)?;
+    Ok(old)
+}
+
+/// Forwards the archive's chunks until it is complete or the client disconnects.
+pub(crate) async fn take(from: impl AsyncRead + Unpin, to: mpsc::Sender<Piece>) {
+    let mut frames = Frames::new(from);
+    loop {
+        let piece = match timeout(SILENCE, frames.next()).await {
+            Ok(Ok(Some(ExecFrame::Input(bytes)))) => Ok(bytes),
+            Ok(Ok(Some(ExecFrame::Ping))) => continue,
+            Ok(Ok(Some(ExecFrame::InputEnd))) => return,
+            Ok(Ok(_) | Err(_)) | Err(_) => Err(io::ErrorKind::UnexpectedEof.into()),
+        };
+        let last = piece.is_err();
+        if to.send(piece).await.is_err() || last {
+            return;
+        }
+    }
+}
+
+/// Moves the data out of the volume at once, and keeps it for a day.
+async fn remove(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let as_copy = removed::name(server, volume).await?;
+    match take_out(server, volume).await? {
+        Some(data) => removed::put_away(server, data, as_copy).await,
+        None => Ok(()),
+    }
+}
+
+/// Moves the data out of the volume at once, and deletes it after this node has reported that it has none.
+pub(crate) async fn erase(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let Some(data) = take_out(server, volume).await? else {
+        return Ok(());
+    };
+    let deleted = spawn_blocking(move || discard(&data)).await;
+    let deleted = deleted.map_err(|panic| failed(&panic))?;
+    deleted.map_err(|e| failed(&format!("not all of it could be deleted: {e}")))
+}
+
+/// Moves the data out of the volume, and returns its new path.
+async fn take_out(server: &Data, volume: &VolumeId) -> Result<Option<PathBuf>, ErrorBody> {
+    let (root, place) = (
+        server.volumes.root().to_owned(),
+        server.volumes.path(volume),
+    );
+    let aside = spawn_blocking(move || set_aside(&root, &place)).await;
+    let aside = aside.map_err(|panic| failed(&panic))?;
+    let aside = aside.map_err(|e| failed(&format!("nothing was deleted: {e}")))?;
+    let event = VolumeEvent::Dropped(volume.clone());
+    server.engine.volume(event).map_err(unanswered)?;
+    server.runtimes.forget_volume(volume).await;
+    server.copies.forget_given(volume);
+    Ok(aside)
+}
+
+fn record_event(server: &Data, order: &Order, last: &ExecFrame) {
+    let Order { volume, author, .. } = order;
+    let word = match order.act {
+        VolumeAct::Export => "exports",
+        VolumeAct::Import { .. } => "imports",
+        VolumeAct::Remove => "removes",
+        VolumeAct::Create => "creates",
+        VolumeAct::Promote => "continues with a copy of",
+    };
+    let how = match last {
+        ExecFrame::Failed(body) => format!(", which failed: {}", body.message),
+        _ => String::new(),
+    };
+    let text = format!("{author} {word} volume {volume}{how}");
+    tracing::info!("{text}");
+    server.events.push(EventRecord {
+        at: wall_millis(),
+        warning: matches!(last, ExecFrame::Failed(_)),
+        text,
+        node: Some(server.node),
+        ..EventRecord::default()
+    });
+}

@@ -1,0 +1,232 @@
+//! Image and registry routes, used by deploys.
+
+use dunlin_api::{
+    ErrorCode, ImageContent, ImageList, ImageLook, ImageQuestion, LayersFound, LoginVerdict,
+    NodeState, StoredImage, StoredImageList, StoredImages, op,
+};
+use dunlin_base::nodes::members;
+use dunlin_base::streams::relay::{Input, converse};
+use dunlin_base::streams::{Destination, StoredAct, StreamRequest};
+use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
+use dunlin_core::engine::Engine;
+use dunlin_runtime::{FoundImage, LoginVerdict as Verdict, LookAtImage, RuntimesHandle};
+use dunlin_state::model::{ImageRef, RegistryLogin};
+use futures::{StreamExt as _, stream};
+
+use crate::Images;
+use crate::image::may_be_elsewhere;
+use crate::stored::ask as ask_for_stored;
+
+/// Maximum images per request: enough for the largest deploy.
+const MAX_IMAGES: usize = 500;
+
+/// Concurrent registry queries, so that one unresponsive registry delays few of the others.
+const AT_ONCE: usize = 16;
+
+/// Resolves tags to digests. The caller has write access to the namespace, so it could already use the namespace's
+/// registry credentials through a deploy.
+pub async fn contents(context: &Images, call: Call<op::Images>) -> Answer<ImageList> {
+    let (namespace, request) = (call.target, call.body);
+    if request.images.len() > MAX_IMAGES {
+        let text = format!(
+            "a request names up to {MAX_IMAGES} images, not {}",
+            request.images.len()
+        );
+        return Err(Failure::new(ErrorCode::BadRequest, text));
+    }
+    let images = look_up_all(context, &namespace, request.images).await?;
+    Ok(ImageList { images })
+}
+
+/// Resolves tags with the registry credentials of a namespace.
+pub async fn look_up_all(
+    context: &Images,
+    namespace: &str,
+    questions: Vec<ImageQuestion>,
+) -> Result<Vec<ImageContent>, Failure> {
+    let (own, asked) = (namespace.to_owned(), questions.clone());
+    let known = context.engine.ask(move |engine| {
+        let pushed = asked.iter().map(|asked| pushed(engine, &own, &asked.image));
+        let pushed = pushed.collect::<Vec<_>>();
+        (all_find_by_content(engine), are_alike(engine), pushed)
+    });
+    let (by_content, are_alike, pushed) = known.await?;
+    let runtimes = &context.runtimes;
+    let questions = stream::iter(questions.into_iter().zip(pushed));
+    let answers = questions.map(async |(question, pushed)| {
+        let found = match pushed.filter(|_| by_content) {
+            Some(content) if question.look != ImageLook::RegistryFirst => here(content),
+            pushed => {
+                let found = look_up(runtimes, namespace, &question).await;
+                let is_found = matches!(found, FoundImage::Registry(_) | FoundImage::Here { .. });
+                let pushed = pushed.filter(|_| !is_found);
+                pushed.map_or(found, here)
+            }
+        };
+        let absent = matches!(found, FoundImage::Absent(_))
+            && !may_be_elsewhere(&context.streams, &context.engine, &question.image).await;
+        let known = question.known;
+        let mut answer = answer(question.image, found, by_content);
+        answer.absent = absent;
+        // If the service already has this digest, its architectures are known too.
+        if let Some(digest) = answer.digest.as_ref().filter(|_| !are_alike)
+            && known.as_ref() != Some(digest)
+        {
+            let named = ImageRef::pinned(&answer.image, digest);
+            answer.archs = runtimes.image_archs(&named, namespace).await;
+        }
+        answer
+    });
+    Ok(answers.buffered(AT_ONCE).collect().await)
+}
+
+/// The digest of a tag that was pushed to the cluster, for this namespace or for all.
+pub fn pushed(engine: &Engine, namespace: &str, image: &str) -> Option<String> {
+    let items = &engine.desired().items.configs;
+    let spaces = [namespace, RegistryLogin::EVERYWHERE].into_iter();
+    let mut keys = spaces.filter_map(|space| ImageRef::pushed_key(space, image).ok());
+    keys.find_map(|key| items.get(&key)?.labels.get(ImageRef::PUSHED).cloned())
+}
+
+fn here(content: String) -> FoundImage {
+    FoundImage::Here {
+        id: String::new(),
+        content,
+    }
+}
+
+/// Whether all nodes that run containers have the same architecture.
+fn are_alike(engine: &Engine) -> bool {
+    let facts = engine.observed().map(|register| &register.report.facts);
+    let mut archs = facts.filter(|facts| facts.engine.is_some());
+    let first = archs.next().map(|facts| &facts.arch);
+    archs.all(|facts| Some(&facts.arch) == first)
+}
+
+/// Whether all nodes find images by content digest. Older releases use their container engine's image ids.
+fn all_find_by_content(engine: &Engine) -> bool {
+    let mut facts = engine.observed().map(|register| &register.report.facts);
+    facts.all(|facts| {
+        let known = facts.devices.get(ImageRef::FACT);
+        known.is_none_or(|known| *known >= ImageRef::GENERATION)
+    })
+}
+
+async fn look_up(
+    runtimes: &RuntimesHandle,
+    namespace: &str,
+    question: &ImageQuestion,
+) -> FoundImage {
+    let look = match question.look {
+        ImageLook::Node => LookAtImage::Here,
+        ImageLook::NodeFirst => LookAtImage::HereFirst,
+        ImageLook::RegistryFirst => LookAtImage::RegistryFirst,
+    };
+    let image = (question.image.as_str(), question.known.as_deref());
+    runtimes.look_up_image(image, namespace, look).await
+}
+
+fn answer(image: String, found: FoundImage, by_content: bool) -> ImageContent {
+    let answer = ImageContent {
+        image,
+        ..ImageContent::default()
+    };
+    match found {
+        FoundImage::Registry(digest) => ImageContent {
+            digest: Some(digest),
+            ..answer
+        },
+        FoundImage::Here { id, content } => {
+            let name = if by_content { content } else { id };
+            ImageContent {
+                digest: Some(format!("{}{name}", ImageRef::LOCAL)),
+                local: true,
+                ..answer
+            }
+        }
+        FoundImage::Absent(reason) | FoundImage::Unknown(reason) => ImageContent {
+            reason: Some(reason),
+            ..answer
+        },
+    }
+}
+
+/// Loads an image into this node's container engine. The request body is the image archive.
+pub async fn load(context: &Images, call: Upload<op::LoadImage>) -> Answer<ByteStream> {
+    let (caller, namespace, request) = (call.caller, call.target, call.body);
+    let here = Destination {
+        node: context.streams.node,
+        name: "this node".to_owned(),
+        address: None,
+    };
+    let load = StreamRequest::LoadImage { namespace };
+    converse(context, &caller, Input::new(request), here, load).await
+}
+
+/// The images on the disks of all nodes.
+pub async fn stored(context: &Images, call: Call<op::StoredImages>) -> Answer<StoredImageList> {
+    let caller = call.caller;
+    ask_all(context, &caller, StoredAct::List).await
+}
+
+/// Removes unused images on all nodes.
+pub async fn prune(context: &Images, call: Call<op::PruneImages>) -> Answer<StoredImageList> {
+    let (caller, request) = (call.caller, call.body);
+    let keep = request.keep_ms;
+    ask_all(context, &caller, StoredAct::Prune { keep }).await
+}
+
+async fn ask_all(context: &Images, caller: &Caller, act: StoredAct) -> Answer<StoredImageList> {
+    let nodes = context.engine.ask(members).await?;
+    let answers = stream::iter(nodes).map(async |(node, state)| {
+        let answer = match state {
+            NodeState::Alive => ask_for_stored(&context.streams, caller, &node, act).await,
+            _ => Err("it does not answer".to_owned()),
+        };
+        let (images, problem) = match answer {
+            Ok(images) => (images.into_iter().map(shown).collect(), None),
+            Err(problem) => (Vec::new(), Some(problem)),
+        };
+        StoredImages {
+            node: node.name,
+            images,
+            problem,
+        }
+    });
+    let mut nodes: Vec<StoredImages> = answers.buffer_unordered(AT_ONCE).collect().await;
+    nodes.sort_by(|one, other| one.node.cmp(&other.node));
+    Ok(StoredImageList { nodes })
+}
+
+fn shown(image: dunlin_runtime::StoredImage) -> StoredImage {
+    StoredImage {
+        id: image.id,
+        names: image.names,
+        size: image.size,
+        brought: image.brought,
+        needed: image.needed,
+        unneeded: image.unneeded,
+    }
+}
+
+/// Says which layers of an image need not be sent.
+pub async fn layers(context: &Images, call: Call<op::ImageLayers>) -> Answer<LayersFound> {
+    let (namespace, request) = (call.target, call.body);
+    let runtimes = &context.runtimes;
+    let there = runtimes.count_image_layers(&request.layers, &namespace);
+    Ok(LayersFound { there: there.await })
+}
+
+pub async fn check_login(context: &Images, call: Call<op::CheckLogin>) -> Answer<LoginVerdict> {
+    let request = call.body;
+    // The namespace in the path is only used to authorize the request.
+
+    let runtimes = &context.runtimes;
+    let verdict = runtimes.check_login(&request.registry, &request.login);
+    let (opens, reason) = match verdict.await {
+        Verdict::Opens => (Some(true), None),
+        Verdict::Refused(reason) => (Some(false), Some(reason)),
+        Verdict::Unknown(reason) => (None, Some(reason)),
+    };
+    Ok(LoginVerdict { opens, reason })
+}

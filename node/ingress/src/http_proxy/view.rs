@@ -1,0 +1,134 @@
+//! The state of the HTTP proxy, for display.
+
+use std::sync::Arc;
+
+use dunlin_api::{Check, CheckStatus, HttpCertificate, HttpPort, HttpProxyRoute, HttpProxyStatus};
+use dunlin_lb::http::{HttpProxy, RouteTally, Router, Site};
+use dunlin_state::model::{NodeId, ServiceKey};
+use dunlin_state::route::RouteTable;
+use tokio::sync::watch;
+
+use super::{Certificates, PortState};
+
+#[derive(Debug, Clone)]
+pub struct HttpProxyView {
+    pub proxy: Arc<HttpProxy>,
+    pub certificates: Arc<Certificates>,
+    pub ports: watch::Receiver<Vec<PortState>>,
+}
+
+impl HttpProxyView {
+    /// Makes the HTTP proxy serve the panel, until this is called with `None`.
+    pub fn publish(&self, site: Option<Arc<dyn Site>>) {
+        self.proxy.set_site(site);
+    }
+
+    /// Checks that both ports are open, if services name hosts.
+    pub fn check(&self) -> Option<Check> {
+        let ports = self.ports.borrow();
+        let wanted = ports.iter().any(|port| port.open || port.failure.is_some());
+        let faults = ports.iter().filter(|port| !port.left);
+        let faults: Vec<String> = faults
+            .filter_map(|port| {
+                // Drop the advice that follows the semicolon.
+                let why = port.failure.as_ref()?.split(';').next()?;
+                Some(format!("{} at {}: {why}", port.kind.word(), port.address))
+            })
+            .collect();
+        let fine = faults.is_empty();
+        wanted.then(|| Check {
+            name: "HTTP proxy".to_owned(),
+            status: if fine {
+                CheckStatus::Ok
+            } else {
+                CheckStatus::Warn
+            },
+            detail: match fine {
+                true => "services are reached by host name".to_owned(),
+                false => faults.join("; "),
+            },
+            fix: (!fine).then(|| {
+                "free the port, or choose others with `dunlin up --http` and `--https`".to_owned()
+            }),
+        })
+    }
+
+    /// Checks that every host has a certificate that does not expire soon.
+    pub fn check_certificates(&self) -> Option<Check> {
+        let lacking = self.certificates.lacking()?;
+        let fine = lacking.is_empty();
+        Some(Check {
+            name: "HTTPS".to_owned(),
+            status: match fine {
+                true => CheckStatus::Ok,
+                false => CheckStatus::Warn,
+            },
+            detail: match fine {
+                true => "every host name has a certificate".to_owned(),
+                false => lacking.join("; "),
+            },
+            fix: (!fine).then(|| {
+                "see that a node that can order or sign it runs and is reached: `dunlin nodes`, and docs/guides/https.md"
+                    .to_owned()
+            }),
+        })
+    }
+
+    pub fn has_key_of_authority(&self, node: NodeId) -> bool {
+        self.certificates.has_key_of_authority(node)
+    }
+
+    pub fn tallies(&self) -> Vec<RouteTally> {
+        self.proxy.tallies()
+    }
+
+    /// The HTTP proxy's status for the services that the caller may see; `None` if none of them names a host.
+    pub fn show(
+        &self,
+        table: &RouteTable,
+        sees: impl Fn(&ServiceKey) -> bool,
+    ) -> Option<HttpProxyStatus> {
+        let router = Router::new(table);
+        let tallies = self.proxy.tallies();
+        let entries = router.entries().filter(|entry| sees(&entry.service));
+        let hosts = entries.map(|entry| {
+            let route = &entry.route;
+            let tally = tallies.iter().find(|tally| {
+                tally.service == entry.service
+                    && (&tally.host, &tally.path) == (&route.host, &route.path)
+            });
+            let shown = self.certificates.shown(&route.host);
+            HttpProxyRoute {
+                host: route.host.clone(),
+                path: route.path.clone(),
+                service: entry.service.clone(),
+                port: entry.port.as_ref().map(|port| port.target),
+                certificate: shown.map(|shown| HttpCertificate {
+                    until: shown.until() * 1_000,
+                    by: shown.by,
+                }),
+                problem: self.certificates.trouble(&route.host),
+                answers: tally
+                    .map(|tally| tally.statuses.to_vec())
+                    .unwrap_or_default(),
+            }
+        });
+        let hosts: Vec<HttpProxyRoute> = hosts.collect();
+        (!hosts.is_empty()).then(|| HttpProxyStatus {
+            ports: self.ports.borrow().iter().map(PortState::show).collect(),
+            hosts,
+            authority: self.certificates.authority(),
+        })
+    }
+}
+
+impl PortState {
+    fn show(&self) -> HttpPort {
+        HttpPort {
+            scheme: self.kind.word().to_ascii_lowercase(),
+            address: self.address,
+            open: self.open,
+            failure: self.failure.clone(),
+        }
+    }
+}

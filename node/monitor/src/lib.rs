@@ -1,0 +1,61 @@
+//! What users observe: logs, events, usage, metrics, alerts and log shipping.
+
+pub mod alerts;
+mod follower;
+mod history;
+pub mod metrics;
+pub mod operations;
+mod shipping;
+
+use std::ops::Deref;
+
+use dunlin_base::Context;
+use dunlin_ingress::Traffic;
+use tokio_util::sync::CancellationToken;
+
+use crate::history::History;
+use crate::shipping::Unshipped;
+
+#[derive(Clone)]
+pub struct Monitor {
+    context: Context,
+    pub traffic: Traffic,
+    pub history: History,
+    /// The log targets to which delivery is failing.
+    unshipped: Unshipped,
+}
+
+impl Deref for Monitor {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.context
+    }
+}
+
+impl Monitor {
+    pub fn new(context: Context, traffic: Traffic) -> Self {
+        Self {
+            history: History::open(&context.info.data_dir),
+            unshipped: Unshipped::default(),
+            traffic,
+            context,
+        }
+    }
+
+    pub async fn run(&self, stop: CancellationToken) {
+        tokio::join!(
+            self.events.keep(stop.clone()),
+            alerts::watch(self.clone(), stop.clone()),
+            shipping::run(self.clone(), stop.clone()),
+            history::record(self.clone(), stop)
+        );
+    }
+
+    /// Deletes what the node has recorded about its cluster.
+    pub fn forget(data_dir: &std::path::Path) {
+        dunlin_base::events::EventLog::forget(data_dir);
+        History::forget(data_dir);
+        follower::Follower::forget(data_dir);
+    }
+}

@@ -1,0 +1,122 @@
+//! Sends syslog messages over UDP (RFC 5426), TCP (RFC 6587, with octet counting) and TLS (RFC 5425).
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use dunlin_api::Url;
+use dunlin_base::post::{Connection, Undelivered, connect, host_and_port, secure};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
+
+/// The datagram size that receivers should accept.
+const MAX_DATAGRAM: usize = 2_048;
+
+/// Time to wait for the server to close the connection after us. Some servers keep it open.
+const GOODBYE: Duration = Duration::from_secs(1);
+
+pub(super) async fn send(url: &Url, messages: &[String]) -> Result<(), Undelivered> {
+    let is_secure = url.scheme == "tls";
+    let (host, port) = host_and_port(&url.host, if is_secure { 6514 } else { 514 })?;
+    if url.scheme == "udp" {
+        return datagrams(&host, port, messages).await;
+    }
+    let stream = connect(&host, port).await?;
+    let mut stream: Box<dyn Connection> = match is_secure {
+        true => Box::new(secure(&host, stream).await?),
+        false => Box::new(stream),
+    };
+    let mut framed = String::new();
+    for message in messages {
+        framed.push_str(&format!("{} {message}", message.len()));
+    }
+    let sent = write(&mut stream, framed.as_bytes()).await;
+    sent.map_err(|error| Undelivered::transient(format!("{host}:{port}: {error}")))
+}
+
+async fn write(stream: &mut impl Connection, bytes: &[u8]) -> std::io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.shutdown().await?;
+    // Syslog has no acknowledgement. A server that closes after us has read everything; one that went away earlier
+    // resets the connection.
+    match timeout(GOODBYE, stream.read(&mut [0; 64])).await {
+        // Many servers close without a TLS `close_notify`.
+        Ok(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
+        Ok(Err(error)) => Err(error),
+        Ok(Ok(_)) | Err(_) => Ok(()),
+    }
+}
+
+async fn datagrams(host: &str, port: u16, messages: &[String]) -> Result<(), Undelivered> {
+    let lost = |error: std::io::Error| Undelivered::transient(format!("{host}:{port}: {error}"));
+    let mut found = tokio::net::lookup_host((host, port)).await.map_err(lost)?;
+    let to = found
+        .next()
+        .ok_or_else(|| Undelivered::transient(format!("{host} has no address")))?;
+    let own = match to.is_ipv4() {
+        true => "0.0.0.0:0",
+        false => "[::]:0",
+    };
+    let socket = UdpSocket::bind(own).await.map_err(lost)?;
+    socket.connect(to).await.map_err(lost)?;
+    for message in messages {
+        let end = message.floor_char_boundary(MAX_DATAGRAM);
+        socket
+            .send(&message.as_bytes()[..end])
+            .await
+            .map_err(lost)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Error;
+    use std::pin::Pin;
+    use std::task::{Monitor, Poll};
+
+    use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+    use super::*;
+
+    /// A stream that accepts all writes and fails reads with this error.
+    struct Ends(ErrorKind);
+
+    impl AsyncRead for Ends {
+        fn poll_read(
+            self: Pin<&mut Self>,
+            _: &mut Monitor<'_>,
+            _: &mut ReadBuf<'_>,
+        ) -> Poll<std::io::Result<()>> {
+            Poll::Ready(Err(Error::from(self.0)))
+        }
+    }
+
+    impl AsyncWrite for Ends {
+        fn poll_write(
+            self: Pin<&mut Self>,
+            _: &mut Monitor<'_>,
+            bytes: &[u8],
+        ) -> Poll<std::io::Result<usize>> {
+            Poll::Ready(Ok(bytes.len()))
+        }
+
+        fn poll_flush(self: Pin<&mut Self>, _: &mut Monitor<'_>) -> Poll<std::io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Monitor<'_>) -> Poll<std::io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    #[tokio::test]
+    async fn who_ends_tls_without_a_goodbye_has_read_all() {
+        for (kind, taken) in [
+            (ErrorKind::UnexpectedEof, true),
+            (ErrorKind::ConnectionReset, false),
+        ] {
+            assert_eq!(write(&mut Ends(kind), b"x").await.is_ok(), taken, "{kind}");
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! Form handlers. Each calls the API on behalf of the user who submitted the form.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::Form;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use dunlin_api::{
+    AvailabilityRequest, BackupOrder, ChangeResponse, DeployRequest, DeployResponse, ErrorBody,
+    ErrorCode, ImageList, ImageLook, ImageQuestion, ImagesRequest, RestoreOrder, RevisionList,
+    RolloutRequest, RolloutStep, ScaleRequest, ServiceDetail, ServiceList, SilenceRequest,
+    VolumePromoted, VolumeTarget, op, routes,
+};
+use dunlin_base::clock::wall_millis;
+use dunlin_panel::Found;
+use dunlin_state::model::{Availability, ImageRef, ItemKey, ServiceKey, ServiceSpec, VolumeId};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::Panel;
+use super::ask::{Api, lock};
+use super::follow::progress;
+use super::pages::{ServicePath, key};
+use super::reader::{Answer, Reader, back};
+
+const SILENCE: Duration = Duration::from_secs(2 * 3_600);
+
+/// Maximum images in one API request.
+const MAX_QUESTIONS: usize = 500;
+
+/// The fields of all forms. Each form has some of them.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Pressed {
+    token: String,
+    #[serde(rename = "do")]
+    act: String,
+    replicas: Option<u32>,
+    revision: String,
+    node: String,
+    volume: String,
+    backup: String,
+    #[serde(rename = "as")]
+    new: String,
+    receiver: String,
+}
+
+type Done = Result<(), ErrorBody>;
+
+fn unknown(act: &str) -> ErrorBody {
+    let shown: String = act.chars().take(40).collect();
+    ErrorBody::new(
+        ErrorCode::BadRequest,
+        format!("there is no action '{shown}'"),
+    )
+}
+
+fn malformed(what: &str) -> ErrorBody {
+    ErrorBody::new(ErrorCode::BadRequest, format!("the form names no {what}"))
+}
+
+pub(super) async fn service(
+    reader: Reader,
+    path: ServicePath,
+    Form(form): Form<Pressed>,
+) -> Answer<Response> {
+    reader.check(&form.token)?;
+    let key = key(&reader, path)?;
+    let done = change(&reader.api, &key, &form).await;
+    done.map_err(|error| reader.trouble(error))?;
+    Ok(back(&format!("/services/{}/{}", key.namespace(), key.name())).into_response())
+}
+
+async fn change(api: &Api, key: &ServiceKey, form: &Pressed) -> Done {
+    let path = |template| routes::fill(template, key);
+    let steer = async |step| {
+        let request = RolloutRequest { step };
+        let steered: Result<ChangeResponse, _> = api.post(&path(op::Rollout::PATH), &request).await;
+        steered.map(drop)
+    };
+    match form.act.as_str() {
+        "scale" => {
+            let replicas = form
+                .replicas
+                .ok_or_else(|| malformed("number of replicas"))?;
+            let request = ScaleRequest {
+                replicas,
+                share_data: false,
+            };
+            let scaled: ChangeResponse = api.post(&path(op::Scale::PATH), &request).await?;
+            let _same = scaled.changed;
+            Ok(())
+        }
+        "stop" => api
+            .post::<_, ChangeResponse>(&path(op::Stop::PATH), &json!({}))
+            .await
+            .map(drop),
+        "start" => api
+            .post::<_, ChangeResponse>(&path(op::Start::PATH), &json!({}))
+            .await
+            .map(drop),
+        "pause" => steer(RolloutStep::Pause).await,
+        "resume" => steer(RolloutStep::Resume).await,
+        "rollback" => steer(RolloutStep::Rollback).await,
+        "restart" => restart(api, key, false).await,
+        "update" => restart(api, key, true).await,
+        "back" => go_back(api, key, &form.revision).await,
+        other => Err(unknown(other)),
+    }
+}
+
+async fn deploy(api: &Api, key: &ServiceKey, spec: ServiceSpec, revision: String) -> Done {
+    let request = DeployRequest::default().replacing(key.clone(), revision, spec);
+    let deployed: Result<DeployResponse, _> = api.post(op::Deploy::PATH, &request).await;
+    deployed.map(drop)
+}
+
+/// Restarts the replicas one after the other, with the newest image of their tag if it `pulls`.
+async fn restart(api: &Api, key: &ServiceKey, pulls: bool) -> Done {
+    let now: ServiceDetail = api.get(&routes::fill(op::Inspect::PATH, key)).await?;
+    let mut spec = now.spec;
+    spec.restarts = spec.restarts.saturating_add(1);
+    if pulls {
+        pin_newest(api, key, &mut spec).await?;
+    }
+    deploy(api, key, spec, now.revision).await
+}
+
+/// Deploys an earlier revision again. The service stays in its project.
+async fn go_back(api: &Api, key: &ServiceKey, revision: &str) -> Done {
+    let list: RevisionList = api.get(&routes::fill(op::Revisions::PATH, key)).await?;
+    let now = list.revisions.iter().find(|entry| entry.current);
+    let (Some(now), Some(then)) = (
+        now,
+        list.revisions
+            .iter()
+            .find(|entry| entry.revision == revision),
+    ) else {
+        let error = ErrorBody::new(ErrorCode::Conflict, "this revision is not kept any more");
+        return Err(error.with_hint(format!("`dunlin diff {key} --list` shows those that are")));
+    };
+    let mut spec = then.spec.clone();
+    spec.policy.project.clone_from(&now.spec.policy.project);
+    deploy(api, key, spec, now.revision.clone()).await
+}
+
+/// Pins the image to the digest that its tag now has.
+async fn pin_newest(api: &Api, key: &ServiceKey, spec: &mut ServiceSpec) -> Done {
+    let tag = ImageRef::shown(&spec.image).to_owned();
+    let list = ask(api, key.namespace(), vec![question(&tag, None)]).await?;
+    let answer = list.images.into_iter().next().unwrap_or_default();
+    match answer.digest {
+        Some(digest) => {
+            dunlin_deploy::pin(spec, &digest, &answer.archs);
+            Ok(())
+        }
+        None => {
+            let reason = answer.reason.unwrap_or_default();
+            let text = format!("the present content of {tag} is unknown: {reason}");
+            Err(ErrorBody::new(ErrorCode::Refused, text))
+        }
+    }
+}
+
+fn question(tag: &str, known: Option<String>) -> ImageQuestion {
+    ImageQuestion {
+        image: tag.to_owned(),
+        look: ImageLook::RegistryFirst,
+        known,
+    }
+}
+
+async fn ask(
+    api: &Api,
+    namespace: &str,
+    images: Vec<ImageQuestion>,
+) -> Result<ImageList, ErrorBody> {
+    let path = routes::fill(op::Images::PATH, namespace);
+    api.post(&path, &ImagesRequest { images }).await
+}
+
+/// Resolves the tags of all services at their registries.
+pub(super) async fn updates(
+    State(panel): State<Panel>,
+    reader: Reader,
+    Form(form): Form<Pressed>,
+) -> Answer<Response> {
+    reader.check(&form.token)?;
+    let found = look(&reader.api)
+        .await
+        .map_err(|error| reader.trouble(error))?;
+    *lock(&panel.kept.found) = Some(found);
+    Ok(back("/updates").into_response())
+}
+
+async fn look(api: &Api) -> Result<Found, ErrorBody> {
+    let list: ServiceList = api.get(op::Services::PATH).await?;
+    let mut namespaces: BTreeMap<&str, BTreeMap<&str, ImageQuestion>> = BTreeMap::new();
+    // Skip services without a known digest, which cannot be compared, and images without a tag, which cannot change.
+    let tagged = list
+        .services
+        .iter()
+        .filter(|service| service.digest.is_some() && ImageRef::new(&service.image).tag.is_some());
+    for service in tagged {
+        let questions = namespaces.entry(service.service.namespace()).or_default();
+        questions.insert(
+            &service.image,
+            question(&service.image, service.digest.clone()),
+        );
+    }
+    let mut found = Found {
+        at: wall_millis(),
+        ..Found::default()
+    };
+    for (namespace, questions) in namespaces {
+        let questions: Vec<ImageQuestion> = questions.into_values().take(MAX_QUESTIONS).collect();
+        // A user without write access to a namespace may not use its registry credentials.
+        let Ok(list) = ask(api, namespace, questions).await else {
+            continue;
+        };
+        let each = list.images.into_iter();
+        found
+            .images
+            .extend(each.map(|image| ((namespace.to_owned(), image.image.clone()), image)));
+    }
+    Ok(found)
+}
+
+pub(super) async fn node(reader: Reader, Form(form): Form<Pressed>) -> Answer<Response> {
+    reader.check(&form.token)?;
+    let availability = match form.act.as_str() {
+        "drain" => Availability::Drained,
+        "activate" => Availability::Active,
+        other => return Err(reader.trouble(unknown(other))),
+    };
+    let path = routes::fill(op::Availability::PATH, &form.node);
+    let set: Result<ChangeResponse, _> = reader
+        .api
+        .post(&path, &AvailabilityRequest { availability })
+        .await;
+    set.map_err(|error| reader.trouble(error))?;
+    Ok(back("/nodes").into_response())
+}
+
+pub(super) async fn receiver(reader: Reader, Form(form): Form<Pressed>) -> Answer<Response> {
+    reader.check(&form.token)?;
+    let done = notify(&reader.api, &form).await;
+    done.map_err(|error| reader.trouble(error))?;
+    Ok(back("/events").into_response())
+}
+
+async fn notify(api: &Api, form: &Pressed) -> Done {
+    let secret: ItemKey = form
+        .receiver
+        .parse()
+        .map_err(|_malformed| malformed("receiver"))?;
+    let silence = |time: Duration| SilenceRequest {
+        for_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
+    };
+    let path = |template| routes::fill(template, &routes::receiver(&secret));
+    let done: Result<ChangeResponse, _> = match form.act.as_str() {
+        "test" => api.post(&path(op::TestAlert::PATH), &json!({})).await,
+        "silence" => {
+            api.post(&path(op::SilenceAlert::PATH), &silence(SILENCE))
+                .await
+        }
+        "unsilence" => {
+            api.post(&path(op::SilenceAlert::PATH), &silence(Duration::ZERO))
+                .await
+        }
+        other => return Err(unknown(other)),
+    };
+    done.map(drop)
+}
+
+/// Backs up or restores a volume, and streams the progress.
+pub(super) async fn volume(reader: Reader, Form(form): Form<Pressed>) -> Answer<Response> {
+    reader.check(&form.token)?;
+    if form.act == "promote" {
+        let done = promote(&reader.api, &form).await;
+        done.map_err(|error| reader.trouble(error))?;
+        return Ok(back("/volumes").into_response());
+    }
+    let (title, path) = order(&form).map_err(|error| reader.trouble(error))?;
+    progress(reader, &title, &path).await
+}
+
+/// Promotes a standby copy to replace lost data.
+async fn promote(api: &Api, form: &Pressed) -> Done {
+    let volume = volume_id(&form.volume)?;
+    let target = VolumeTarget {
+        node: Some(form.node.clone()),
+        force: false,
+        ..VolumeTarget::default()
+    };
+    let path = routes::fill(op::PromoteVolume::PATH, &volume);
+    let path = routes::with_query(&path, &target);
+    let promoted: Result<VolumePromoted, _> = api.post(&path, &json!({})).await;
+    promoted.map(drop)
+}
+
+fn volume_id(text: &str) -> Result<VolumeId, ErrorBody> {
+    let id = text.parse::<VolumeId>();
+    id.map_err(|bad| ErrorBody::new(ErrorCode::BadRequest, bad.to_string()))
+}
+
+fn order(form: &Pressed) -> Result<(String, String), ErrorBody> {
+    match form.act.as_str() {
+        "backup" => {
+            let volume = volume_id(&form.volume)?;
+            let path = routes::fill(op::BackUpVolume::PATH, &volume);
+            let path = routes::with_query(&path, &BackupOrder::default());
+            Ok((format!("Back up {volume}"), path))
+        }
+        "restore" => {
+            let mut words = form.backup.splitn(3, ' ');
+            let (volume, target, backup) = (words.next(), words.next(), words.next());
+            let volume = volume_id(volume.unwrap_or_default())?;
+            let new = volume_id(form.new.trim())?;
+            let order = RestoreOrder {
+                target: target.map(str::to_owned),
+                id: backup.map(str::to_owned),
+                to: Some(new.to_string()),
+                ..RestoreOrder::default()
+            };
+            let path = routes::fill(op::RestoreVolume::PATH, &volume);
+            Ok((
+                format!("Restore {volume} as {new}"),
+                routes::with_query(&path, &order),
+            ))
+        }
+        other => Err(unknown(other)),
+    }
+}

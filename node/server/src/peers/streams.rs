@@ -1,0 +1,142 @@
+//! Serves the streams that are opened to this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_base::streams::{Admitted, IncomingStream, StreamRequest, admit};
+use dunlin_data::{backup, moves, standby, volume};
+use dunlin_images::{blobs, image, stored};
+use dunlin_ingress::http_proxy;
+use dunlin_runtime::ImagePiles;
+use dunlin_services::exec::replica as exec;
+use dunlin_services::tags;
+use dunlin_state::model::NodeId;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::shares::{Pool, Wanted};
+use crate::Subjects;
+
+/// Maximum concurrent streams: tens of users with a shell each. A stream may use about 200 KB.
+const STREAMS: Pool = Pool {
+    at_once: 64,
+    waiting: 16,
+};
+/// Time for running streams to end when the daemon stops.
+const FAREWELL: Duration = Duration::from_secs(2);
+
+pub(super) async fn serve(
+    mut incoming_streams: mpsc::Receiver<IncomingStream>,
+    subjects: &Arc<Subjects>,
+    stop: &CancellationToken,
+) {
+    let begin = |incoming| dispatch(Arc::clone(subjects), incoming, stop.clone());
+    let served = STREAMS.serve(&mut incoming_streams, begin, stop);
+    let mut served = served.await;
+    let ended = async { while served.join_next().await.is_some() {} };
+    if tokio::time::timeout(FAREWELL, ended).await.is_err() {
+        served.shutdown().await;
+    }
+}
+
+impl Wanted for IncomingStream {
+    fn by(&self) -> Option<NodeId> {
+        self.from
+    }
+}
+
+#[expect(clippy::too_many_lines, reason = "one for each request")]
+async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: CancellationToken) {
+    let services = &subjects.services;
+    let (data, images) = (&services.data, &services.images);
+    let Some(Admitted {
+        from,
+        caller,
+        request,
+        stream,
+        ..
+    }) = admit(services, incoming).await
+    else {
+        return;
+    };
+    match request {
+        StreamRequest::Exec {
+            slot,
+            start,
+            confined,
+        } => {
+            let order = exec::Order {
+                slot,
+                start: *start,
+                confined: confined || (from.is_some() && caller.confined().is_some()),
+                author: caller.author(),
+            };
+            exec::serve(services, stream, order, stop).await;
+        }
+        StreamRequest::Volume { volume, act } => {
+            let order = volume::Order {
+                volume,
+                act,
+                author: caller.author(),
+            };
+            volume::serve(data, stream, order, stop).await;
+        }
+        StreamRequest::Backup(request) => {
+            backup::serve(data, stream, request, caller, stop).await;
+        }
+        StreamRequest::Move { volume, to, limit } => {
+            let request = moves::Request::new((volume, to), limit, caller.author());
+            moves::serve(data, stream, request, stop).await;
+        }
+        StreamRequest::Copy { volume, act } => {
+            let from = from.unwrap_or(data.node);
+            let order = standby::Order { from, volume, act };
+            standby::serve(data, stream, order, stop).await;
+        }
+        StreamRequest::LoadImage { namespace } => {
+            image::load(images, (stream, namespace), stop).await;
+        }
+        StreamRequest::Image {
+            image,
+            slot,
+            there,
+            after,
+        } => {
+            let order = image::Order { from, slot, image };
+            let there = ImagePiles::decode(&there);
+            image::serve(images, stream, (order, there, after), stop).await;
+        }
+        StreamRequest::Blob {
+            image,
+            slot,
+            digest,
+            offset,
+        } => {
+            let order = image::Order { from, slot, image };
+            blobs::serve(images, stream, (order, digest, offset), stop).await;
+        }
+        StreamRequest::DescribeImage { image, slot } => {
+            let order = image::Order { from, slot, image };
+            image::describe(images, stream, order).await;
+        }
+        StreamRequest::StoredImages { act } => stored::serve(images, stream, act).await,
+        StreamRequest::LookAtTag { service } => {
+            tags::look_at_tag(services, stream, service, caller.author()).await;
+        }
+        StreamRequest::HasImage { image } => image::find(images, stream, &image).await,
+        StreamRequest::Certificate(asked) => {
+            http_proxy::serve(&subjects.certificates, (stream, from), asked).await
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peers::shares::tests::flood;
+
+    #[tokio::test]
+    async fn one_peer_opens_streams_without_an_end_and_others_are_served() {
+        assert_eq!(flood(STREAMS).await, (16, 4));
+    }
+}

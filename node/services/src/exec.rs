@@ -1,0 +1,97 @@
+//! Runs commands in a replica on any node.
+
+pub mod replica;
+
+use std::time::Duration;
+
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, op};
+use dunlin_base::streams::relay::{Input, converse};
+use dunlin_base::streams::{Destination, StreamRequest};
+use dunlin_base::{Answer, ByteStream, Failure, Upload};
+use dunlin_core::engine::Engine;
+use dunlin_state::model::{Claim, NodeRegister, Phase, ServiceKey, SlotId};
+use tokio::time::timeout;
+
+use crate::Services;
+
+/// Time limit for the first frame of a request.
+const FIRST: Duration = Duration::from_secs(10);
+
+pub async fn exec(context: &Services, call: Upload<op::Exec>) -> Answer<ByteStream> {
+    let (caller, service, request) = (call.caller, call.target, call.body);
+    let mut input = Input::new(request);
+    let start = match timeout(FIRST, input.next()).await {
+        Ok(Ok(Some(ExecFrame::Start(start)))) => *start,
+        Ok(Ok(_)) => return Err(bad("the request does not begin with the command to run")),
+        Ok(Err(error)) => return Err(bad(&error)),
+        Err(_elapsed) => return Err(bad("the request does not say what to run")),
+    };
+    let wanted = start.slot.clone();
+    let asked = service.clone();
+    let find = move |engine: &Engine| find(engine, &asked, wanted.as_deref());
+    let (slot, to) = context.engine.ask(find).await??;
+    let confined = caller.confined().is_some();
+    let start = Box::new(start);
+    let request = StreamRequest::Exec {
+        slot,
+        start,
+        confined,
+    };
+    converse(context, &caller, input, to, request).await
+}
+
+fn bad(reason: &(impl std::fmt::Display + ?Sized)) -> Failure {
+    Failure::new(ErrorCode::BadRequest, reason.to_string())
+}
+
+/// Finds the requested replica and its node.
+fn find(
+    engine: &Engine,
+    service: &ServiceKey,
+    slot: Option<&str>,
+) -> Answer<(SlotId, Destination)> {
+    if !engine.desired().services.contains_key(service) {
+        return Err(Failure::no_such_service(service));
+    }
+    let me = engine.me().node;
+    let mut found: Vec<(&NodeRegister, &Claim)> = Vec::new();
+    for register in engine.observed() {
+        let claims = register.report.claims.iter();
+        let named = claims.filter(|claim| {
+            let text = claim.slot.slot.to_string();
+            let is = |wanted| wanted == text || wanted == register.report.name;
+            claim.slot.service == *service && slot.is_none_or(is)
+        });
+        found.extend(named.map(|claim| (&**register, claim)));
+    }
+    let wanted = slot.map_or_else(String::new, |slot| format!(".{}", short(slot)));
+    if found.is_empty() {
+        let text = format!("{service} has no replica{}", wanted.replace('.', " "));
+        return Err(Failure::new(ErrorCode::NoSuchSlot, text));
+    }
+    // Prefer a ready replica, then the newest holder of a slot, then a replica on this node, then the first slot.
+    let best = found
+        .into_iter()
+        .filter(|(_, claim)| claim.phase == Phase::Running)
+        .min_by_key(|(register, claim)| {
+            let far = register.node != me;
+            let newest = std::cmp::Reverse(claim.epoch);
+            (!claim.ready, far, claim.slot.slot, newest, register.node)
+        });
+    let Some((register, claim)) = best else {
+        let text = format!("{service}{wanted} does not run now");
+        let hint = format!("`dunlin ps {service}` shows its state");
+        let body = ErrorBody::new(ErrorCode::Refused, text).with_hint(hint);
+        return Err(Failure(body));
+    };
+    let to = Destination {
+        node: register.node,
+        name: register.report.name.clone(),
+        address: register.report.address,
+    };
+    Ok((claim.slot.clone(), to))
+}
+
+fn short(slot: &str) -> String {
+    slot.chars().take(80).collect()
+}

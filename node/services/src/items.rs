@@ -1,0 +1,193 @@
+//! Secrets and configs. The API accepts a secret's value but never returns it.
+
+use dunlin_api::{
+    ChangeResponse, ErrorCode, ItemDetail, ItemList, ItemQuery, ItemRequest, ItemSummary, op,
+};
+use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_state::desired::{Command, Item, NewItem, items_of};
+use dunlin_state::model::{ItemKey, ItemKind, MAX_ITEM_BYTES};
+
+use crate::Services;
+
+/// Defines the HTTP handlers for one kind of item.
+macro_rules! handlers {
+    ($module:ident, $kind:expr, $list:ty, $inspect:ty, $put:ty, $remove:ty) => {
+        pub mod $module {
+            use super::*;
+
+            pub async fn list(context: &Services, call: Call<$list>) -> Answer<ItemList> {
+                super::list($kind, context, &call.caller, call.query).await
+            }
+
+            pub async fn inspect(context: &Services, call: Call<$inspect>) -> Answer<ItemDetail> {
+                super::inspect($kind, context, call.target).await
+            }
+
+            pub async fn put(context: &Services, call: Call<$put>) -> Answer<ChangeResponse> {
+                super::put($kind, context, call.caller, call.target, call.body).await
+            }
+
+            pub async fn remove(context: &Services, call: Call<$remove>) -> Answer<ChangeResponse> {
+                let (kind, item) = ($kind, call.target);
+                let command = Command::RemoveItem { kind, item };
+                context.change(&call.caller, command).await
+            }
+        }
+    };
+}
+
+handlers! { secrets, ItemKind::Secret, op::Secrets, op::Secret, op::PutSecret, op::RemoveSecret }
+handlers! { configs, ItemKind::Config, op::Configs, op::Config, op::PutConfig, op::RemoveConfig }
+
+async fn list(
+    kind: ItemKind,
+    context: &Services,
+    caller: &Caller,
+    query: ItemQuery,
+) -> Answer<ItemList> {
+    if let Some(namespace) = &query.namespace {
+        caller.may_read(namespace)?;
+    }
+    let mut items = context
+        .engine
+        .ask(move |engine| {
+            let items = engine.desired().items.of(kind).iter();
+            let wanted = |key: &ItemKey| match &query.namespace {
+                Some(namespace) => key.namespace() == namespace,
+                None => true,
+            };
+            let items = items.filter(|(key, _)| wanted(key));
+            items
+                .map(|(key, item)| summary(engine, kind, key, item))
+                .collect::<Vec<_>>()
+        })
+        .await?;
+    items.retain(|item| caller.sees(item.name.namespace()));
+    Ok(ItemList { items })
+}
+
+async fn inspect(kind: ItemKind, context: &Services, key: ItemKey) -> Answer<ItemDetail> {
+    let asked = key.clone();
+    let detail = context
+        .engine
+        .ask(move |engine| {
+            let item = engine.desired().items.of(kind).get(&asked)?;
+            Some(ItemDetail {
+                summary: summary(engine, kind, &asked, item),
+                value: match kind {
+                    ItemKind::Secret => None,
+                    ItemKind::Config => Some(data_encoding::BASE64.encode(&item.stored)),
+                },
+                sealed_to: item.boxes.keys().copied().collect(),
+                opens_here: kind == ItemKind::Config || engine.opens(&asked),
+            })
+        })
+        .await?;
+    detail.ok_or_else(|| {
+        let text = format!("no {kind} is named '{key}'");
+        let failure = Failure::new(ErrorCode::NoSuchItem, text);
+        Failure(
+            failure
+                .0
+                .with_hint(format!("`dunlin {kind} ls` lists them")),
+        )
+    })
+}
+
+async fn put(
+    kind: ItemKind,
+    context: &Services,
+    caller: Caller,
+    item: ItemKey,
+    request: ItemRequest,
+) -> Answer<ChangeResponse> {
+    let value = value_of(kind, &item, &request)?;
+    let new = match kind {
+        ItemKind::Config => NewItem {
+            stored: value.into(),
+            boxes: Default::default(),
+            labels: None,
+            existing: None,
+        },
+        ItemKind::Secret => sealed(context, &item, &value).await?,
+    };
+    let command = Command::PutItem {
+        kind,
+        item,
+        new: NewItem {
+            labels: request.labels,
+            existing: request.existing,
+            ..new
+        },
+    };
+    context.change(&caller, command).await
+}
+
+/// Says whether a value differs from the secret's. This confirms a guess, so only those who may write the secret ask.
+#[expect(clippy::unused_async, reason = "the router awaits every operation")]
+pub async fn plan_secret(context: &Services, call: Call<op::PlanSecret>) -> Answer<ChangeResponse> {
+    let (item, request) = (call.target, call.body);
+    let value = value_of(ItemKind::Secret, &item, &request)?;
+    let changed = !context.vault.has_value(&item, &value);
+    Ok(ChangeResponse { changed })
+}
+
+fn value_of(kind: ItemKind, item: &ItemKey, request: &ItemRequest) -> Result<Vec<u8>, Failure> {
+    let value = data_encoding::BASE64.decode(request.value.as_bytes());
+    let value = value.map_err(|_malformed| {
+        // The error does not quote the input, which may be a secret.
+        Failure::new(ErrorCode::BadRequest, "the value is not in base 64")
+    })?;
+    if value.len() > MAX_ITEM_BYTES {
+        let text = format!(
+            "{kind} '{item}' takes {} bytes, at most {MAX_ITEM_BYTES} are allowed",
+            value.len()
+        );
+        return Err(Failure::new(ErrorCode::TooLarge, text));
+    }
+    Ok(value)
+}
+
+/// Seals the value. If it is unchanged, returns the stored ciphertext instead.
+pub(crate) async fn sealed(
+    context: &Services,
+    item: &ItemKey,
+    value: &[u8],
+) -> Result<NewItem, Failure> {
+    let asked = item.clone();
+    let (known, recipients) = context
+        .engine
+        .ask(move |engine| {
+            let known = engine.desired().items.secrets.get(&asked).cloned();
+            (known, engine.secret_recipients(&asked))
+        })
+        .await?;
+    if let Some(known) = known
+        && context.vault.has_value(item, value)
+    {
+        return Ok(NewItem {
+            stored: known.stored.clone(),
+            boxes: known.boxes.clone(),
+            labels: None,
+            existing: None,
+        });
+    }
+    let sealed = context.vault.seal(item, value, &recipients);
+    sealed.map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))
+}
+
+pub(crate) fn summary(engine: &Engine, kind: ItemKind, key: &ItemKey, item: &Item) -> ItemSummary {
+    let services = engine.desired().services.iter();
+    let uses = services.filter(|(service, s)| {
+        items_of(&s.spec, service.namespace(), kind).any(|used| used == *key)
+    });
+    ItemSummary {
+        name: key.clone(),
+        version: item.version,
+        content: item.content,
+        updated: item.updated,
+        labels: item.labels.clone(),
+        used_by: uses.map(|(service, _)| service.clone()).collect(),
+    }
+}

@@ -1,0 +1,46 @@
+//! Services and jobs: deploys, rollouts, followed tags, secrets and configs, and commands in replicas.
+
+pub mod exec;
+pub mod items;
+pub mod jobs;
+pub mod namespaces;
+pub mod plan;
+pub mod projects;
+pub mod rollouts;
+mod scaling;
+pub mod services;
+pub mod snapshot;
+pub mod tags;
+
+use std::ops::Deref;
+
+use dunlin_base::Context;
+use dunlin_data::Data;
+use dunlin_images::Images;
+
+#[derive(Clone)]
+pub struct Services {
+    context: Context,
+    pub data: Data,
+    pub images: Images,
+    deploys: projects::Deploys,
+}
+
+impl Deref for Services {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.context
+    }
+}
+
+impl Services {
+    pub fn new(context: Context) -> Self {
+        Self {
+            data: Data::new(context.clone()),
+            images: Images::new(context.clone()),
+            deploys: projects::Deploys::default(),
+            context,
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Dry runs of deploys.
+
+use dunlin_api::{
+    DeployPlan, NodeVerdict, OustedReplica, PlannedChange, PlannedService, PlannedSlot,
+    PlannedStep, PlannedVolume, Verdict, op,
+};
+use dunlin_base::handle::Unanswered;
+use dunlin_base::{Answer, Call, Caller, Failure, views};
+use dunlin_core::engine::Engine;
+use dunlin_core::plan::{ServicePlan, SlotPlan, Step, VolumePlan};
+use dunlin_data::operations::backups;
+use dunlin_state::desired::{Command, check_commands};
+use dunlin_state::model::NodeId;
+
+use crate::{Services, scaling, services};
+
+/// Answers like a deploy, but changes nothing.
+pub async fn plan(context: &Services, call: Call<op::Plan>) -> Answer<DeployPlan> {
+    let (caller, request) = (call.caller, call.body);
+    let commands = services::commands(request, &caller)?;
+    plan_of(context, &caller, commands).await
+}
+
+/// Predicts the effect of these commands.
+pub(crate) async fn plan_of(
+    context: &Services,
+    caller: &Caller,
+    commands: Vec<Command>,
+) -> Result<DeployPlan, Failure> {
+    backups::check_deploy(&context.data, &commands).await?;
+    let question = scaling::shared_data(context, &commands).await?;
+    let confined = caller.confined().is_some();
+    let services = context
+        .engine
+        .ask(move |engine| {
+            if confined {
+                check_commands(engine.desired(), &commands)?;
+            }
+            let plan = engine.plan(&commands)?;
+            let services = plan.services.into_iter();
+            Ok(services.map(|service| show(engine, service)).collect())
+        })
+        .await?
+        .map_err(Unanswered::Rejected)?;
+    Ok(DeployPlan { services, question })
+}
+
+fn show(engine: &Engine, plan: ServicePlan) -> PlannedService {
+    let ServicePlan {
+        service,
+        before,
+        after,
+        slots,
+        refusals,
+    } = plan;
+    let change = match &before {
+        None => PlannedChange::Create,
+        Some(b) if b.spec == after.spec && b.replicas == after.replicas => PlannedChange::Unchanged,
+        Some(_) => PlannedChange::Update,
+    };
+    let refusals = refusals.into_iter();
+    let refusals = refusals.filter(|(node, _)| !views::is_removed(engine, *node));
+    let refusals = refusals.map(|(node, reasons)| NodeVerdict {
+        node,
+        name: name(engine, node),
+        verdict: Verdict::Refused,
+        score: None,
+        reasons: reasons.iter().map(views::refusal).collect(),
+    });
+    PlannedService {
+        change,
+        scale_before: before.as_ref().map(|b| b.replicas),
+        before: before.map(|b| (*b.spec).clone()),
+        scale_after: after.replicas,
+        after: (*after.spec).clone(),
+        revision: after.revision,
+        slots: slots.iter().map(|slot| show_slot(engine, slot)).collect(),
+        refusals: refusals.collect(),
+        service,
+    }
+}
+
+fn show_slot(engine: &Engine, plan: &SlotPlan) -> PlannedSlot {
+    let ousts = plan.ousts.iter().map(|slot| OustedReplica {
+        service: slot.service.clone(),
+        slot: slot.slot,
+    });
+    PlannedSlot {
+        slot: plan.slot,
+        step: match plan.step {
+            Step::Keep => PlannedStep::Keep,
+            Step::Start => PlannedStep::Start,
+            Step::Update => PlannedStep::Update,
+            Step::Move => PlannedStep::Move,
+            Step::Stop => PlannedStep::Stop,
+            Step::Nowhere => PlannedStep::Nowhere,
+        },
+        node: plan.node,
+        node_name: plan.node.map(|node| name(engine, node)),
+        from: plan.from.map(|node| name(engine, node)),
+        ousts: ousts.collect(),
+        data: plan.data.iter().map(show_volume).collect(),
+    }
+}
+
+fn show_volume(plan: &VolumePlan) -> PlannedVolume {
+    PlannedVolume {
+        volume: plan.volume.clone(),
+        node_name: plan.name.clone(),
+        begins: plan.begins,
+        unused: plan.unused.clone(),
+    }
+}
+
+fn name(engine: &Engine, node: NodeId) -> String {
+    let register = engine.register(node);
+    register.map_or_else(|| node.short(), |r| r.report.name.clone())
+}

@@ -1,0 +1,296 @@
+//! The files of a project as uploaded, and the choice of its Compose file.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+
+use dunlin_api::{DeployRequest, ErrorBody, ErrorCode, FileFault, ProjectQuery};
+use dunlin_base::Failure;
+use dunlin_compose as compose;
+use dunlin_compose::{Asked, Choice, ComposeError, Packed, PackedFiles, Project, RegularFile};
+use dunlin_deploy::{Facts, Kept, OnDisk};
+use dunlin_runtime::archive::{explain, finish, open};
+use dunlin_state::model::MAX_ITEM_BYTES;
+use tar::{Entry, EntryType};
+
+/// The placeholder directory for files that are uploaded without one. No host has this path, so it cannot refer to a
+/// host's files.
+pub const NOWHERE: &str = "/<archive>";
+
+/// Maximum entries in an archive.
+const MAX_ENTRIES: usize = 10_000;
+
+/// A project's files and the request's options.
+pub(super) struct Sent {
+    files: PackedFiles,
+    /// The Compose files and env files, if the request names them.
+    compose: Vec<PathBuf>,
+    env_files: Vec<PathBuf>,
+    /// Additional facts about the project's origin.
+    facts: Facts,
+    asked: ProjectQuery,
+}
+
+impl Sent {
+    /// Reads an archive. `is_local` says whether the client is on this host.
+    pub(super) fn unpack(
+        bytes: &[u8],
+        asked: &ProjectQuery,
+        is_local: bool,
+    ) -> Result<Self, Failure> {
+        let root = Path::new(asked.directory.as_deref().unwrap_or(NOWHERE));
+        if !root.is_absolute() {
+            let text = format!("directory={} is not an absolute path", root.display());
+            return Err(Failure::new(ErrorCode::BadRequest, text));
+        }
+        let entries = entries(bytes)?;
+        let mut files = PackedFiles::new(root.join(top(&entries)));
+        for (name, packed) in entries {
+            files.insert(&root.join(name), packed);
+        }
+        let paths = |list| split(list).map(PathBuf::from).collect();
+        Ok(Self {
+            compose: paths(&asked.file),
+            env_files: paths(&asked.env_file),
+            facts: Facts {
+                is_node: is_local && asked.directory.is_some(),
+                ..Facts::default()
+            },
+            files,
+            asked: asked.clone(),
+        })
+    }
+
+    /// Uses files that the cluster has stored. The request's options override the stored ones.
+    pub(super) fn kept(kept: Kept, asked: &ProjectQuery) -> Self {
+        let files = kept.files();
+        let asked = asked.clone();
+        Self {
+            files,
+            compose: kept.compose,
+            env_files: kept.env_files,
+            facts: Facts {
+                is_kept: true,
+                home: kept.home,
+                ..Facts::default()
+            },
+            asked: ProjectQuery {
+                project_name: asked.project_name.or(kept.project),
+                namespace: asked.namespace.or(kept.namespace),
+                ..asked
+            },
+        }
+    }
+
+    /// The request's options.
+    pub(super) fn asked(&self) -> &ProjectQuery {
+        &self.asked
+    }
+
+    /// Reads the project, with its services in this namespace if one is given.
+    pub(super) fn read(&self, namespace: Option<&str>) -> Result<Project, Failure> {
+        let profiles = self.asked.profile.iter();
+        let variables = profiles.map(|names| ("COMPOSE_PROFILES".to_owned(), names.clone()));
+        let variables: BTreeMap<String, String> = variables.collect();
+        let files = match self.compose.is_empty() {
+            true => compose::find_files_in(&self.files, Path::new(""), &self.env_files, &variables),
+            false => self.compose.clone(),
+        };
+        if files.is_empty() {
+            let failure = Failure::new(ErrorCode::BadRequest, "the archive has no Compose file");
+            let hint = "pack compose.yaml, or name another file with `file=NAME`";
+            return Err(Failure(failure.0.with_hint(hint)));
+        }
+        let choice = self.choice();
+        let asked = Asked {
+            project: self.asked.project_name.as_deref(),
+            namespace,
+            env_files: &self.env_files,
+            choice: choice.as_ref(),
+            is_look: false,
+        };
+        let project = compose::load_from(&self.files, &files, &asked, &variables);
+        let project = project.map_err(|faults| refused(&faults))?;
+        self.check_name(&project)?;
+        Ok(project)
+    }
+
+    /// The selected services; `None` for all.
+    pub(super) fn choice(&self) -> Option<Choice> {
+        self.asked.only.as_ref().map(|_| Choice {
+            names: split(&self.asked.only).map(str::to_owned).collect(),
+            with_needed: !self.asked.no_deps,
+        })
+    }
+
+    /// Refuses a project that would get its name from the placeholder directory.
+    fn check_name(&self, project: &Project) -> Result<(), Failure> {
+        let directory = project.origin.directory.as_deref();
+        if !project.origin.is_of_folder || directory != Some(Path::new(NOWHERE)) {
+            return Ok(());
+        }
+        let failure = Failure::new(ErrorCode::BadRequest, "the project has no name");
+        let hint =
+            "write `name: NAME` into the Compose file, or add `project_name=NAME` to the request";
+        Err(Failure(failure.0.with_hint(hint)))
+    }
+
+    /// Collects facts about the paths that the project bind-mounts.
+    pub(super) fn facts(&self, project: &Project) -> Facts {
+        let mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
+        let sources = mounts.filter(|mount| mount.is_bind()).map(|m| &m.source);
+        let paths = sources.filter_map(|path| Some((path.clone(), self.at(path)?)));
+        Facts {
+            paths: paths.collect(),
+            ..self.facts.clone()
+        }
+    }
+
+    fn at(&self, path: &str) -> Option<OnDisk> {
+        let Some(packed) = self.files.get(Path::new(path)) else {
+            // No file of this host is read, and only its own users learn whether one exists.
+            let is_missing =
+                self.facts.is_node && matches!(Path::new(path).try_exists(), Ok(false));
+            return is_missing.then_some(OnDisk::Missing);
+        };
+        Some(match packed {
+            Packed::File(file) if file.bytes.len() <= MAX_ITEM_BYTES => OnDisk::File(file.clone()),
+            Packed::File(_) | Packed::TooLarge | Packed::Folder | Packed::Other => OnDisk::Other,
+        })
+    }
+
+    /// Refuses services that would bind-mount a path that exists only in the archive.
+    pub(super) fn check_paths(&self, request: &DeployRequest) -> Result<(), Failure> {
+        for service in &request.services {
+            let mut sources = service.spec.volumes.iter().map(|mount| &mount.source);
+            let Some(path) = sources.find_map(|source| source.strip_prefix(NOWHERE)) else {
+                continue;
+            };
+            let name = service.service.name();
+            let text = format!(
+                "'{name}' mounts .{path}, and the archive does not say where that is on the node; nothing was changed"
+            );
+            let failure = Failure::new(ErrorCode::BadRequest, text);
+            let hint =
+                "add `directory=/PATH` to the request, the folder on the node that `.` means";
+            return Err(Failure(failure.0.with_hint(hint)));
+        }
+        Ok(())
+    }
+}
+
+/// Splits a comma-separated parameter.
+fn split(list: &Option<String>) -> impl Iterator<Item = &str> {
+    let parts = list.iter().flat_map(|list| list.split(','));
+    parts.filter(|part| !part.is_empty())
+}
+
+/// The top-level folder, if all entries are inside one; otherwise an empty path.
+fn top(entries: &BTreeMap<PathBuf, Packed>) -> PathBuf {
+    let first = |path: &Path| {
+        path.components()
+            .next()
+            .map(|part| PathBuf::from(part.as_os_str()))
+    };
+    let mut tops = entries.keys().filter_map(|path| first(path));
+    let Some(top) = tops.next() else {
+        return PathBuf::new();
+    };
+    let is_folder = !matches!(
+        entries.get(&top),
+        Some(Packed::File(_) | Packed::TooLarge | Packed::Other)
+    );
+    match is_folder && tops.all(|other| other == top) {
+        true => top,
+        false => PathBuf::new(),
+    }
+}
+
+/// Reads an archive into memory. Nothing is written to disk.
+fn entries(bytes: &[u8]) -> Result<BTreeMap<PathBuf, Packed>, Failure> {
+    let bad = |text: String| Failure::new(ErrorCode::BadRequest, text);
+    let unreadable = |error: std::io::Error| {
+        let failure = bad(format!("the archive cannot be read: {error}"));
+        Failure(failure.0.with_hint("`tar c compose.yaml …` makes one"))
+    };
+    let mut archive = open(bytes).map_err(unreadable)?;
+    let mut entries = BTreeMap::new();
+    let mut failed = None;
+    for (count, entry) in archive.entries().map_err(unreadable)?.enumerate() {
+        if count == MAX_ENTRIES {
+            let text = format!("the archive has more than {MAX_ENTRIES} entries");
+            return Err(Failure::new(ErrorCode::TooLarge, text));
+        }
+        let read = entry.and_then(|entry| Ok((entry.path()?.into_owned(), packed(entry)?)));
+        match read {
+            Ok((path, packed)) => {
+                let name = name(&path)
+                    .ok_or_else(|| bad(format!("'{}' leads out of the archive", path.display())))?;
+                if !name.as_os_str().is_empty() {
+                    entries.insert(name, packed);
+                }
+            }
+            Err(error) => {
+                failed = Some(error);
+                break;
+            }
+        }
+    }
+    match failed {
+        Some(error) => Err(unreadable(explain(archive, &error))),
+        None => finish(archive).map(|()| entries).map_err(unreadable),
+    }
+}
+
+/// An entry's path without `.` components; `None` if it could escape the archive.
+fn name(path: &Path) -> Option<PathBuf> {
+    let parts = path.components();
+    let parts = parts.filter(|part| !matches!(part, Component::CurDir));
+    parts
+        .map(|part| match part {
+            Component::Normal(part) => Some(part),
+            Component::Prefix(_)
+            | Component::RootDir
+            | Component::ParentDir
+            | Component::CurDir => None,
+        })
+        .collect()
+}
+
+fn packed(mut entry: Entry<'_, impl std::io::Read>) -> std::io::Result<Packed> {
+    match entry.header().entry_type() {
+        EntryType::Regular | EntryType::Continuous => {}
+        EntryType::Directory => return Ok(Packed::Folder),
+        _ => return Ok(Packed::Other),
+    }
+    if entry.size() > compose::MAX_FILE_BYTES as u64 {
+        return Ok(Packed::TooLarge);
+    }
+    let mut bytes = Vec::new();
+    std::io::Read::read_to_end(&mut entry, &mut bytes)?;
+    let header = entry.header();
+    let id = |id: std::io::Result<u64>| id.ok().and_then(|id| u32::try_from(id).ok());
+    Ok(Packed::File(RegularFile {
+        mode: header.mode()? & 0o777,
+        uid: id(header.uid()).unwrap_or_default(),
+        gid: id(header.gid()).unwrap_or_default(),
+        bytes,
+    }))
+}
+
+/// Converts Compose errors to an API error, both as text and as a structured list.
+fn refused(faults: &[ComposeError]) -> Failure {
+    let shown: Vec<String> = faults.iter().map(ToString::to_string).collect();
+    let each = faults.iter().map(|fault| FileFault {
+        file: fault.file.clone(),
+        line: fault.at.line,
+        column: fault.at.column,
+        path: fault.path.clone(),
+        message: fault.message.clone(),
+        hint: fault.hint.clone(),
+        excerpt: fault.excerpt.clone(),
+    });
+    Failure(ErrorBody {
+        faults: each.collect(),
+        ..ErrorBody::new(ErrorCode::BadRequest, shown.join("\n\n"))
+    })
+}

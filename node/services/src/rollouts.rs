@@ -1,0 +1,203 @@
+//! Rollouts: their progress, their controls, and the revisions available for a rollback.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use dunlin_api::{
+    ChangeResponse, HistoryEntry as Change, RevisionEntry, RevisionList, RolloutStatus,
+    RolloutStep, op,
+};
+use dunlin_base::views::rollouts::BY;
+use dunlin_base::{Answer, Call, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_state::desired::{Aspect, Command, HistoryEntry, RolloutChange, read_spec, revision_of};
+use dunlin_state::model::{Claim, Mode, Phase, ServiceKey, ServiceSpec, Slot, Trial};
+
+use crate::Services;
+
+pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeResponse> {
+    let (caller, service, request) = (call.caller, call.target, call.body);
+    let by = Some(format!("{BY}{}", caller.author()));
+    let command = Command::Rollout {
+        service,
+        revision: None,
+        change: match request.step {
+            RolloutStep::Pause => RolloutChange::Pause { reason: by },
+            RolloutStep::Resume => RolloutChange::Resume,
+            RolloutStep::Promote => RolloutChange::Promote,
+            RolloutStep::Rollback => RolloutChange::Rollback { reason: by },
+        },
+    };
+    context.change(&caller, command).await
+}
+
+pub async fn status(context: &Services, call: Call<op::Rollout>) -> Answer<RolloutStatus> {
+    let service = call.target;
+    let asked = service.clone();
+    let status = context
+        .engine
+        .ask(move |engine| look(engine, &asked))
+        .await?;
+    status.ok_or_else(|| Failure::no_such_service(&service))
+}
+
+pub async fn revisions(context: &Services, call: Call<op::Revisions>) -> Answer<RevisionList> {
+    let service = call.target;
+    let asked = service.clone();
+    let revisions = context
+        .engine
+        .ask(move |engine| {
+            let current = engine.desired().services.get(&asked);
+            let current = current.map(|s| s.revision.clone());
+            trace(engine.history(&asked), current.as_deref())
+        })
+        .await?;
+    if revisions.is_empty() {
+        return Err(Failure::no_such_service(&service));
+    }
+    Ok(RevisionList { revisions })
+}
+
+/// State of a slot, taken from its best claim.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum SlotState {
+    Outdated,
+    Failed,
+    Pending,
+    Proven,
+}
+
+fn look(engine: &Engine, key: &ServiceKey) -> Option<RolloutStatus> {
+    let service = engine.desired().services.get(key)?;
+    let round = service.rollout.round;
+    let state = |claim: &Claim| {
+        let failed = claim.failed_update.as_ref();
+        if failed.is_some_and(|f| f.revision == service.revision && f.round == round) {
+            return SlotState::Failed;
+        }
+        let done = claim.trial == Trial::Proven || claim.phase == Phase::Completed;
+        match claim.trial {
+            _ if claim.revision != service.revision => SlotState::Outdated,
+            _ if done => SlotState::Proven,
+            Trial::Failed(of) if of == round => SlotState::Failed,
+            Trial::Pending | Trial::Failed(_) | Trial::Proven => SlotState::Pending,
+        }
+    };
+    let mut slots: BTreeMap<Slot, SlotState> = BTreeMap::new();
+    let registers = engine.observed();
+    let living = registers.filter(|r| engine.health(r.node).holds_claims());
+    for claim in living.flat_map(|r| &r.report.claims) {
+        if claim.slot.service == *key {
+            let known = slots.entry(claim.slot.slot).or_insert(SlotState::Outdated);
+            *known = state(claim).max(*known);
+        }
+    }
+    let count = |which| {
+        let all = slots.values().filter(|s| **s == which).count();
+        u32::try_from(all).unwrap_or(u32::MAX)
+    };
+    let rollout = &service.rollout;
+    Some(RolloutStatus {
+        service: key.clone(),
+        revision: service.revision.clone(),
+        previous: rollout.previous.as_ref().map(|p| p.revision.clone()),
+        paused: rollout.paused,
+        canary: rollout.canary,
+        rollback: rollout.is_rollback,
+        reason: rollout.reason.clone(),
+        wanted: match service.spec.mode {
+            Mode::Replicated => service.wanted_replicas(),
+            Mode::Global => u32::try_from(slots.len()).unwrap_or(u32::MAX),
+        },
+        proven: count(SlotState::Proven),
+        pending: count(SlotState::Pending),
+        failed: count(SlotState::Failed),
+        outdated: count(SlotState::Outdated),
+    })
+}
+
+/// Changes of a service, newest first.
+pub(crate) fn history(engine: &Engine, key: &ServiceKey) -> Vec<Change> {
+    let mut entries = engine.history(key);
+    entries.sort_by_key(|e| Reverse((e.counter, e.time)));
+    // For each change, the revision that resulted from it.
+    let made: BTreeMap<(u64, u64), String> = specs(entries.clone())
+        .into_iter()
+        .map(|(entry, spec)| ((entry.counter, entry.time), revision_of(&spec)))
+        .collect();
+    let revision = |entry: &HistoryEntry| match entry.aspect {
+        Aspect::Spec | Aspect::Image if !entry.lost => {
+            made.get(&(entry.counter, entry.time)).cloned()
+        }
+        Aspect::Spec
+        | Aspect::Image
+        | Aspect::Scale
+        | Aspect::Run
+        | Aspect::Rollout
+        | Aspect::Done
+        | Aspect::Jobs
+        | Aspect::Ended => None,
+    };
+    entries
+        .into_iter()
+        .map(|entry| Change {
+            revision: revision(&entry),
+            aspect: entry.aspect.to_string(),
+            at: entry.time,
+            author: entry.author,
+            summary: entry.summary,
+            current: entry.current,
+            lost: entry.lost,
+        })
+        .collect()
+}
+
+/// Rebuilds the past specifications from the stored versions of the spec and image aspects, oldest first. Each comes
+/// with the entry that produced it.
+fn specs(mut entries: Vec<HistoryEntry>) -> Vec<(HistoryEntry, ServiceSpec)> {
+    entries.retain(|e| matches!(e.aspect, Aspect::Spec | Aspect::Image) && !e.lost);
+    // Within one change, apply the specification before the image.
+    entries.sort_by_key(|e| (e.counter, e.aspect));
+    let mut list = Vec::new();
+    let mut spec: Option<ServiceSpec> = None;
+    for entry in entries {
+        match (entry.aspect, &entry.value) {
+            (_, None) => spec = None,
+            (Aspect::Image, Some(value)) => {
+                if let (Some(spec), Some(image)) = (&mut spec, value.as_str()) {
+                    image.clone_into(&mut spec.image);
+                }
+            }
+            (_, Some(value)) => spec = read_spec(value.clone()).ok(),
+        }
+        list.extend(spec.clone().map(|spec| (entry, spec)));
+    }
+    list
+}
+
+/// A service's past specifications, which are its rollback targets, and its current one.
+pub(crate) fn past_specs(entries: Vec<HistoryEntry>) -> Vec<ServiceSpec> {
+    let specs = specs(entries).into_iter();
+    specs.map(|(_, spec)| spec).collect()
+}
+
+/// Past revisions of a service, newest first.
+fn trace(entries: Vec<HistoryEntry>, current: Option<&str>) -> Vec<RevisionEntry> {
+    let mut list: Vec<RevisionEntry> = Vec::new();
+    for (entry, spec) in specs(entries) {
+        let revision = revision_of(&spec);
+        let entry = RevisionEntry {
+            current: Some(revision.as_str()) == current,
+            revision,
+            at: entry.time,
+            author: entry.author,
+            spec,
+        };
+        match list.last_mut() {
+            Some(last) if last.at == entry.at || last.revision == entry.revision => *last = entry,
+            Some(_) | None => list.push(entry),
+        }
+    }
+    list.reverse();
+    list
+}
