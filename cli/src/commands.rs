@@ -38,6 +38,7 @@ pub mod man;
 pub mod metrics;
 pub mod namespace;
 pub mod nodes;
+mod operation;
 mod outside;
 pub mod panel;
 pub mod plan;

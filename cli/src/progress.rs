@@ -181,22 +181,6 @@ pub(crate) async fn wait(
     }
 }
 
-/// Waits silently until all targets are up to date, or until the timeout. An unreachable daemon is reported elsewhere.
-pub(crate) async fn reached(targets: &[Target], timeout: Duration, client: &Client) {
-    let (began, query) = (Instant::now(), query(targets));
-    while began.elapsed() < timeout {
-        let services = client.convergence(&query).await.unwrap_or_default();
-        let is_there = |target: &Target| {
-            let mut known = services.iter();
-            known.any(|p| p.service == target.service && target.is_reached(p))
-        };
-        if targets.iter().all(is_there) {
-            return;
-        }
-        tokio::time::sleep(ASK_EVERY_SLOWLY).await;
-    }
-}
-
 fn detached(targets: &[Target], context: &mut Context) -> Result<Exit, Failure> {
     let names: Vec<String> = targets
         .iter()

@@ -347,24 +347,28 @@ async fn watch_and_keep(
     );
 }
 
-async fn run_subjects(
+fn run_subjects(
     subjects: Arc<Subjects>,
     queues: setup::Queues,
     stop: CancellationToken,
-) -> Part {
-    let services = &subjects.services;
-    tokio::join!(
-        services.data.run(queues.moves, stop.clone()),
-        services.images.run(stop.clone()),
-        tags::follow(services.clone(), stop.clone()),
-        peers::serve(
-            Arc::clone(&subjects),
-            queues.questions,
-            queues.streams,
-            stop
-        )
-    );
-    Ok("the server for peers' requests")
+) -> impl Future<Output = Part> {
+    let resumed = dunlin_services::resume::resume(subjects.services.clone());
+    async move {
+        let services = &subjects.services;
+        tokio::join!(
+            stop.clone().run_until_cancelled_owned(resumed),
+            services.data.run(queues.moves, stop.clone()),
+            services.images.run(stop.clone()),
+            tags::follow(services.clone(), stop.clone()),
+            peers::serve(
+                Arc::clone(&subjects),
+                queues.questions,
+                queues.streams,
+                stop
+            )
+        );
+        Ok("the server for peers' requests")
+    }
 }
 
 impl Node {

@@ -8,7 +8,7 @@ pub(super) mod images;
 mod items;
 mod logins;
 pub(super) mod once;
-mod orphans;
+
 mod send;
 mod snapshot;
 mod takeover;
@@ -16,17 +16,18 @@ mod takeover;
 mod tests;
 mod transfer;
 
-use std::collections::BTreeMap;
-
 use clap::{Args, ValueEnum};
 use dunlin_api::client::{Client, ClientError};
-use dunlin_api::{DeployRequest, DeployService, DeployedService, ErrorCode, Exit};
+use dunlin_api::{
+    DeployReport, DeployRequest, DeployedService, ErrorCode, Exit, ReplaceRequest, ServiceChange,
+    UpdateRequest,
+};
 use dunlin_compose as compose;
-use dunlin_deploy::{Deployment, Options, not_replaced, services_of};
+use dunlin_deploy::{Deployment, Options, services_of};
 use dunlin_state::model::ServiceKey;
 
 use super::sharing::{self, ShareArgs};
-use super::{end, http_proxy};
+use super::{end, http_proxy, operation};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::{self, Target, WaitArgs};
@@ -35,7 +36,6 @@ pub(super) use build::LocalImage;
 pub(super) use decider::Decider;
 pub(crate) use file::namespace_here;
 pub(super) use file::{FileArgs, FileOptions, look};
-pub(super) use orphans::ended;
 
 /// The most services in one request: few enough for one change of the document, unless they are very large.
 const MAX_PART: usize = 100;
@@ -144,14 +144,14 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     let docker = takeover::offer(&deployment.project, known, context).await?;
     let is_simple = deployment.stops.is_empty() && !docker.is_any();
     let mut deployment = decider.prepare(deployment, context).await?;
-    let deployed = match replace(&deployment, docker, &args.wait, context).await {
+    let deployed = match replace(&deployment, docker, args, context).await {
         Err(Failure::Client(ClientError::Answered(body)))
             if body.code == ErrorCode::Conflict && is_simple =>
         {
             // Another deploy has changed the cluster in the meantime.
             deployment = decider.renew(context).await?;
             let nothing = takeover::Takeover::default();
-            replace(&deployment, nothing, &args.wait, context).await?
+            replace(&deployment, nothing, args, context).await?
         }
         deployed => deployed?,
     };
@@ -164,24 +164,23 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         .map(|one| one.new_unless_in(&decider.snapshot))
         .collect();
     let client = context.client.clone();
-    if !args.scope.remove_orphans {
-        let (ended, kept) = tokio::join!(
-            progress::wait(&targets, &args.wait, context),
-            items::keep(deployment.files.as_ref(), &client)
-        );
-        items::report_kept(kept, context)?;
-        http_proxy::report(&deployment.request, context).await?;
-        return ended;
-    }
-    let (exit, left, kept) = tokio::join!(
+    let (exit, kept) = tokio::join!(
         progress::wait(&targets, &args.wait, context),
-        orphans::remove(&deployment.orphans, &targets, &args.wait, &client),
         items::keep(deployment.files.as_ref(), &client)
     );
     items::report_kept(kept, context)?;
-    let left = left?;
-    orphans::report_removed(&deployment.orphans, context)?;
-    let removed = end::report(&left, context)?;
+    let mut removed = Exit::Ok;
+    if args.scope.remove_orphans && !deployment.orphans.is_empty() {
+        let names: Vec<&str> = deployment.orphans.iter().map(ServiceKey::name).collect();
+        let text = format!(
+            "removed, since the file does not name them: {}",
+            names.join(", ")
+        );
+        context.out.note(text)?;
+        if !args.wait.detach {
+            removed = end::report(&end::listed(&deployment.orphans, &client).await?, context)?;
+        }
+    }
     http_proxy::report(&deployment.request, context).await?;
     Ok(match exit? {
         Exit::Ok => removed,
@@ -189,55 +188,42 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     })
 }
 
-/// Deploys in place of the services that have left the file and of the project's Docker Compose containers. Both are
-/// started again if the deploy fails.
+/// Deploys in place of the services that have left the file and of the project's Docker Compose containers. The daemon
+/// handles the former; the containers are on this machine. Both are started again if the deploy fails.
 async fn replace(
     deployment: &Deployment,
     docker: takeover::Takeover,
-    wait: &WaitArgs,
+    args: &DeployArgs,
     context: &mut Context,
 ) -> Result<Vec<DeployedService>, Failure> {
-    let request = &deployment.request;
-    if !deployment.stops.is_empty() || docker.is_any() {
-        // Plan first, so that no running service is stopped for a deploy that would be refused.
-        context.client.plan(request).await?;
+    let orphans = deployment
+        .orphans
+        .iter()
+        .filter(|_| args.scope.remove_orphans);
+    let request = ReplaceRequest {
+        deploy: deployment.request.clone(),
+        stops: deployment.stops.clone(),
+        copies: deployment.copies.clone(),
+        orphans: orphans.cloned().collect(),
+        at_once: args.wait.detach,
+        timeout_ms: Some(operation::millis(args.wait.timeout)),
+    };
+    if docker.is_any() {
+        // Plan first, so that nothing is stopped for a deploy that would be refused.
+        context.client.plan(&request.deploy).await?;
     }
-    let writers = docker.services().to_vec();
-    let stops = [&deployment.stops[..], &writers].concat();
-    orphans::stop(&stops, wait.timeout, context).await?;
-    let deployed = match orphans::hand_on(&deployment.copies, context).await {
-        Ok(()) => take_over(request, docker, context).await,
-        Err(failure) => Err(failure),
-    };
-    let left = match &deployed {
-        Ok(all) => {
-            let is_deployed = |key: &&ServiceKey| all.iter().any(|one| one.service == **key);
-            writers
-                .iter()
-                .filter(|key| !is_deployed(key))
-                .cloned()
-                .collect()
-        }
-        Err(Failure::Client(ClientError::Answered(body)))
-            if body.code == ErrorCode::Conflict && !stops.is_empty() =>
-        {
-            let now = snapshot::take(&deployment.project.namespace, context).await?;
-            not_replaced(&stops, request, &now)
-        }
-        Err(_) => stops,
-    };
-    orphans::start(&left, context).await?;
-    deployed
-}
-
-async fn take_over(
-    request: &DeployRequest,
-    docker: takeover::Takeover,
-    context: &mut Context,
-) -> Result<Vec<DeployedService>, Failure> {
-    let taken = docker.begin(context).await?;
-    match send_all(request, context).await {
+    let mut writers = docker.services().to_vec();
+    let taken = docker.begin(args.wait.timeout, context).await?;
+    match submit(&request, context).await {
         Ok(deployed) => {
+            writers.retain(|key| {
+                !request.stops.contains(key)
+                    && !request.orphans.contains(key)
+                    && deployed.iter().all(|one| one.service != *key)
+            });
+            for key in &writers {
+                context.client.start(key).await?;
+            }
             taken.keep(context)?;
             Ok(deployed)
         }
@@ -300,50 +286,70 @@ async fn check(request: &DeployRequest, context: &mut Context) -> Result<bool, F
     }
 }
 
-/// Sends services as one change, or as several where one would be too large.
 pub(super) async fn send_all(
     request: &DeployRequest,
     context: &mut Context,
 ) -> Result<Vec<DeployedService>, Failure> {
-    let parts = request.services.chunks(MAX_PART).rev();
-    // A stack: the last part is sent next.
-    let mut left: Vec<&[DeployService]> = parts.collect();
-    let mut deployed = Vec::new();
-    while let Some(part) = left.pop() {
-        let services = part.to_vec();
-        let of_part = |key: &ServiceKey| part.iter().any(|service| service.service == *key);
-        let decided_on = request.decided_on.iter().filter(|(key, _)| of_part(key));
-        let decided_on = decided_on.map(|(key, revision)| (key.clone(), revision.clone()));
-        let decided_on: BTreeMap<ServiceKey, Option<String>> = decided_on.collect();
-        let is_first = deployed.is_empty();
-        let send = async |client: &Client, share_data| {
-            let services = services.clone();
-            let request = DeployRequest {
-                services,
-                share_data,
-                decided_on: decided_on.clone(),
-                // Once a part is written, the rest must follow.
-                project: request.project.clone().filter(|_| is_first),
-            };
-            client.deploy(&request).await
-        };
-        match sharing::send(request.share_data, context, send).await {
-            Ok(answer) => deployed.extend(answer.services),
-            Err(Failure::Client(ClientError::Answered(body)))
-                if body.code == ErrorCode::TooLarge && part.len() > 1 =>
-            {
-                let (first, second) = part.split_at(part.len() / 2);
-                left.extend([second, first]);
-            }
-            Err(error) => {
-                if !deployed.is_empty() {
-                    let (done, all) = (deployed.len(), request.services.len());
-                    let note = format!("{done} of {all} services are deployed, the others not");
-                    context.out.note(note)?;
+    let request = ReplaceRequest {
+        deploy: request.clone(),
+        ..ReplaceRequest::default()
+    };
+    submit(&request, context).await
+}
+
+async fn submit(
+    request: &ReplaceRequest,
+    context: &mut Context,
+) -> Result<Vec<DeployedService>, Failure> {
+    let count = request.deploy.services.len();
+    let is_one_step = (1..=MAX_PART).contains(&count)
+        && request.stops.is_empty()
+        && request.copies.is_empty()
+        && request.orphans.is_empty();
+    let send = async |client: &Client, share_data| {
+        let mut request = request.clone();
+        request.deploy.share_data = share_data;
+        // Nodes of all versions have this route.
+        if is_one_step {
+            match client.deploy(&request.deploy).await {
+                Err(ClientError::Answered(body))
+                    if body.code == ErrorCode::TooLarge && count > 1 => {}
+                answer => {
+                    return answer.map(|answer| DeployReport {
+                        services: answer.services,
+                        ..DeployReport::default()
+                    });
                 }
-                return Err(error);
             }
         }
+        operation::perform(client, async |client| client.replace(&request).await).await
+    };
+    let report = sharing::send(request.deploy.share_data, context, send).await?;
+    for note in report.notes {
+        context.out.note(note)?;
     }
-    Ok(deployed)
+    Ok(report.services)
+}
+
+/// Has the daemon change the services' present specifications, and waits until they are ready.
+pub(super) async fn update(
+    services: Vec<ServiceKey>,
+    change: ServiceChange,
+    share_data: bool,
+    wait: &WaitArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    let send = async |client: &Client, share_data| {
+        let request = UpdateRequest {
+            services: services.clone(),
+            change: change.clone(),
+            share_data,
+        };
+        operation::perform(client, async |client| client.update(&request).await).await
+    };
+    let report = sharing::send(share_data, context, send).await?;
+    for note in report.notes {
+        context.out.note(note)?;
+    }
+    progress::wait(&targets(report.services), wait, context).await
 }

@@ -6,8 +6,8 @@ use std::io::{BufRead, IsTerminal as _, stdin};
 use clap::Args;
 use dunlin_api::client::ClientError;
 use dunlin_api::{
-    ErrorBody, ErrorCode, Exit, ItemQuery, ServiceQuery, ServiceSummary, Volume, VolumeQuery,
-    VolumeTarget,
+    ErrorBody, ErrorCode, Exit, ItemQuery, ServiceQuery, ServiceSummary, TeardownRequest, Volume,
+    VolumeQuery,
 };
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::model::{ItemKey, ItemKind, ServiceKey, VolumeId};
@@ -72,21 +72,24 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
     if !args.yes && !parts.volumes.is_empty() {
         ask(&name, &parts.volumes, args.now, context)?;
     }
-    let (removed, result) = end::remove(&parts.services, &args.wait, &context.client).await;
-    let removed: Vec<ServiceKey> = removed.into_iter().collect();
-    report_removed("service", &removed, context)?;
-    let left = result?;
-    for (kind, items) in [
-        (ItemKind::Secret, &parts.secrets),
-        (ItemKind::Config, &parts.configs),
-    ] {
-        remove_items(kind, items, context).await?;
+    let request = TeardownRequest {
+        secrets: parts.secrets.clone(),
+        configs: parts.configs.clone(),
+        volumes: parts.volumes.clone(),
+        now: args.now,
+        ..end::removal(&parts.services, &args.wait)
+    };
+    let (removed, left) = end::tear_down(&request, &context.client).await?;
+    report_removed("service", &parts.services, context)?;
+    report_removed("secret", &removed.secrets, context)?;
+    report_removed("config", &removed.configs, context)?;
+    report_removed("volume", &removed.volumes, context)?;
+    for note in removed.notes {
+        context.out.note(note)?;
     }
     let mut exit = end::report(&left, context)?;
-    if !parts.volumes.is_empty() {
-        // Volumes are removed only after their writers have stopped.
-        deploy::ended(&parts.services, args.wait.timeout, context).await?;
-        exit = remove_volumes(&parts.volumes, args.now, context).await?;
+    if removed.volumes.len() < parts.volumes.len() {
+        exit = Exit::Unreachable;
     }
     if !args.now {
         context
@@ -230,48 +233,6 @@ fn ask(name: &str, volumes: &[VolumeId], now: bool, context: &mut Context) -> Re
         "y" | "yes" => Ok(()),
         _ => Err(refused("nothing was changed".to_owned())),
     }
-}
-
-async fn remove_items(
-    kind: ItemKind,
-    items: &[ItemKey],
-    context: &mut Context,
-) -> Result<(), Failure> {
-    for item in items {
-        match context.client.remove_item(kind, item).await {
-            Ok(_) => report_removed(kind.as_str(), std::slice::from_ref(item), context)?,
-            // A service of another project uses the item.
-            Err(ClientError::Answered(body)) if body.code == ErrorCode::Refused => {
-                context.out.note(format!("{kind} {item} is kept: {body}"))?;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
-}
-
-async fn remove_volumes(
-    volumes: &[VolumeId],
-    now: bool,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    let mut exit = Exit::Ok;
-    for volume in volumes {
-        let target = VolumeTarget {
-            now,
-            ..VolumeTarget::default()
-        };
-        let removal = context.client.remove_volume(volume, &target).await?;
-        if removal.unreachable.is_empty() {
-            report_removed("volume", std::slice::from_ref(volume), context)?;
-        } else {
-            let nodes = removal.unreachable.join(", ");
-            let text = format!("{volume} is still on {nodes}, which cannot be reached");
-            context.out.note(text)?;
-            exit = Exit::Unreachable;
-        }
-    }
-    Ok(exit)
 }
 
 fn report_removed<K: ToString>(

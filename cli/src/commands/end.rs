@@ -1,22 +1,18 @@
-//! Stops and removes services as Docker does: dependents stop before their dependencies, and the command returns once
-//! the processes have exited.
+//! Has the daemon stop or remove services, and reports the replicas that remain.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_api::client::{Client, ClientError};
-use dunlin_api::{ErrorCode, Exit, NodeState, RemoveRequest, Replica, ReplicaQuery};
-use dunlin_deploy::{StopStage, stop_order};
+use dunlin_api::{Exit, NodeState, Replica, ReplicaQuery, TeardownReport, TeardownRequest};
+use dunlin_deploy::stop_limit;
 use dunlin_state::model::{RunId, ServiceKey, Slot};
 use tokio::time::{Instant, sleep};
 
-use super::show;
+use super::{operation, show};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
-
-/// The most services removed in one request: few enough for one change of the document.
-const MAX_PART: usize = 100;
 
 /// Interval between checks whether the replicas have stopped.
 const ASK_EVERY: Duration = Duration::from_millis(200);
@@ -28,114 +24,63 @@ pub(super) async fn stop(
     timeout: Option<Duration>,
     client: &Client,
 ) -> Result<Vec<Replica>, ClientError> {
-    let mut left = Vec::new();
-    for stage in stages(keys, client).await? {
-        for key in &stage.services {
-            client.stop(key).await?;
-        }
-        left.extend(remaining(&stage.services, timeout.unwrap_or(stage.limit), client).await?);
+    // One service takes one step, which nodes of all versions have.
+    if let [key] = keys {
+        client.stop(key).await?;
+        let grace = client
+            .inspect(key)
+            .await
+            .map_or(ASK_EVERY, |service| stop_limit(&service.spec));
+        return remaining(keys, timeout.unwrap_or(grace), client).await;
     }
-    Ok(left)
+    let request = TeardownRequest {
+        services: keys.to_vec(),
+        timeout_ms: timeout.map(operation::millis),
+        ..TeardownRequest::default()
+    };
+    Ok(tear_down(&request, client).await?.1)
 }
 
-/// Removes services. Returns the removed services, even after an error, and the replicas that remain at the timeout.
+/// Removes services. Returns the replicas that remain at the timeout.
 pub(super) async fn remove(
     keys: &[ServiceKey],
     wait: &WaitArgs,
     client: &Client,
-) -> (BTreeSet<ServiceKey>, Result<Vec<Replica>, ClientError>) {
-    let mut removed = BTreeSet::new();
-    if wait.detach {
-        let result = remove_at_once(keys, &mut removed, client).await;
-        return (removed, result.map(|()| Vec::new()));
-    }
-    let result = remove_in_turn(keys, wait.timeout, &mut removed, client).await;
-    (removed, result)
-}
-
-async fn remove_in_turn(
-    keys: &[ServiceKey],
-    timeout: Duration,
-    removed: &mut BTreeSet<ServiceKey>,
-    client: &Client,
 ) -> Result<Vec<Replica>, ClientError> {
-    let began = Instant::now();
-    let mut left = Vec::new();
-    for stage in stages(keys, client).await? {
-        remove_at_once(&stage.services, removed, client).await?;
-        // A replica that does not stop in time must not keep later services from stopping.
-        let rest = match timeout.is_zero() {
-            true => timeout,
-            false => timeout.saturating_sub(began.elapsed()).max(ASK_EVERY),
+    if let [key] = keys {
+        client.remove(key).await?;
+        return match wait.detach {
+            true => Ok(Vec::new()),
+            false => remaining(keys, wait.timeout, client).await,
         };
-        left.extend(remaining(&stage.services, rest, client).await?);
     }
-    Ok(left)
+    Ok(tear_down(&removal(keys, wait), client).await?.1)
 }
 
-async fn stages(keys: &[ServiceKey], client: &Client) -> Result<Vec<StopStage>, ClientError> {
-    let mut specs = BTreeMap::new();
-    for key in keys {
-        let spec = match client.inspect(key).await {
-            Ok(detail) => Some(detail.spec),
-            // The stop or removal itself will report the error.
-            Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchService => None,
-            Err(error) => return Err(error),
-        };
-        specs.insert(key, spec);
+pub(super) fn removal(keys: &[ServiceKey], wait: &WaitArgs) -> TeardownRequest {
+    TeardownRequest {
+        services: keys.to_vec(),
+        remove: true,
+        at_once: wait.detach,
+        timeout_ms: Some(operation::millis(wait.timeout)),
+        ..TeardownRequest::default()
     }
-    Ok(stop_order(keys, |key| specs.get(key)?.as_ref()))
 }
 
-/// Removes services as one change, or as several if there are many.
-async fn remove_at_once(
-    keys: &[ServiceKey],
-    removed: &mut BTreeSet<ServiceKey>,
+/// Returns the daemon's report, and the replicas that it waited for in vain.
+pub(super) async fn tear_down(
+    request: &TeardownRequest,
     client: &Client,
-) -> Result<(), ClientError> {
-    let parts = keys.chunks(MAX_PART).rev();
-    // A stack: the last part is removed next.
-    let mut left: Vec<&[ServiceKey]> = parts.collect();
-    while let Some(part) = left.pop() {
-        match remove_part(part, client).await {
-            Ok(()) => removed.extend(part.iter().cloned()),
-            Err(ClientError::Answered(body))
-                if body.code == ErrorCode::TooLarge && part.len() > 1 =>
-            {
-                let (first, second) = part.split_at(part.len() / 2);
-                left.extend([second, first]);
-            }
-            Err(error) => return Err(error),
-        }
+) -> Result<(TeardownReport, Vec<Replica>), ClientError> {
+    let report = operation::perform(client, async |client| client.teardown(request).await).await?;
+    match request.at_once {
+        true => Ok((report, Vec::new())),
+        false => Ok((report, listed(&request.services, client).await?)),
     }
-    Ok(())
 }
 
-async fn remove_part(part: &[ServiceKey], client: &Client) -> Result<(), ClientError> {
-    match part {
-        [service] => client.remove(service).await?,
-        several => {
-            let services = several.to_vec();
-            client.remove_all(&RemoveRequest { services }).await?
-        }
-    };
-    Ok(())
-}
-
-/// Waits until no replica of these services is left on reachable nodes. Returns those that remain at the timeout; a
-/// timeout of 0 waits forever.
-pub(super) async fn still_running(
-    services: &[ServiceKey],
-    timeout: Duration,
-    client: &Client,
-) -> Result<Vec<Replica>, ClientError> {
-    let mut left = remaining(services, timeout, client).await?;
-    left.retain(|replica| answers(replica.node_state));
-    Ok(left)
-}
-
-/// Like [`still_running`], but also returns replicas on unreachable nodes, without waiting for them. They may still
-/// run, and stop when their nodes are back.
+/// Waits until no replica of these services is left on reachable nodes; a timeout of 0 waits forever. Returns those
+/// that remain, also on unreachable nodes: they may still run, and stop when their nodes are back.
 pub(super) async fn remaining(
     services: &[ServiceKey],
     timeout: Duration,
@@ -167,7 +112,10 @@ pub(super) async fn unheard(
 }
 
 /// The replicas of these services, including those of job runs, that may still have a running process.
-async fn listed(services: &[ServiceKey], client: &Client) -> Result<Vec<Replica>, ClientError> {
+pub(super) async fn listed(
+    services: &[ServiceKey],
+    client: &Client,
+) -> Result<Vec<Replica>, ClientError> {
     let spaces: BTreeSet<&str> = services.iter().map(ServiceKey::namespace).collect();
     let mut found = Vec::new();
     for space in spaces {

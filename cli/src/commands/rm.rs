@@ -25,14 +25,10 @@ pub struct RmArgs {
 /// Removes services, waits until they have ended, and prints each one's name, as Docker does.
 pub async fn run(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
     let keys = context.services(&args.services).await?;
-    let (removed, result) = end::remove(&keys, &args.wait, &context.client).await;
-    if !context.json {
-        let names = args.services.iter().zip(&keys);
-        for (name, _) in names.filter(|(_, key)| removed.contains(*key)) {
-            context.out.line(name)?;
-        }
+    let left = end::remove(&keys, &args.wait, &context.client).await?;
+    for name in args.services.iter().filter(|_| !context.json) {
+        context.out.line(name)?;
     }
-    let left = result?;
     if context.json {
         context
             .out

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
-use dunlin_api::{DeployRequest, ErrorCode, Exit, RolloutStatus, RolloutStep, UndoRequest};
+use dunlin_api::{ErrorCode, Exit, RolloutStatus, RolloutStep, ServiceChange, UndoRequest};
 
 use super::{deploy, diff, show};
 use crate::context::Context;
@@ -159,9 +159,6 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
     };
     let list = context.client.revisions(&key).await?.revisions;
     let entry = diff::find(&list, to)?;
-    let mut spec = entry.spec.clone();
-    let now = context.client.inspect(&key).await?;
-    spec.policy.project.clone_from(&now.spec.policy.project);
-    let request = DeployRequest::default().replacing(key, now.revision, spec);
-    deploy::send(&request, &args.wait, context).await
+    let change = ServiceChange::Revision(entry.revision.clone());
+    deploy::update(vec![key], change, false, &args.wait, context).await
 }

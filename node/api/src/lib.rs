@@ -30,6 +30,7 @@ mod insight;
 mod item;
 mod job;
 mod join;
+mod lifecycle;
 mod log_target;
 mod maintenance;
 mod metrics;
@@ -90,6 +91,10 @@ pub use insight::{
 pub use item::{ItemDetail, ItemList, ItemQuery, ItemRequest, ItemSummary};
 pub use job::{JobList, JobQuery, JobRun, JobSummary, RunResponse};
 pub use join::{JoinRequest, JoinStatus};
+pub use lifecycle::{
+    DeployReport, ReplaceRequest, ServiceChange, TeardownReport, TeardownRequest, UpdateRequest,
+    VolumeInheritance,
+};
 pub use log_target::{BadLogAddress, LogAddress, LogService};
 pub use maintenance::{Maintenance, MaintenanceRequest, NamedWindow};
 pub use metrics::{BadSample, METRICS_TYPE, Sample, parse_metrics};

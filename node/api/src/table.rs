@@ -34,6 +34,23 @@ macro_rules! operations { ($consumer:ident) => { $consumer! {
         json(body DeployRequest) -> DeployResponse,
         by dunlin_services::services::deploy, client deploy;
 
+    /// Deploys services in the place of others: stops those, copies their data, deploys, and removes orphans. If the
+    /// deploy fails or the daemon restarts before it is written, the stopped services start again.
+    Replace: POST "/v1/replace" in "services" needs Write,
+        json(body ReplaceRequest) -> DeployReport,
+        by dunlin_services::replace::replace, client replace;
+
+    /// Stops or removes services in the order of their dependencies. It continues after a restart of the daemon, and
+    /// ends if one of the services is deployed or started again.
+    Teardown: POST "/v1/teardown" in "services" needs Write,
+        json(body TeardownRequest) -> TeardownReport,
+        by dunlin_services::teardown::teardown, client teardown;
+
+    /// Restarts services, gives them another image, or returns them to an earlier revision.
+    Update: POST "/v1/update" in "services" needs Write,
+        json(body UpdateRequest) -> DeployReport,
+        by dunlin_services::update::update, client update;
+
     /// Lists all namespaces with their quotas and the resources that their services request.
     Namespaces: GET "/v1/namespaces" in "services" needs Read,
         json() -> NamespaceList,

@@ -22,7 +22,7 @@ fn codes_survive_the_wire_and_unknown_ones_are_internal() {
 
 #[test]
 fn paths_are_filled_in_and_escaped() {
-    let key = "shop/web".parse().unwrap();
+    let key: dunlin_model::ServiceKey = "shop/web".parse().unwrap();
     assert_eq!(
         routes::fill(op::Scale::PATH, &key),
         "/v1/services/shop/web/scale"

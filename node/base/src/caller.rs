@@ -13,6 +13,7 @@ use dunlin_state::desired::{Command, TrustCommand};
 use dunlin_state::model::ServiceKey;
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
+use serde::{Deserialize, Serialize};
 
 use crate::Answer;
 use crate::failure::Failure;
@@ -265,5 +266,44 @@ impl<O: Operation, Body> Call<O, Body> {
     }
 }
 
+/// A caller on this node's disk, for an operation that outlives the daemon.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SavedCaller {
+    author: String,
+    /// `None` for a local user.
+    role: Option<String>,
+    key: Option<[u8; 32]>,
+}
+
+impl SavedCaller {
+    pub fn of(caller: &Caller) -> Self {
+        let role = match &caller.rights {
+            Rights::Local => None,
+            Rights::Role(role) => Some(role),
+            Rights::ImageTrigger(_) | Rights::Login | Rights::None(_) => Some(&Role::Node),
+        };
+        Self {
+            author: caller.author(),
+            role: role.map(Role::to_string),
+            key: caller.key.map(|key| key.0),
+        }
+    }
+
+    pub fn restore(self, is_revoked: impl Fn(&PublicKey) -> bool) -> Caller {
+        let key = self.key.map(PublicKey);
+        let rights = match self.role {
+            _ if key.as_ref().is_some_and(is_revoked) => {
+                Rights::None("the caller was removed from the cluster".to_owned())
+            }
+            Some(role) => Rights::Role(role.parse().unwrap_or(Role::Node)),
+            None => Rights::Local,
+        };
+        Caller {
+            author: self.author,
+            rights,
+            key,
+        }
+    }
+}
 #[cfg(test)]
 mod tests;

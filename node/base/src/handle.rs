@@ -79,7 +79,7 @@ impl Assumed {
     }
 
     /// The first service that is not as assumed.
-    fn broken_by(&self, desired: &Desired) -> Option<ServiceKey> {
+    pub fn broken_by(&self, desired: &Desired) -> Option<ServiceKey> {
         let known = &desired.services;
         let mut revisions = self.revisions.iter();
         let changed = revisions.find_map(|(key, revision)| {

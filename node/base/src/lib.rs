@@ -22,6 +22,6 @@ pub mod streams;
 pub mod tasks;
 pub mod views;
 
-pub use caller::{ByteStream, Call, Caller, Upload};
+pub use caller::{ByteStream, Call, Caller, SavedCaller, Upload};
 pub use context::Context;
 pub use failure::{Answer, Failure};

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use dunlin_api::{DeployRequest, DeployService, ImageQuestion, Snapshot};
+use dunlin_api::{DeployRequest, DeployService, ImageQuestion, Snapshot, VolumeInheritance};
 use dunlin_compose::{Project, ProjectItem};
 use dunlin_state::model::{ItemKey, ServiceKey};
 
 use crate::contents::{Contents, PROJECT_LABEL};
-use crate::orphans::{Orphans, VolumeCopy};
+use crate::orphans::Orphans;
 use crate::{
     Facts, Kind, Options, Refusal, binds, builds, choice, earlier, external, images, kept, links,
     middlewares, once, orphans, ownership,
@@ -30,7 +30,7 @@ pub struct Deployment {
     /// Services that must stop first, because other services take over their data.
     pub stops: Vec<ServiceKey>,
     /// Data to copy once those services have stopped.
-    pub copies: Vec<VolumeCopy>,
+    pub copies: Vec<VolumeInheritance>,
     /// The change of desired state. Services that give up ports come first, as stopped.
     pub request: DeployRequest,
     /// Services that the file no longer contains. They are removed last, if at all.

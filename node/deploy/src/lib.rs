@@ -38,6 +38,6 @@ pub use images::pin;
 pub use kept::Kept;
 pub use once::Once;
 pub use options::{Kind, Options, Pull};
-pub use orphans::{VolumeCopy, not_replaced};
+pub use orphans::not_replaced;
 pub use refusal::{Choice, Refusal, Setting};
 pub use stopping::{StopStage, stop_limit, stop_order};

@@ -10,11 +10,9 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use dunlin_api::{DeployRequest, DeployService, KnownProject, Snapshot};
+use dunlin_api::{DeployService, KnownProject, Snapshot, VolumeInheritance};
 use dunlin_compose::Project;
 use dunlin_state::model::{PortSpec, ServiceKey, ServiceSpec, VolumeMount, VolumeScope};
-
-pub use inherit::VolumeCopy;
 
 /// Deployed services that the Compose file no longer contains.
 #[derive(Debug, Default)]
@@ -60,22 +58,29 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
     orphans
 }
 
-/// The stopped services that may start again after their deploy has failed. Those whose data another deploy of the
-/// project has given to a new service stay stopped.
+/// The stopped services that may start again after their deploy has failed. Those whose data a service has taken that
+/// was not `known` at its start stay stopped.
 pub fn not_replaced(
     stopped: &[ServiceKey],
-    request: &DeployRequest,
+    known: &BTreeSet<ServiceKey>,
     now: &Snapshot,
 ) -> Vec<ServiceKey> {
-    let is_new = |key, spec| (request.project.iter()).any(|known| known.lacks(key, spec));
-    let new = now.services.iter().filter(|s| is_new(&s.service, &s.spec));
-    let taken: Vec<&VolumeMount> = new.flat_map(|s| &s.spec.volumes).collect();
-    let is_replaced = |key: &ServiceKey| {
-        let mut mounts = now.service(key).into_iter().flat_map(|s| &s.spec.volumes);
-        mounts.any(|mount| taken.iter().any(|other| both_write(mount, other)))
+    let is_free = |key: &&ServiceKey| {
+        let Some(old) = now.service(key) else {
+            return false;
+        };
+        let new = now.services.iter().filter(|new| {
+            !known.contains(&new.service) && new.service.namespace() == key.namespace()
+        });
+        let mut taken = new.flat_map(|new| &new.spec.volumes);
+        !taken.any(|other| {
+            old.spec
+                .volumes
+                .iter()
+                .any(|mount| both_write(mount, other))
+        })
     };
-    let left = stopped.iter().filter(|key| !is_replaced(key));
-    left.cloned().collect()
+    stopped.iter().filter(is_free).cloned().collect()
 }
 
 /// Determines the ports and data that an orphan gives up to the file's services. The flag marks new services.
@@ -203,7 +208,7 @@ impl Orphans {
     }
 
     /// The per-replica volumes to copy for new services.
-    pub(crate) fn copies(&self, snapshot: &Snapshot) -> Vec<VolumeCopy> {
+    pub(crate) fn copies(&self, snapshot: &Snapshot) -> Vec<VolumeInheritance> {
         let mounts = self.leaving.iter();
         let mounts = mounts.flat_map(|l| l.handed_on.iter().map(|(m, to)| (&l.key, m, to)));
         let copies = mounts

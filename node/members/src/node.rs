@@ -446,7 +446,13 @@ mod tests {
         let root = founding.root.public();
         let admin = Credential::new(admin, founding.admin, &root).unwrap();
         let role = "operator:shop".parse().unwrap();
-        let chain = issue_role(ClusterId::of(&root), &admin, operator.public(), role, 0);
+        let chain = issue_role(
+            dunlin_trust::ClusterId::of(&root),
+            &admin,
+            operator.public(),
+            role,
+            0,
+        );
         let granted = chain.verify(&root).unwrap();
         let node = founding.node.verify(&root).unwrap();
         let year = granted.not_after;

@@ -21,6 +21,9 @@ use crate::{Subjects, body};
 /// Bodies above this are refused. A Compose file of a megabyte becomes less than this.
 const MAX_BODY: usize = 4 << 20;
 
+/// The limit for a deploy that is written in parts: a thousand services with 32 KiB each.
+const MAX_REPLACEMENT: usize = 32 << 20;
+
 /// One type for all routes, so that axum's generic code is compiled once.
 type Endpoint = fn(Arc<Subjects>, Head, Request) -> BoxFuture<'static, Answer<Response>>;
 
@@ -59,6 +62,11 @@ macro_rules! read {
     ($head:ident $request:ident tar) => {
         check_type(&$request, &$head.caller).map(|()| upload($request))?
     };
+    ($head:ident $request:ident json ReplaceRequest) => {{
+        let mut request = $request;
+        DefaultBodyLimit::max(MAX_REPLACEMENT).apply(&mut request);
+        body::read(request).await?
+    }};
     ($head:ident $request:ident json $body:ident) => {
         body::read($request).await?
     };

@@ -1,18 +1,25 @@
 //! Services and jobs: deploys, rollouts, followed tags, secrets and configs, and commands in replicas.
 
+mod changes;
 pub mod exec;
 pub mod items;
 pub mod jobs;
 pub mod namespaces;
+mod pending;
 pub mod plan;
 pub mod projects;
+pub mod replace;
+pub mod resume;
 pub mod rollouts;
 mod scaling;
 pub mod services;
 pub mod snapshot;
 pub mod tags;
+pub mod teardown;
+pub mod update;
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use dunlin_base::Context;
 use dunlin_data::Data;
@@ -24,6 +31,7 @@ pub struct Services {
     pub data: Data,
     pub images: Images,
     deploys: projects::Deploys,
+    pending: Arc<pending::Pending>,
 }
 
 impl Deref for Services {
@@ -40,6 +48,10 @@ impl Services {
             data: Data::new(context.clone()),
             images: Images::new(context.clone()),
             deploys: projects::Deploys::default(),
+            pending: pending::Pending::new(
+                &context.info.data_dir,
+                context.info.cluster.to_string(),
+            ),
             context,
         }
     }

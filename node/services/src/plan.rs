@@ -12,12 +12,12 @@ use dunlin_data::operations::backups;
 use dunlin_state::desired::{Command, check_commands};
 use dunlin_state::model::NodeId;
 
-use crate::{Services, scaling, services};
+use crate::{Services, changes, scaling};
 
 /// Answers like a deploy, but changes nothing.
 pub async fn plan(context: &Services, call: Call<op::Plan>) -> Answer<DeployPlan> {
     let (caller, request) = (call.caller, call.body);
-    let commands = services::commands(request, &caller)?;
+    let commands = changes::commands(&request, &caller)?;
     plan_of(context, &caller, commands).await
 }
 

@@ -5,7 +5,7 @@
 //! its changes are written only if that snapshot is still current ([`write`]).
 
 mod decide;
-mod handing;
+
 mod sent;
 #[cfg(test)]
 mod tests;
@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::{DeployedProject, ErrorBody, ErrorCode, ProjectQuery, op};
-use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, ByteStream, Caller, Failure, Upload};
 use dunlin_deploy::Kept;
 use futures::StreamExt as _;
@@ -115,12 +114,10 @@ async fn settle(
             false => write::write(context, caller, decided, asked.remove_orphans).await,
         };
         match written {
-            Err(write::NotWritten::Outdated(_)) if attempts < ATTEMPTS => attempts += 1,
-            Err(write::NotWritten::Outdated(service)) => {
-                return Err(Unanswered::Outdated(service).into());
+            Err(Failure(body)) if body.code == ErrorCode::Conflict && attempts < ATTEMPTS => {
+                attempts += 1
             }
-            Err(write::NotWritten::Failed(failure)) => return Err(failure),
-            Ok(deployed) => return Ok(deployed),
+            ended => return ended,
         }
     }
 }

@@ -182,7 +182,7 @@ pub(crate) fn past_specs(entries: Vec<HistoryEntry>) -> Vec<ServiceSpec> {
 }
 
 /// Past revisions of a service, newest first.
-fn trace(entries: Vec<HistoryEntry>, current: Option<&str>) -> Vec<RevisionEntry> {
+pub(crate) fn trace(entries: Vec<HistoryEntry>, current: Option<&str>) -> Vec<RevisionEntry> {
     let mut list: Vec<RevisionEntry> = Vec::new();
     for (entry, spec) in specs(entries) {
         let revision = revision_of(&spec);

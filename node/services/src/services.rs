@@ -1,124 +1,28 @@
 //! Routes that deploy, change, list and inspect services.
 
 use dunlin_api::{
-    ChangeResponse, Convergence, DeployRequest, DeployResponse, DeployService, DeployedService,
-    ErrorCode, Explanation, History, ReplicaList, ServiceDetail, ServiceList, op,
+    ChangeResponse, Convergence, DeployResponse, Explanation, History, ReplaceRequest, ReplicaList,
+    ServiceDetail, ServiceList, op,
 };
-use dunlin_base::handle::Assumed;
-use dunlin_base::views::{self, rollouts};
-use dunlin_base::{Answer, Call, Caller, Failure, nodes};
-use dunlin_core::engine::Engine;
-use dunlin_data::operations::backups;
-use dunlin_state::desired::{Command, RolloutChange};
+use dunlin_base::{Answer, Call, Failure, nodes, views};
+use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
 
-use crate::{Services, scaling};
-
-/// Maximum services in one request. A request is one change of the desired state.
-const MAX_SERVICES: usize = 500;
+use crate::changes::{check_count, commands};
+use crate::{Services, replace, scaling};
 
 pub async fn deploy(context: &Services, call: Call<op::Deploy>) -> Answer<DeployResponse> {
-    let (caller, request) = (call.caller, call.body);
-    let keys: Vec<ServiceKey> = request.services.iter().map(|s| s.service.clone()).collect();
-    let (share_data, decided_on) = (request.share_data, Assumed::by(&request));
-    let commands = commands(request, &caller)?;
-    if !share_data {
-        scaling::keep_apart(context, &commands).await?;
-    }
-    backups::check_deploy(&context.data, &commands).await?;
-    let changed = context
-        .engine
-        .propose_on(&caller, commands, decided_on)
-        .await?;
-    let services = after_deploy(context, caller, keys).await?;
-    Ok(DeployResponse { changed, services })
-}
-
-/// Resumes failed rollouts of these services, and returns their revisions.
-pub(crate) async fn after_deploy(
-    context: &Services,
-    caller: Caller,
-    keys: Vec<ServiceKey>,
-) -> Result<Vec<DeployedService>, Failure> {
-    retry(context, caller, keys.clone()).await?;
-    let revisions = move |engine: &Engine| {
-        let known = &engine.desired().services;
-        let keys = keys.into_iter();
-        let deployed = keys.filter_map(|service| {
-            let revision = known.get(&service)?.revision.clone();
-            Some(DeployedService { service, revision })
-        });
-        deployed.collect()
+    // One unit, because this route writes all services or none.
+    let unit = commands(&call.body, &call.caller)?;
+    let request = ReplaceRequest {
+        deploy: call.body,
+        ..ReplaceRequest::default()
     };
-    Ok(context.engine.ask(revisions).await?)
-}
-
-/// Resumes failed rollouts when the same specification is deployed again. The cause of the failure may have been
-/// outside the specification.
-async fn retry(
-    context: &Services,
-    caller: Caller,
-    mut services: Vec<ServiceKey>,
-) -> Result<(), Failure> {
-    let failed = move |engine: &Engine| {
-        let known = &engine.desired().services;
-        services.retain(|key| known.get(key).is_some_and(rollouts::has_failed));
-        services
-    };
-    let failed = context.engine.ask(failed).await?.into_iter();
-    let resume = failed.map(|service| Command::Rollout {
-        service,
-        revision: None,
-        change: RolloutChange::Resume,
-    });
-    let resume: Vec<Command> = resume.collect();
-    if !resume.is_empty() {
-        context.engine.propose(&caller, resume).await?;
-    }
-    Ok(())
-}
-
-fn check_count(what: &str, count: usize) -> Result<(), Failure> {
-    match (1..=MAX_SERVICES).contains(&count) {
-        true => Ok(()),
-        false => Err(Failure::new(
-            ErrorCode::BadRequest,
-            format!("{what} names 1 to {MAX_SERVICES} services, not {count}"),
-        )),
-    }
-}
-
-/// Commands of a deploy; fails if the caller lacks the rights.
-pub(crate) fn commands(request: DeployRequest, caller: &Caller) -> Result<Vec<Command>, Failure> {
-    check_count("a deploy", request.services.len())?;
-    for named in &request.services {
-        caller.may_write(named.service.namespace())?;
-    }
-    Ok(request.services.into_iter().flat_map(commands_of).collect())
-}
-
-/// Commands of a deploy of one service.
-pub(crate) fn commands_of(s: DeployService) -> impl Iterator<Item = Command> {
-    let canary = s.canary.map(|slots| Command::Rollout {
-        service: s.service.clone(),
-        revision: None,
-        change: RolloutChange::Canary(slots),
-    });
-    // A deploy starts a stopped service, unless the file says otherwise.
-    let run = Command::SetRunning {
-        service: s.service.clone(),
-        running: !s.stopped,
-    };
-    let runs_on = s.runs_on.then(|| Command::RunsOn {
-        service: s.service.clone(),
-    });
-    let deploy = Command::Deploy {
-        service: s.service,
-        spec: Box::new(s.spec),
-        replicas: s.replicas,
-    };
-    let all = [runs_on, Some(deploy), canary, Some(run)];
-    all.into_iter().flatten()
+    let report = replace::write(context, &call.caller, &request, &[unit]).await?;
+    Ok(DeployResponse {
+        changed: report.changed,
+        services: report.services,
+    })
 }
 
 pub async fn list(context: &Services, call: Call<op::Services>) -> Answer<ServiceList> {
@@ -167,6 +71,7 @@ pub async fn stop(context: &Services, call: Call<op::Stop>) -> Answer<ChangeResp
 
 pub async fn start(context: &Services, call: Call<op::Start>) -> Answer<ChangeResponse> {
     let (caller, service) = (call.caller, call.target);
+    context.pending.supersede(std::slice::from_ref(&service));
     let command = Command::SetRunning {
         service,
         running: true,

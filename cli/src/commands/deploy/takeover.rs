@@ -138,7 +138,11 @@ impl Takeover {
     }
 
     /// Stops the old containers and copies their volumes. On failure it starts the containers again.
-    pub(super) async fn begin(self, context: &mut Context) -> Result<TakenOver, Failure> {
+    pub(super) async fn begin(
+        self,
+        timeout: std::time::Duration,
+        context: &mut Context,
+    ) -> Result<TakenOver, Failure> {
         let Some(found) = self.0 else {
             return Ok(TakenOver::default());
         };
@@ -148,7 +152,7 @@ impl Takeover {
             interrupts: Interrupts::hold()?,
         };
         // A stop cannot be cancelled, so an interrupt waits for it to finish.
-        let moved = match holding.found.stop().await {
+        let moved = match holding.found.stop(timeout, context).await {
             Ok(()) => holding.copy(context).await,
             Err(failure) => Err(failure),
         };
@@ -176,6 +180,9 @@ impl TakenOver {
                 ..VolumeTarget::default()
             };
             let _absent = context.client.remove_volume(volume, &target).await;
+        }
+        for key in &holding.found.services {
+            context.client.start(key).await?;
         }
         let note = match holding.found.start().await {
             Ok(()) if holding.found.is_ours => "the folders are used as before".to_owned(),
@@ -253,7 +260,21 @@ impl Found {
         }
     }
 
-    async fn stop(&self) -> Result<(), Failure> {
+    async fn stop(&self, timeout: std::time::Duration, context: &Context) -> Result<(), Failure> {
+        if !self.services.is_empty()
+            && let Some(writer) =
+                crate::commands::end::stop(&self.services, Some(timeout), &context.client)
+                    .await?
+                    .first()
+        {
+            let key = &writer.service;
+            return Err(Failure::Refused {
+                message: format!("'{key}' still runs after {} s", timeout.as_secs()),
+                hint: Some(format!(
+                    "`dunlin ps {key}` says where; --timeout waits longer"
+                )),
+            });
+        }
         for step in &self.containers {
             each(&["stop"], step.iter().filter(|c| c.running)).await?;
         }

@@ -1,11 +1,10 @@
 //! `dunlin service`: accepts the syntax of `docker service`.
 
 use clap::{Args, Subcommand};
-use dunlin_api::{DeployRequest, Exit, ImageLook, ImageQuestion, ServiceDetail};
-use dunlin_state::model::ImageRef;
+use dunlin_api::{Exit, ServiceChange};
 
 use super::{Words, run_as, words};
-use crate::commands::deploy::{self, images};
+use crate::commands::deploy::{self};
 use crate::commands::sharing::ShareArgs;
 use crate::commands::{inspect, logs, ls, ps, rm, rollout, run as create, scale};
 use crate::context::Context;
@@ -122,35 +121,8 @@ async fn change_image(
     context: &mut Context,
 ) -> Result<Exit, Failure> {
     let service = context.service(&args.service).await?;
-    let ServiceDetail {
-        mut spec, revision, ..
-    } = context.client.inspect(&service).await?;
-    if spec.image.is_empty() {
-        return Err(Failure::Refused {
-            message: format!("{} is a host process and has no image", args.service),
-            hint: Some("`dunlin run` creates a service with one".to_owned()),
-        });
-    }
-    let travels = ImageRef::travels();
-    spec.placement.constraints.retain(|c| *c != travels);
-    spec.placement.for_image = None;
-    image.clone_into(&mut spec.image);
-    if ImageRef::new(image).digest.is_none() {
-        let question = ImageQuestion {
-            image: image.to_owned(),
-            look: ImageLook::RegistryFirst,
-            known: None,
-        };
-        let found = images::ask(service.namespace(), vec![question], context).await?;
-        let found = found.into_iter();
-        let found = found.filter_map(|content| Some((content.digest?, content.archs)));
-        if let Some((digest, archs)) = found.into_iter().next() {
-            dunlin_deploy::pin(&mut spec, &digest, &archs);
-        }
-    }
-    let mut request = DeployRequest::default().replacing(service, revision, spec);
-    request.share_data = args.share.yes;
-    deploy::send(&request, &args.wait, context).await
+    let change = ServiceChange::Image(image.to_owned());
+    deploy::update(vec![service], change, args.share.yes, &args.wait, context).await
 }
 
 #[cfg(test)]

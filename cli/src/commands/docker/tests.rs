@@ -37,17 +37,11 @@ async fn a_project_is_stopped_as_a_whole() {
         (Exit::Ok, "web\ndb\n"),
         "{ran:?}"
     );
-    let stopped = daemon
-        .asked()
-        .into_iter()
-        .filter(|a| a.line.ends_with("/stop"));
-    let lines: Vec<String> = stopped.map(|asked| asked.line).collect();
-    assert_eq!(
-        lines,
-        [
-            "POST /v1/services/shop/db/stop",
-            "POST /v1/services/shop/web/stop"
-        ]
+    let mut asked = daemon.asked().into_iter();
+    let sent = asked.find(|a| a.line == "POST /v1/teardown").unwrap().body;
+    assert!(
+        sent.contains(r#"["shop/web","shop/db"],"remove":false"#),
+        "{sent}"
     );
 }
 

@@ -365,7 +365,7 @@ async fn rm_and_stop_print_names() {
     let ran = dunlin(&daemon, &["stop", "web", "--json"]).await;
     let json: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
     assert_eq!(json["stopped"][0], "web");
-    // Many services are removed in few requests.
+    // Many services are removed in one request.
     let daemon = nameless(|_| Answer::json(&ChangeResponse { changed: true }));
     let names: Vec<String> = (0..250).map(|n| format!("s{n}")).collect();
     let mut words = vec!["rm", "--detach"];
@@ -373,7 +373,7 @@ async fn rm_and_stop_print_names() {
     let ran = dunlin(&daemon, &words).await;
     assert_eq!(ran.out.lines().count(), 250);
     let lines: Vec<String> = asked(&daemon).into_iter().map(|a| a.line).collect();
-    assert_eq!(lines, ["POST /v1/remove"; 3]);
+    assert_eq!(lines, ["POST /v1/teardown"]);
 }
 
 #[tokio::test]

@@ -4,20 +4,12 @@
 //! nodes. The old volumes stay until a user removes them.
 
 use dunlin_api::Volume;
-use dunlin_state::model::{ServiceKey, Slot, SlotId, VolumeId, VolumeMount, VolumeScope};
+use dunlin_api::VolumeInheritance;
+use dunlin_state::model::{ServiceKey, Slot, SlotId, VolumeMount, VolumeScope};
 
 /// Whether the mount is a named per-replica volume.
 pub(super) fn is_own(mount: &VolumeMount) -> bool {
     mount.scope == VolumeScope::Replica && !mount.is_bind() && !mount.is_anonymous()
-}
-
-/// A volume to copy into a new one on the same node, once its replica has stopped.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VolumeCopy {
-    pub from: VolumeId,
-    pub to: VolumeId,
-    /// The node's name.
-    pub node: String,
 }
 
 /// The copies for one mount: each slot's data, unless the new service already has a volume for that slot.
@@ -26,7 +18,7 @@ pub(super) fn copies(
     mount: &VolumeMount,
     new: &ServiceKey,
     volumes: &[Volume],
-) -> Vec<VolumeCopy> {
+) -> Vec<VolumeInheritance> {
     let of = |service: &ServiceKey, index| {
         mount.volume(&SlotId {
             service: service.clone(),
@@ -38,7 +30,7 @@ pub(super) fn copies(
         let to = of(new, index)?;
         let has_some = volumes.iter().any(|other| other.volume == to);
         let copy = volume.copies.iter().find(|copy| copy.counts && copy.used)?;
-        (of(old, index)? == volume.volume && !has_some).then(|| VolumeCopy {
+        (of(old, index)? == volume.volume && !has_some).then(|| VolumeInheritance {
             from: volume.volume.clone(),
             to,
             node: copy.node_name.clone(),
@@ -71,7 +63,7 @@ mod tests {
             volume("shop/shop_data", "n1"),
         ];
         let (old, new) = ("shop/old".parse().unwrap(), "shop/new".parse().unwrap());
-        let expected = VolumeCopy {
+        let expected = VolumeInheritance {
             from: "shop/shop_data@old.0".parse().unwrap(),
             to: "shop/shop_data@new.0".parse().unwrap(),
             node: "n1".to_owned(),

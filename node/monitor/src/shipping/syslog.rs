@@ -73,7 +73,7 @@ async fn datagrams(host: &str, port: u16, messages: &[String]) -> Result<(), Und
 mod tests {
     use std::io::Error;
     use std::pin::Pin;
-    use std::task::{Monitor, Poll};
+    use std::task::{Context, Poll};
 
     use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -85,7 +85,7 @@ mod tests {
     impl AsyncRead for Ends {
         fn poll_read(
             self: Pin<&mut Self>,
-            _: &mut Monitor<'_>,
+            _: &mut Context<'_>,
             _: &mut ReadBuf<'_>,
         ) -> Poll<std::io::Result<()>> {
             Poll::Ready(Err(Error::from(self.0)))
@@ -95,17 +95,17 @@ mod tests {
     impl AsyncWrite for Ends {
         fn poll_write(
             self: Pin<&mut Self>,
-            _: &mut Monitor<'_>,
+            _: &mut Context<'_>,
             bytes: &[u8],
         ) -> Poll<std::io::Result<usize>> {
             Poll::Ready(Ok(bytes.len()))
         }
 
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Monitor<'_>) -> Poll<std::io::Result<()>> {
+        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
             Poll::Ready(Ok(()))
         }
 
-        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Monitor<'_>) -> Poll<std::io::Result<()>> {
+        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
             Poll::Ready(Ok(()))
         }
     }

@@ -7,14 +7,14 @@ use axum::Form;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use dunlin_api::{
-    AvailabilityRequest, BackupOrder, ChangeResponse, DeployRequest, DeployResponse, ErrorBody,
-    ErrorCode, ImageList, ImageLook, ImageQuestion, ImagesRequest, RestoreOrder, RevisionList,
-    RolloutRequest, RolloutStep, ScaleRequest, ServiceDetail, ServiceList, SilenceRequest,
-    VolumePromoted, VolumeTarget, op, routes,
+    AvailabilityRequest, BackupOrder, ChangeResponse, DeployReport, ErrorBody, ErrorCode,
+    ImageList, ImageLook, ImageQuestion, ImagesRequest, RestoreOrder, RolloutRequest, RolloutStep,
+    ScaleRequest, ServiceChange, ServiceList, SilenceRequest, UpdateRequest, VolumePromoted,
+    VolumeTarget, op, routes,
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_panel::Found;
-use dunlin_state::model::{Availability, ImageRef, ItemKey, ServiceKey, ServiceSpec, VolumeId};
+use dunlin_state::model::{Availability, ImageRef, ItemKey, ServiceKey, VolumeId};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -103,64 +103,21 @@ async fn change(api: &Api, key: &ServiceKey, form: &Pressed) -> Done {
         "pause" => steer(RolloutStep::Pause).await,
         "resume" => steer(RolloutStep::Resume).await,
         "rollback" => steer(RolloutStep::Rollback).await,
-        "restart" => restart(api, key, false).await,
-        "update" => restart(api, key, true).await,
-        "back" => go_back(api, key, &form.revision).await,
+        "restart" => update(api, key, ServiceChange::Restart { pull: false }).await,
+        "update" => update(api, key, ServiceChange::NewestImage).await,
+        "back" => update(api, key, ServiceChange::Revision(form.revision.clone())).await,
         other => Err(unknown(other)),
     }
 }
 
-async fn deploy(api: &Api, key: &ServiceKey, spec: ServiceSpec, revision: String) -> Done {
-    let request = DeployRequest::default().replacing(key.clone(), revision, spec);
-    let deployed: Result<DeployResponse, _> = api.post(op::Deploy::PATH, &request).await;
-    deployed.map(drop)
-}
-
-/// Restarts the replicas one after the other, with the newest image of their tag if it `pulls`.
-async fn restart(api: &Api, key: &ServiceKey, pulls: bool) -> Done {
-    let now: ServiceDetail = api.get(&routes::fill(op::Inspect::PATH, key)).await?;
-    let mut spec = now.spec;
-    spec.restarts = spec.restarts.saturating_add(1);
-    if pulls {
-        pin_newest(api, key, &mut spec).await?;
-    }
-    deploy(api, key, spec, now.revision).await
-}
-
-/// Deploys an earlier revision again. The service stays in its project.
-async fn go_back(api: &Api, key: &ServiceKey, revision: &str) -> Done {
-    let list: RevisionList = api.get(&routes::fill(op::Revisions::PATH, key)).await?;
-    let now = list.revisions.iter().find(|entry| entry.current);
-    let (Some(now), Some(then)) = (
-        now,
-        list.revisions
-            .iter()
-            .find(|entry| entry.revision == revision),
-    ) else {
-        let error = ErrorBody::new(ErrorCode::Conflict, "this revision is not kept any more");
-        return Err(error.with_hint(format!("`dunlin diff {key} --list` shows those that are")));
+async fn update(api: &Api, key: &ServiceKey, change: ServiceChange) -> Done {
+    let request = UpdateRequest {
+        services: vec![key.clone()],
+        change,
+        share_data: false,
     };
-    let mut spec = then.spec.clone();
-    spec.policy.project.clone_from(&now.spec.policy.project);
-    deploy(api, key, spec, now.revision.clone()).await
-}
-
-/// Pins the image to the digest that its tag now has.
-async fn pin_newest(api: &Api, key: &ServiceKey, spec: &mut ServiceSpec) -> Done {
-    let tag = ImageRef::shown(&spec.image).to_owned();
-    let list = ask(api, key.namespace(), vec![question(&tag, None)]).await?;
-    let answer = list.images.into_iter().next().unwrap_or_default();
-    match answer.digest {
-        Some(digest) => {
-            dunlin_deploy::pin(spec, &digest, &answer.archs);
-            Ok(())
-        }
-        None => {
-            let reason = answer.reason.unwrap_or_default();
-            let text = format!("the present content of {tag} is unknown: {reason}");
-            Err(ErrorBody::new(ErrorCode::Refused, text))
-        }
-    }
+    let updated: Result<DeployReport, _> = api.post(op::Update::PATH, &request).await;
+    updated.map(drop)
 }
 
 fn question(tag: &str, known: Option<String>) -> ImageQuestion {

@@ -128,7 +128,8 @@ async fn only_admins_nodes_get_the_key_of_the_authority() {
     }
     let given = async |asker| {
         let (served, mut asking) = tokio::io::duplex(1 << 16);
-        let asked = Asked::Certificate(authority::AUTHORITY.to_owned());
+        let asked =
+            dunlin_base::streams::CertificateRequest::Certificate(authority::AUTHORITY.to_owned());
         serve(&certificates, (Box::new(served), asker), asked).await;
         let mut text = Vec::new();
         tokio::io::AsyncReadExt::read_to_end(&mut asking, &mut text)

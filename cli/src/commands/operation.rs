@@ -1,0 +1,40 @@
+//! Asks the daemon for an operation of several steps.
+
+use std::time::Duration;
+
+use dunlin_api::client::{Client, ClientError};
+use dunlin_api::{ErrorBody, ErrorCode};
+
+/// The daemon bounds each wait for replicas, but copying data has no limit.
+const LONGEST: Duration = Duration::from_secs(24 * 3_600);
+
+/// Waits for the operation's end. If the node does not have it, the error says which one to upgrade.
+pub(super) async fn perform<T>(
+    client: &Client,
+    call: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    match call(&client.clone().with_timeout(LONGEST)).await {
+        Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchRoute => {
+            let (node, version) = (
+                client.node().await?.node.name,
+                client.version().await?.version,
+            );
+            let text = format!(
+                "{node} runs Dunlin {version}, which cannot do this for a newer command line; no service was changed"
+            );
+            let hint = format!(
+                "upgrade {node} (`dunlin add [USER@]HOST`), ask an upgraded node, or run the command on {node}"
+            );
+            Err(ClientError::Answered(
+                ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+            ))
+        }
+        answer => answer,
+    }
+}
+
+/// A `--timeout` for the daemon. 0 means no limit.
+pub(super) fn millis(timeout: Duration) -> u64 {
+    let timeout = if timeout.is_zero() { LONGEST } else { timeout };
+    u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,284 @@
+//! Performs a decided deploy. Every front ends here: the command line, archives, the panel, restarts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dunlin_api::{
+    DeployReport, DeployedService, Empty, ErrorCode, ReplaceRequest, TeardownRequest,
+    VolumeInheritance, VolumeTarget, op,
+};
+use dunlin_base::handle::{Assumed, Unanswered};
+use dunlin_base::views::{self, rollouts};
+use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_data::operations::{backups, volumes};
+use dunlin_deploy::not_replaced;
+use dunlin_state::desired::{Command, RolloutChange};
+use dunlin_state::model::{ServiceKey, VolumeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::pending::{Entry, Kind, POLL};
+use crate::teardown::{Teardown, set_running, stages, still_runs};
+use crate::{Services, changes, plan, scaling, snapshot};
+
+/// How long orphans keep running while the deployed services are not yet up to date.
+const REPLACED_WITHIN: Duration = Duration::from_secs(20);
+
+/// Services that stay stopped until the deploy has written their successors.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Pause {
+    pub(crate) stops: Vec<ServiceKey>,
+    /// Copies that this deploy makes. They would be outdated once the stopped services run again.
+    copies: Vec<VolumeId>,
+    /// The services that existed before.
+    known: BTreeSet<ServiceKey>,
+}
+
+pub async fn replace(context: &Services, call: Call<op::Replace>) -> Answer<DeployReport> {
+    let units = changes::units(&call.body.deploy, &call.caller)?;
+    let report = write(context, &call.caller, &call.body, &units).await?;
+    remove_orphans(context, &call.caller, &call.body).await?;
+    Ok(report)
+}
+
+/// Writes `units`, the commands of the request's services and of their secrets and configs.
+pub(crate) async fn write(
+    context: &Services,
+    caller: &Caller,
+    request: &ReplaceRequest,
+    units: &[Vec<Command>],
+) -> Answer<DeployReport> {
+    let replaced = request
+        .stops
+        .iter()
+        .chain(&request.orphans)
+        .map(ServiceKey::namespace);
+    let copied = request
+        .copies
+        .iter()
+        .flat_map(|copy| [&copy.from, &copy.to])
+        .map(VolumeId::namespace);
+    for namespace in replaced.chain(copied) {
+        caller.may_write(namespace)?;
+    }
+    let all = request
+        .deploy
+        .services
+        .iter()
+        .map(|one| one.service.clone());
+    let keys: Vec<ServiceKey> = all.collect();
+    context.pending.wait_for_turn(&keys).await?;
+    let commands = units.concat();
+    if !request.deploy.share_data {
+        scaling::keep_apart(context, &commands).await?;
+    }
+    backups::check_deploy(&context.data, &commands).await?;
+    let changed = if request.stops.is_empty() && request.copies.is_empty() {
+        changes::write(context, caller, units, Assumed::by(&request.deploy)).await?
+    } else {
+        // A deploy that would be refused must not stop a running service.
+        plan::plan_of(context, caller, commands).await?;
+        in_place_of_others(context, caller, request, units).await?
+    };
+    context.pending.supersede(&running(request));
+    let copied =
+        |VolumeInheritance { from, to, node }: &_| format!("copied {from} to {to} on {node}");
+    Ok(DeployReport {
+        changed,
+        services: after_deploy(context, caller, keys).await?,
+        notes: request.copies.iter().map(copied).collect(),
+    })
+}
+
+/// The deployed services that are to run.
+pub(crate) fn running(request: &ReplaceRequest) -> Vec<ServiceKey> {
+    let running = request.deploy.services.iter().filter(|one| !one.stopped);
+    running.map(|one| one.service.clone()).collect()
+}
+
+async fn in_place_of_others(
+    context: &Services,
+    caller: &Caller,
+    request: &ReplaceRequest,
+    units: &[Vec<Command>],
+) -> Answer<bool> {
+    let entry = context.pending.begin(Kind::Replacement, &request.stops);
+    let (assumed, stops) = (Assumed::by(&request.deploy), request.stops.clone());
+    let mut copies: Vec<VolumeId> = request.copies.iter().map(|copy| copy.to.clone()).collect();
+    let pause = context.engine.ask(move |engine| {
+        if let Some(service) = assumed.broken_by(engine.desired()) {
+            return Err(Unanswered::Outdated(service));
+        }
+        // An undo must not remove data that was there before.
+        let present = engine.volumes();
+        copies.retain(|copy| present.iter().all(|known| known.held.volume != *copy));
+        Ok(Pause {
+            stops,
+            copies,
+            known: engine.desired().services.keys().cloned().collect(),
+        })
+    });
+    let pause = pause.await??;
+    entry.save(caller, &pause).await?;
+    let steps = async {
+        let began = Instant::now();
+        for stage in stages(context, &request.stops).await? {
+            run(context, caller, &stage.services, false).await?;
+            if let Some(writer) = stage.wait(context, began, request.timeout_ms).await? {
+                return Err(still_runs(
+                    &writer,
+                    "its data is needed, so nothing was deployed",
+                ));
+            }
+        }
+        for VolumeInheritance { from, to, node } in &request.copies {
+            volumes::copy(&context.data, caller, (from, to), node).await?;
+        }
+        // Stopping a service does not change its revision, so the precondition still holds.
+        changes::write(context, caller, units, Assumed::by(&request.deploy)).await
+    };
+    let written = steps.await;
+    match &written {
+        Ok(_) => entry.close().await,
+        Err(_) => pause.undo(context, caller, entry).await?,
+    }
+    written
+}
+
+impl Pause {
+    /// Starts the services again, unless another deploy has given their data away.
+    pub(crate) async fn undo(
+        &self,
+        context: &Services,
+        caller: &Caller,
+        entry: Entry,
+    ) -> Answer<()> {
+        for volume in &self.copies {
+            let call = Call::new(
+                caller.clone(),
+                volume.clone(),
+                VolumeTarget::default(),
+                Empty {},
+            )?;
+            if let Err(Failure(error)) = volumes::remove(&context.data, call).await
+                && error.code != ErrorCode::NoSuchItem
+            {
+                tracing::warn!(%volume, %error, "the copy of an undone deploy stays");
+            }
+        }
+        let now = snapshot::take(context, caller, None).await?;
+        let started = run(
+            context,
+            caller,
+            &not_replaced(&self.stops, &self.known, &now),
+            true,
+        )
+        .await;
+        // The next daemon tries again if this one is stopping.
+        if !matches!(&started, Err(Failure(body)) if body.code == ErrorCode::Unavailable) {
+            entry.close().await;
+        }
+        started
+    }
+}
+
+async fn run(
+    context: &Services,
+    caller: &Caller,
+    services: &[ServiceKey],
+    running: bool,
+) -> Answer<()> {
+    let units = services
+        .iter()
+        .map(|service| set_running(service.clone(), running));
+    let units: Vec<_> = units.collect();
+    changes::write(context, caller, &units, Assumed::default())
+        .await
+        .map(drop)
+}
+
+/// Removes the orphans once the deployed services are up to date, or after a timeout. Until then those services may
+/// still depend on the orphans; afterwards they may need the orphans' capacity.
+pub(crate) async fn remove_orphans(
+    context: &Services,
+    caller: &Caller,
+    request: &ReplaceRequest,
+) -> Answer<()> {
+    let mut services = request.orphans.clone();
+    // An earlier deploy of the same file may have removed them meanwhile.
+    let present = move |engine: &Engine| {
+        services.retain(|key| engine.desired().services.contains_key(key));
+        services
+    };
+    let services = context.engine.ask(present).await?;
+    if services.is_empty() {
+        return Ok(());
+    }
+    let removal = TeardownRequest {
+        services,
+        remove: true,
+        at_once: request.at_once,
+        timeout_ms: request.timeout_ms,
+        ..TeardownRequest::default()
+    };
+    let (work, entry) = Teardown::begin(context, caller, removal).await?;
+    let began = Instant::now();
+    while !request.at_once && began.elapsed() < REPLACED_WITHIN {
+        let wanted = running(request);
+        let is_reached = move |engine: &Engine| {
+            views::progress(engine, |key| wanted.contains(key))
+                .iter()
+                .all(|service| service.settled)
+        };
+        if context.engine.ask(is_reached).await? {
+            break;
+        }
+        sleep(POLL).await;
+    }
+    work.run(context, caller, entry).await.map(drop)
+}
+
+/// Resumes failed rollouts of these services, and returns their revisions.
+async fn after_deploy(
+    context: &Services,
+    caller: &Caller,
+    keys: Vec<ServiceKey>,
+) -> Result<Vec<DeployedService>, Failure> {
+    retry(context, caller, keys.clone()).await?;
+    let revisions = move |engine: &Engine| {
+        let known = &engine.desired().services;
+        let keys = keys.into_iter();
+        let deployed = keys.filter_map(|service| {
+            let revision = known.get(&service)?.revision.clone();
+            Some(DeployedService { service, revision })
+        });
+        deployed.collect()
+    };
+    Ok(context.engine.ask(revisions).await?)
+}
+
+/// Resumes failed rollouts when the same specification is deployed again. The cause of the failure may have been
+/// outside the specification.
+async fn retry(
+    context: &Services,
+    caller: &Caller,
+    mut services: Vec<ServiceKey>,
+) -> Result<(), Failure> {
+    let failed = move |engine: &Engine| {
+        let known = &engine.desired().services;
+        services.retain(|key| known.get(key).is_some_and(rollouts::has_failed));
+        services
+    };
+    let failed = context.engine.ask(failed).await?.into_iter();
+    let resume = failed.map(|service| Command::Rollout {
+        service,
+        revision: None,
+        change: RolloutChange::Resume,
+    });
+    let resume: Vec<Command> = resume.collect();
+    if !resume.is_empty() {
+        context.engine.propose(caller, resume).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,348 @@
+//! Stops and removes services as Docker does: dependents end before their dependencies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dunlin_api::{
+    Empty, ErrorBody, ErrorCode, NodeState, TeardownReport, TeardownRequest, VolumeTarget, op,
+};
+use dunlin_base::handle::Assumed;
+use dunlin_base::{Answer, Call, Caller, Context, Failure, views};
+use dunlin_core::engine::Engine;
+use dunlin_data::operations::volumes;
+use dunlin_deploy::stop_order;
+use dunlin_state::desired::Command;
+use dunlin_state::model::{ItemKey, ItemKind, RunId, ServiceKey, VolumeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::pending::{Entry, Kind, POLL};
+use crate::{Services, changes};
+
+/// Services that end together, and the time that their replicas may take.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Stage {
+    pub(crate) services: Vec<ServiceKey>,
+    pub(crate) limit: Duration,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Teardown {
+    request: TeardownRequest,
+    stages: Vec<Stage>,
+    /// The number of stages whose change is written.
+    written: usize,
+    /// The revisions that the caller meant.
+    revisions: BTreeMap<ServiceKey, String>,
+}
+
+pub async fn teardown(context: &Services, call: Call<op::Teardown>) -> Answer<TeardownReport> {
+    context.pending.wait_for_turn(&call.body.services).await?;
+    let (work, entry) = Teardown::begin(context, &call.caller, call.body).await?;
+    work.run(context, &call.caller, entry).await
+}
+
+impl Teardown {
+    pub(crate) async fn begin(
+        context: &Services,
+        caller: &Caller,
+        request: TeardownRequest,
+    ) -> Answer<(Self, Entry)> {
+        let items = request
+            .secrets
+            .iter()
+            .chain(&request.configs)
+            .map(ItemKey::namespace);
+        let volumes = request.volumes.iter().map(VolumeId::namespace);
+        let services = request.services.iter().map(ServiceKey::namespace);
+        for namespace in services.chain(items).chain(volumes) {
+            caller.may_write(namespace)?;
+        }
+        let keys = request.services.clone();
+        let revisions = context.engine.ask(move |engine| {
+            let revision = |key: ServiceKey| match engine.desired().services.get(&key) {
+                Some(service) => Ok((key, service.revision.clone())),
+                None => Err(Failure::no_such_service(&key)),
+            };
+            keys.into_iter().map(revision).collect::<Answer<_>>()
+        });
+        let revisions = revisions.await??;
+        let mut stages = stages(context, &request.services).await?;
+        if request.at_once {
+            stages = vec![Stage {
+                limit: stages
+                    .iter()
+                    .map(|stage| stage.limit)
+                    .max()
+                    .unwrap_or_default(),
+                services: stages
+                    .into_iter()
+                    .flat_map(|stage| stage.services)
+                    .collect(),
+            }];
+        }
+        let entry = context.pending.begin(Kind::Teardown, &request.services);
+        let work = Self {
+            request,
+            stages,
+            written: 0,
+            revisions,
+        };
+        work.save(caller, &entry).await;
+        Ok((work, entry))
+    }
+
+    pub(crate) fn services(&self) -> &[ServiceKey] {
+        &self.request.services
+    }
+
+    /// A full disk must not prevent the removal that frees it.
+    async fn save(&self, caller: &Caller, entry: &Entry) {
+        if let Err(Failure(error)) = entry.save(caller, self).await {
+            tracing::warn!(%error, "a teardown would not survive a restart");
+        }
+    }
+
+    pub(crate) async fn run(
+        mut self,
+        context: &Services,
+        caller: &Caller,
+        entry: Entry,
+    ) -> Answer<TeardownReport> {
+        let steps = entry
+            .superseded
+            .run_until_cancelled(self.steps(context, caller, &entry))
+            .await;
+        let mut result = steps.unwrap_or_else(|| Err(superseded()));
+        if let Err(Failure(body)) = &mut result
+            && self.written > 0
+        {
+            let ended: Vec<String> = self.ended().map(ToString::to_string).collect();
+            let verb = if self.request.remove {
+                "removed"
+            } else {
+                "stopped"
+            };
+            body.message += &format!("; {verb} before that: {}", ended.join(", "));
+        }
+        // The next daemon continues where this one had to stop.
+        if !matches!(&result, Err(Failure(body)) if body.code == ErrorCode::Unavailable) {
+            entry.close().await;
+        }
+        result
+    }
+
+    fn ended(&self) -> impl Iterator<Item = &ServiceKey> {
+        self.stages
+            .iter()
+            .take(self.written)
+            .flat_map(|stage| &stage.services)
+    }
+
+    async fn steps(
+        &mut self,
+        context: &Services,
+        caller: &Caller,
+        entry: &Entry,
+    ) -> Answer<TeardownReport> {
+        let began = Instant::now();
+        let waits = !self.request.at_once || !self.request.volumes.is_empty();
+        for (index, stage) in self.stages.clone().into_iter().enumerate() {
+            if index == self.written {
+                self.end(context, caller, &stage).await?;
+                self.written += 1;
+                self.save(caller, entry).await;
+            }
+            // A replica that does not stop in time must not keep later services from stopping.
+            if waits {
+                stage.wait(context, began, self.request.timeout_ms).await?;
+            }
+        }
+        let mut report = TeardownReport::default();
+        self.remove_items(context, caller, &mut report).await?;
+        self.remove_volumes(context, caller, &mut report).await?;
+        Ok(report)
+    }
+
+    /// Ends one stage, unless another node has deployed or started one of the teardown's services since it began.
+    async fn end(&self, context: &Services, caller: &Caller, stage: &Stage) -> Answer<()> {
+        let (meant, remove) = (self.revisions.clone(), self.request.remove);
+        let ended: BTreeSet<ServiceKey> = self.ended().cloned().collect();
+        let present = context.engine.ask(move |engine| {
+            let mut present = BTreeMap::new();
+            for (key, revision) in meant {
+                let service = engine.desired().services.get(&key);
+                if service.is_some_and(|now| match ended.contains(&key) {
+                    true => remove || now.running,
+                    false => now.revision != revision,
+                }) {
+                    return Err(superseded());
+                }
+                present.insert(key, service.map(|now| now.revision.clone()));
+            }
+            Ok(present)
+        });
+        let revisions = present.await??;
+        let left = stage
+            .services
+            .iter()
+            .filter(|key| matches!(revisions.get(key), Some(Some(_))));
+        let units = left.cloned().map(|service| match remove {
+            true => vec![Command::Remove { service }],
+            false => set_running(service, false),
+        });
+        let units: Vec<_> = units.collect();
+        changes::write(
+            context,
+            caller,
+            &units,
+            Assumed {
+                revisions,
+                project: None,
+            },
+        )
+        .await
+        .map(drop)
+    }
+
+    async fn remove_items(
+        &self,
+        context: &Services,
+        caller: &Caller,
+        report: &mut TeardownReport,
+    ) -> Answer<()> {
+        for (kind, items, removed) in [
+            (ItemKind::Secret, &self.request.secrets, &mut report.secrets),
+            (ItemKind::Config, &self.request.configs, &mut report.configs),
+        ] {
+            for key in items {
+                let item = key.clone();
+                match context
+                    .change(caller, Command::RemoveItem { kind, item })
+                    .await
+                {
+                    // A service of another project uses the item.
+                    Err(Failure(body)) if body.code == ErrorCode::Refused => {
+                        report.notes.push(format!("{kind} {key} is kept: {body}"))
+                    }
+                    Err(failure) if failure.0.code != ErrorCode::NoSuchItem => return Err(failure),
+                    Ok(_) | Err(_) => removed.push(key.clone()),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove_volumes(
+        &self,
+        context: &Services,
+        caller: &Caller,
+        report: &mut TeardownReport,
+    ) -> Answer<()> {
+        if !self.request.volumes.is_empty()
+            && let Some(writer) = running(context, self.services()).await?
+        {
+            return Err(still_runs(&writer, "the volumes are kept"));
+        }
+        for volume in &self.request.volumes {
+            let target = VolumeTarget {
+                now: self.request.now,
+                ..VolumeTarget::default()
+            };
+            let call = Call::new(caller.clone(), volume.clone(), target, Empty {})?;
+            match volumes::remove(&context.data, call).await {
+                Ok(removal) if !removal.unreachable.is_empty() => {
+                    let nodes = removal.unreachable.join(", ");
+                    report.notes.push(format!(
+                        "{volume} is still on {nodes}, which cannot be reached"
+                    ));
+                }
+                Err(failure) if failure.0.code != ErrorCode::NoSuchItem => return Err(failure),
+                Ok(_) | Err(_) => report.volumes.push(volume.clone()),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Not a conflict: a client that tried again would undo the later command.
+fn superseded() -> Failure {
+    Failure::new(
+        ErrorCode::Refused,
+        "one of the services was deployed or started again, so the rest stay as they are",
+    )
+}
+
+pub(crate) fn still_runs(service: &ServiceKey, consequence: &str) -> Failure {
+    let text = format!("'{service}' still runs; {consequence}");
+    let hint = format!("`dunlin ps {service}` says where; --timeout waits longer");
+    Failure(ErrorBody::new(ErrorCode::Timeout, text).with_hint(hint))
+}
+
+pub(crate) fn set_running(service: ServiceKey, running: bool) -> Vec<Command> {
+    vec![Command::SetRunning { service, running }]
+}
+
+pub(crate) async fn stages(context: &Context, services: &[ServiceKey]) -> Answer<Vec<Stage>> {
+    let services = services.to_vec();
+    let order = move |engine: &Engine| {
+        stop_order(&services, |key| {
+            Some(&*engine.desired().services.get(key)?.spec)
+        })
+    };
+    let stages = context.engine.ask(order).await?.into_iter();
+    Ok(stages
+        .map(|stage| Stage {
+            services: stage.services,
+            limit: stage.limit,
+        })
+        .collect())
+}
+
+impl Stage {
+    /// Waits until the replicas have ended. Returns a service that still has one at the limit, or `timeout_ms` after the
+    /// operation `began`.
+    pub(crate) async fn wait(
+        &self,
+        context: &Context,
+        began: Instant,
+        timeout_ms: Option<u64>,
+    ) -> Answer<Option<ServiceKey>> {
+        let (since, limit) = match timeout_ms {
+            Some(timeout) => (began, Duration::from_millis(timeout)),
+            None => (Instant::now(), self.limit),
+        };
+        loop {
+            sleep(POLL).await;
+            let running = running(context, &self.services).await?;
+            if running.is_none() || since.elapsed() > limit {
+                return Ok(running);
+            }
+        }
+    }
+}
+
+/// One of these services that has a process, or a run with one, on a reachable node.
+async fn running(context: &Context, services: &[ServiceKey]) -> Answer<Option<ServiceKey>> {
+    let services: BTreeSet<ServiceKey> = services.iter().cloned().collect();
+    let find = move |engine: &Engine| {
+        let states = views::states(engine);
+        let reachable = engine.observed().filter(|register| {
+            matches!(
+                states.get(&register.node),
+                Some(NodeState::Alive | NodeState::Suspect)
+            )
+        });
+        let claims = reachable.flat_map(|register| &register.report.claims);
+        claims
+            .filter(|claim| !claim.phase.has_ended())
+            .find_map(|claim| {
+                let key = &claim.slot.service;
+                services
+                    .get(key)
+                    .or_else(|| services.get(&RunId::of_service(key)?.0))
+                    .cloned()
+            })
+    };
+    Ok(context.engine.ask(find).await?)
+}

@@ -1,0 +1,188 @@
+//! Deploys that derive a specification from the present one: a restart, another image, an earlier revision.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use dunlin_api::{
+    DeployReport, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageLook, ImageQuestion,
+    ReplaceRequest, ServiceChange, UpdateRequest, op,
+};
+use dunlin_base::handle::Unanswered;
+use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_deploy::pin;
+use dunlin_images::operations::look_up_all;
+use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
+
+use crate::{Services, changes, replace, rollouts};
+
+/// How often the change is derived anew when other deploys come first.
+const ATTEMPTS: usize = 3;
+
+pub async fn update(context: &Services, call: Call<op::Update>) -> Answer<DeployReport> {
+    for service in &call.body.services {
+        call.caller.may_write(service.namespace())?;
+    }
+    for _ in 1..ATTEMPTS {
+        match attempt(context, &call.caller, &call.body).await {
+            Err(Failure(body)) if body.code == ErrorCode::Conflict => {}
+            ended => return ended,
+        }
+    }
+    attempt(context, &call.caller, &call.body).await
+}
+
+async fn attempt(
+    context: &Services,
+    caller: &Caller,
+    request: &UpdateRequest,
+) -> Answer<DeployReport> {
+    let mut deploy = DeployRequest {
+        share_data: request.share_data,
+        ..DeployRequest::default()
+    };
+    let (mut notes, mut read) = (Vec::new(), Vec::new());
+    for key in request.services.iter().collect::<BTreeSet<_>>() {
+        let (revision, before) = present(context, key).await?;
+        let mut spec = ServiceSpec::clone(&before);
+        notes.extend(derive(context, key, &mut spec, &request.change).await?);
+        deploy = deploy.replacing(key.clone(), revision, spec);
+        read.push((key, before));
+    }
+    // A registry may have taken seconds, and a revision does not cover policies.
+    for (key, before) in read {
+        if present(context, key).await?.1 != before {
+            return Err(Unanswered::Outdated(key.clone()).into());
+        }
+    }
+    let units = changes::units(&deploy, caller)?;
+    let request = ReplaceRequest {
+        deploy,
+        ..ReplaceRequest::default()
+    };
+    let report = replace::write(context, caller, &request, &units).await?;
+    Ok(DeployReport { notes, ..report })
+}
+
+async fn present(context: &Services, key: &ServiceKey) -> Answer<(String, Arc<ServiceSpec>)> {
+    let key = key.clone();
+    let find = move |engine: &Engine| match engine.desired().services.get(&key) {
+        Some(service) => Ok((service.revision.clone(), Arc::clone(&service.spec))),
+        None => Err(Failure::no_such_service(&key)),
+    };
+    context.engine.ask(find).await?
+}
+
+/// Changes the specification, and returns a note for the user.
+async fn derive(
+    context: &Services,
+    key: &ServiceKey,
+    spec: &mut ServiceSpec,
+    change: &ServiceChange,
+) -> Answer<Option<String>> {
+    let refused = |text: String, hint: String| {
+        Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
+    };
+    match change {
+        ServiceChange::Restart { .. } if spec.job.is_some() => Err(refused(
+            format!("{key} is a job, which ends by itself; nothing was restarted"),
+            format!("`dunlin job run {key}` runs it again"),
+        )),
+        ServiceChange::Restart { .. } | ServiceChange::NewestImage => {
+            spec.restarts = spec.restarts.saturating_add(1);
+            match change {
+                ServiceChange::Restart { pull: false } => Ok(None),
+                _ => renew(context, key, spec, *change == ServiceChange::NewestImage).await,
+            }
+        }
+        ServiceChange::Image(_) if spec.image.is_empty() => Err(refused(
+            format!("{key} is a host process and has no image"),
+            "`dunlin run` creates a service with one".to_owned(),
+        )),
+        ServiceChange::Image(image) => {
+            let travels = ImageRef::travels();
+            spec.placement.constraints.retain(|c| *c != travels);
+            spec.placement.for_image = None;
+            image.clone_into(&mut spec.image);
+            if ImageRef::new(image).digest.is_none() {
+                let found = look_up(context, key, spec, ImageLook::RegistryFirst).await?;
+                if let Some(digest) = &found.digest {
+                    pin(spec, digest, &found.archs);
+                }
+            }
+            Ok(None)
+        }
+        ServiceChange::Revision(revision) => {
+            let asked = key.clone();
+            let list = context
+                .engine
+                .ask(move |engine| rollouts::trace(engine.history(&asked), None))
+                .await?;
+            let earlier = list.into_iter().find(|entry| entry.revision == *revision);
+            let earlier = earlier.ok_or_else(|| {
+                refused(
+                    "this revision is not kept any more".to_owned(),
+                    format!("`dunlin diff {key} --list` shows those that are"),
+                )
+            })?;
+            let project = spec.policy.project.take();
+            *spec = earlier.spec;
+            spec.policy.project = project;
+            Ok(None)
+        }
+    }
+}
+
+/// Pins the image to the digest that its tag now has.
+async fn renew(
+    context: &Services,
+    key: &ServiceKey,
+    spec: &mut ServiceSpec,
+    is_required: bool,
+) -> Answer<Option<String>> {
+    let tag = ImageRef::shown(&spec.image).to_owned();
+    // Without a tag there is nothing to resolve again.
+    if tag.is_empty()
+        || spec.runtime == RuntimeKind::Process
+        || ImageRef::new(&tag).digest.is_some()
+    {
+        return Ok(None);
+    }
+    let newest = look_up(context, key, spec, ImageLook::RegistryFirst).await?;
+    let Some(digest) = newest.digest else {
+        let reason = newest.reason.unwrap_or_default();
+        let text = format!(
+            "{key} keeps its image, since the present content of {tag} is unknown: {reason}"
+        );
+        return if is_required {
+            Err(Failure::new(ErrorCode::Refused, text))
+        } else {
+            Ok(Some(text))
+        };
+    };
+    // A service without a pinned digest runs the image that the node has.
+    let runs = match ImageRef::new(&spec.image).digest {
+        Some(pinned) => Some(pinned.to_owned()),
+        None => look_up(context, key, spec, ImageLook::Node).await?.digest,
+    };
+    if runs.as_ref() == Some(&digest) {
+        return Ok(None);
+    }
+    pin(spec, &digest, &newest.archs);
+    Ok(Some(format!("{key}: {tag} now points to another image")))
+}
+
+async fn look_up(
+    context: &Services,
+    key: &ServiceKey,
+    spec: &ServiceSpec,
+    look: ImageLook,
+) -> Answer<ImageContent> {
+    let question = ImageQuestion {
+        image: ImageRef::shown(&spec.image).to_owned(),
+        look,
+        known: ImageRef::new(&spec.image).digest.map(str::to_owned),
+    };
+    let mut answers = look_up_all(&context.images, key.namespace(), vec![question]).await?;
+    Ok(answers.pop().unwrap_or_default())
+}
