@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use dunlin_api::client::{Credentials, Host};
-use dunlin_node::runtime::durable::{FileError, io_error, write_durably};
+use dunlin_files::durable::{FileError, io_error, write_durably};
 use dunlin_state::model::check_label;
 use dunlin_trust::{Chain, PublicKey, SecretKey, Verified};
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use dunlin_api::client::ClientError;
 use dunlin_api::{ErrorBody, ErrorCode, Exit};
-use dunlin_node::runtime::archive::pieces;
+use dunlin_files::archive::pieces;
 use tokio::task::spawn_blocking;
 
 use crate::context::Context;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap_complete::Shell;
 use dunlin_api::Exit;
-use dunlin_node::runtime::durable;
+use dunlin_files::durable;
 use dunlin_trust::Ticket;
 
 use super::{completions, man, ticket};

@@ -5,24 +5,23 @@
 //! the same way, and entries that would escape the volume are refused.
 
 mod pack;
-mod pipe;
 mod removed;
 mod shelf;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod unpack;
-mod whole;
 
+pub use dunlin_files::archive::{
+    PIECE, Piece, PieceReader, PieceWriter, Tee, build, explain, finish, open, pieces,
+};
 pub(crate) use pack::names;
 pub use pack::{pack, pack_as};
-pub use pipe::{PIECE, Piece, PieceReader, PieceWriter, Tee, pieces};
 pub use removed::{KeptData, expire, forget, keep, kept};
 pub use shelf::{discard, put_in_place, scratch, set_aside, sync};
 pub(crate) use shelf::{recover, sweep};
 pub(crate) use tree::Attributes;
 pub use unpack::unpack;
-pub use whole::{Output, build, explain, finish, open};
 
 /// Maximum directory depth. Each level holds a file descriptor open while it is packed.
 pub(crate) const MAX_DEPTH: usize = 128;

@@ -10,8 +10,8 @@ use futures::stream::BoxStream;
 
 use super::RuntimesHandle;
 pub use super::docker::images::{
-    Access, Borrowed, Description, Found, ImagePeers, Lent, Look, Meaning, NotLent, Piles,
-    SentImage, Shared, StoredImage, Verdict, spared_files,
+    Access, Borrowed, Description, Found, ImagePeers, Lent, Look, Meaning, NotLent, Piles, Shared,
+    StoredImage, Verdict,
 };
 
 const NO_CONTAINERS: &str = "this node runs no containers";

@@ -36,7 +36,6 @@ mod config;
 mod deadline;
 mod dispatch;
 mod docker;
-pub mod durable;
 mod environment;
 mod exec;
 mod execute;
@@ -64,12 +63,13 @@ mod volumes;
 
 pub use config::{ImageSettings, Names, Resolver, RuntimesConfig};
 use deadline::Deadline;
+pub use dunlin_files::durable;
 pub use exec::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
 pub use images::{
     Access as RegistryAccess, Borrowed as BorrowedImage, Description as ImageDescription,
     Found as FoundImage, ImagePeers, Lent as LentImage, Look as LookAtImage, Meaning as TagMeaning,
-    NotLent as ImageNotLent, Piles as ImagePiles, SentImage, Shared as SharedImage, StoredImage,
-    Verdict as LoginVerdict, spared_files as spared_image_files,
+    NotLent as ImageNotLent, Piles as ImagePiles, Shared as SharedImage, StoredImage,
+    Verdict as LoginVerdict,
 };
 use kept_logs::KeptLogs;
 pub use kept_logs::{KEEP_LOGS, KeptLine, forget_logs};

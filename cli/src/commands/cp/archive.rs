@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
-use dunlin_node::runtime::archive::{
+use dunlin_files::archive::{
     Output, PIECE, Piece, PieceReader, PieceWriter, Tee, build, finish, open,
 };
 use tar::{Archive, Builder, EntryType};

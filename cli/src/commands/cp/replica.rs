@@ -14,7 +14,7 @@ use super::name::{Found, asked, parts};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::words;
-use dunlin_node::runtime::archive::Piece;
+use dunlin_files::archive::Piece;
 
 /// A script that prints the kind of file at a path.
 const LOOK: &str = "if [ -d \"$1\" ]; then echo directory; elif [ -e \"$1\" ] || [ -L \"$1\" ]; then echo file; fi";

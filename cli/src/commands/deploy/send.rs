@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dunlin_api::client::{ClientError, ExecInput};
 use dunlin_api::{ErrorCode, ExecFrame, PING_EVERY};
-use dunlin_node::runtime::{SentImage, spared_image_files as spared_files};
+use dunlin_files::image::{SentImage, spared_files};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use dunlin_node::runtime::durable;
+use dunlin_files::durable;
 use rustix::fs::{FlockOperation, flock};
 
 /// The suffix of the temporary file. It is fixed, so that killed exports leave at most one such file, which the next

@@ -35,30 +35,26 @@ use sweep::Brought;
 use transfers::{Transfer, Transfers};
 
 mod access;
-mod archive;
 mod borrow;
 mod check;
 mod elsewhere;
 mod find;
-mod lacking;
 mod layers;
 mod look;
 mod names;
 mod peers;
 mod permits;
 mod registry;
-mod sent;
 mod sweep;
 mod transfers;
 
 pub use access::Access;
 pub use check::Verdict;
+pub use dunlin_files::image::Piles;
 pub use elsewhere::Description;
-pub use layers::Piles;
 pub use look::{Found, Look};
 pub use peers::{Borrowed, ImagePeers, Lent, NotLent, Shared};
 pub use registry::Meaning;
-pub use sent::{SentImage, spared_files};
 pub use sweep::StoredImage;
 
 /// Timeouts for a registry to start responding: `QUICK` while other nodes may have the image, `PATIENT` when none has

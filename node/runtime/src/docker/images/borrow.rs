@@ -11,7 +11,7 @@ use dunlin_state::model::SlotId;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
-use super::layers::Piles;
+use super::Piles;
 use super::peers::{Borrowed, ImagePeers, Lent};
 use super::registry::Refusal;
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::super::Engine;
 use super::super::start::status;
 use super::Images;
-use super::layers::Piles;
+use super::Piles;
 use super::permits::Permission;
 
 /// Number of images that are inspected concurrently.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bollard::query_parameters::ImportImageOptions;
 use bytes::Bytes;
+use dunlin_files::image::{Omitted, Seen, rewritten};
 use dunlin_state::model::{ImageRef, NodeId, SlotId};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
@@ -19,13 +20,12 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::super::super::Rate;
 use super::super::{DockerRuntime, Engine, Inner};
+use super::Piles;
 use super::access::Access;
-use super::archive::{Omitted, Seen};
 use super::elsewhere::Description;
-use super::layers::Piles;
 use super::permits::Permission;
 use super::registry::Refusal;
-use super::{Image, Images, archive, borrow, find, sweep, with_tag};
+use super::{Image, Images, borrow, find, sweep, with_tag};
 
 /// Maximum number of concurrent outgoing transfers. Packing an image keeps a CPU and the disk busy.
 const LENT_AT_ONCE: usize = 2;
@@ -151,7 +151,7 @@ impl DockerRuntime {
         let spared = images.spared(&engine, &here, there).await;
         let (sender, seen) = oneshot::channel();
         let archive = export(&engine, here.id());
-        let archive = archive::rewritten(archive, Omitted::Files(spared), None, sender);
+        let archive = rewritten(archive, Omitted::Files(spared), None, sender);
         let files = images.files.clone();
         // The permit is released when the archive stream ends or is dropped.
         let end = stream::once(async move {
@@ -268,7 +268,7 @@ async fn load(
         ..ImportImageOptions::default()
     };
     let (sender, seen) = oneshot::channel();
-    let cleaned = archive::rewritten(pieces, Omitted::nothing(), here, sender);
+    let cleaned = rewritten(pieces, Omitted::nothing(), here, sender);
     let client = engine.client.clone().with_timeout(TRANSFER);
     let loading = client.import_image_stream(options, cleaned, None);
     let loaded = loading.try_for_each(|_step| std::future::ready(Ok(())));

@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::oneshot;
 
-use super::archive::{self, LayerPaths, Omitted};
+use super::{LayerPaths, Omitted, layer_paths, rewritten};
 use crate::archive::PIECE;
 
 /// An archive that is being sent.
@@ -20,7 +20,7 @@ impl SentImage {
     pub fn new(from: impl AsyncRead + Send + Unpin + 'static, spared: BTreeSet<String>) -> Self {
         let (sender, _seen) = oneshot::channel();
         let omitted = Omitted::Files(spared);
-        Self(archive::rewritten(read(from), omitted, None, sender).boxed())
+        Self(rewritten(read(from), omitted, None, sender).boxed())
     }
 
     /// Returns the next piece. This method is cancel-safe.
@@ -38,7 +38,7 @@ pub async fn spared_files(
     layers: &[String],
     there: usize,
 ) -> io::Result<BTreeSet<String>> {
-    let paths = archive::layer_paths(read(from)).await?;
+    let paths = layer_paths(read(from)).await?;
     Ok(match paths.len() == layers.len() {
         true => spared(layers, paths, there).collect(),
         false => BTreeSet::new(),

@@ -3,6 +3,10 @@
 //! An archive may name tags, and the engine would apply them: an `nginx:1` from elsewhere would replace the local one.
 //! So tags are stripped from incoming archives, and their images are found by content.
 
+mod lacking;
+mod piles;
+mod sent;
+
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::{Component, Path, PathBuf};
@@ -14,9 +18,10 @@ use serde_json::Value;
 use tar::{Archive, Builder, EntryType, Header};
 use tokio::sync::oneshot;
 
-use super::lacking::{Described, MAX_PART};
-use super::layers::Piles;
 use crate::archive::{PIECE, PieceReader, PieceWriter, build, finish, open, pieces};
+use lacking::{Described, MAX_PART};
+pub use piles::{MAX_PILES, Pile, Piles, piles};
+pub use sent::{SentImage, spared_files};
 
 /// Size limit in bytes for the entries that name tags. They have one line per image.
 const MAX_LIST: u64 = 4 * 1024 * 1024;
@@ -37,7 +42,7 @@ const NAMES: [&str; 2] = [
 
 /// The entries to remove from an archive, in addition to its tags.
 #[derive(Debug, Clone)]
-pub(super) enum Omitted {
+pub enum Omitted {
     /// These files.
     Files(BTreeSet<String>),
     /// All entries except the image lists.
@@ -45,7 +50,7 @@ pub(super) enum Omitted {
 }
 
 impl Omitted {
-    pub(super) fn nothing() -> Self {
+    pub fn nothing() -> Self {
         Self::Files(BTreeSet::new())
     }
 
@@ -58,23 +63,21 @@ impl Omitted {
 }
 
 /// The files of an image's layers in its archive, the lowest first.
-pub(super) type LayerPaths = Vec<String>;
+pub type LayerPaths = Vec<String>;
 
 /// A summary of an archive's content.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub struct Seen {
     /// The layer files of the archive's first image.
-    pub(super) paths: LayerPaths,
+    pub paths: LayerPaths,
     /// The layers of each image in the archive.
-    pub(super) images: Vec<Vec<String>>,
+    pub images: Vec<Vec<String>>,
     /// Whether the archive omitted some layers.
-    pub(super) lacks: bool,
+    pub lacks: bool,
 }
 
 /// Reads an archive with one image, and returns the file of each layer.
-pub(super) async fn layer_paths(
-    image: BoxStream<'static, io::Result<Bytes>>,
-) -> io::Result<LayerPaths> {
+pub async fn layer_paths(image: BoxStream<'static, io::Result<Bytes>>) -> io::Result<LayerPaths> {
     let (sender, seen) = oneshot::channel();
     let rest = rewritten(image, Omitted::Content, None, sender);
     rest.try_for_each(|_piece| std::future::ready(Ok(())))
@@ -85,7 +88,7 @@ pub(super) async fn layer_paths(
 
 /// Rewrites an archive without its tags and the `omitted` entries. If `here` is given, the archive may lack only those
 /// layers. A damaged archive ends the stream with an error. At the end, a summary is sent to `seen`.
-pub(super) fn rewritten(
+pub fn rewritten(
     mut image: BoxStream<'static, io::Result<Bytes>>,
     omitted: Omitted,
     here: Option<Piles>,
@@ -204,7 +207,7 @@ fn pass(
 }
 
 /// The name under which an engine unpacks an entry: `./a//b` is `a/b`.
-pub(super) fn normal(path: &Path) -> io::Result<PathBuf> {
+fn normal(path: &Path) -> io::Result<PathBuf> {
     let mut name = PathBuf::new();
     for part in path.components() {
         match part {

@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::archive::{LayerPaths, normal};
-use super::layers::Piles;
+use super::{LayerPaths, Piles, normal};
 
 /// Size limit in bytes for an entry that describes an image. Anything larger is a layer.
 pub(super) const MAX_PART: u64 = 1024 * 1024;
