@@ -4,14 +4,24 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::commands::docker::{compose, images, port, service, stack, swarm};
 use crate::commands::{
-    add, alert, audit, backup, completions, context, cordon, cp, deploy, diff, dns, doctor, down,
-    drain, events, exec, explain, history, image, inspect, install, item, job, join, label, leave,
-    login, logout, logs, ls, maintenance, man, metrics, namespace, nodes, panel, plan, ps,
-    rebalance, remove, restart, rm, rollout, root, routes, run, scale, ship, start, state, stats,
-    stop, systemd, ticket, up, version, volume, webhook,
+    add, alert, audit, backup, completions, context, cordon, cp, deploy, diff, doctor, down, drain,
+    events, exec, explain, history, image, inspect, item, job, join, label, leave, login, logout,
+    logs, ls, maintenance, man, metrics, namespace, nodes, panel, plan, ps, rebalance, remove,
+    restart, rm, rollout, routes, run, scale, ship, start, state, stats, stop, ticket, version,
+    volume, webhook,
 };
-use crate::demo::DemoArgs;
-use crate::whoami::WhoamiArgs;
+#[cfg(feature = "daemon")]
+use crate::{
+    commands::{dns, install, root, systemd, up},
+    demo::DemoArgs,
+    whoami::WhoamiArgs,
+};
+
+/// The commands that this build lacks: they only make sense on a host of the cluster.
+pub(crate) const ABSENT: &[&str] = match cfg!(feature = "daemon") {
+    true => &[],
+    false => &["demo", "dns", "install", "root", "systemd", "up", "whoami"],
+};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -101,6 +111,7 @@ impl Global {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the daemon of this host in the foreground
+    #[cfg(feature = "daemon")]
     Up(Box<up::UpArgs>),
     /// Add other hosts to the cluster over ssh: install the program there, start it, and join
     Add(add::AddArgs),
@@ -211,20 +222,25 @@ pub enum Command {
     /// Show the audit log: each change with its author and signing key
     Audit(audit::AuditArgs),
     /// Move the cluster's root key to a safe place and back
+    #[cfg(feature = "daemon")]
     Root(root::RootArgs),
     /// Take this node out of its cluster permanently and stop its daemon
     Leave(leave::LeaveArgs),
     /// Query a node's DNS server, or configure this host to use it
+    #[cfg(feature = "daemon")]
     Dns(dns::DnsArgs),
     /// Check this node's setup for problems
     Doctor(doctor::DoctorArgs),
     /// Run a demo cluster on this host, show it recover from a crash, and clean up
+    #[cfg(feature = "daemon")]
     Demo(DemoArgs),
     /// Serve HTTP and say which replica answers; a workload for demos and tests
+    #[cfg(feature = "daemon")]
     Whoami(WhoamiArgs),
     /// Manage the clusters that this host can connect to
     Context(context::ContextArgs),
     /// Install the daemon to start at boot: program, systemd unit, manual pages, completions
+    #[cfg(feature = "daemon")]
     Install(install::InstallArgs),
     /// Write the manual pages
     Man(man::ManArgs),
@@ -246,5 +262,6 @@ pub enum Command {
     Swarm(swarm::SwarmArgs),
     /// Hooks that the systemd unit runs when the daemon starts and stops
     #[command(hide = true)]
+    #[cfg(feature = "daemon")]
     Systemd(systemd::SystemdArgs),
 }

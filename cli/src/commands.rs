@@ -10,6 +10,7 @@ pub mod cordon;
 pub mod cp;
 pub mod deploy;
 pub mod diff;
+#[cfg(feature = "daemon")]
 pub mod dns;
 pub mod docker;
 pub mod doctor;
@@ -23,6 +24,7 @@ pub mod history;
 pub mod http_proxy;
 pub mod image;
 pub mod inspect;
+#[cfg(feature = "daemon")]
 pub mod install;
 pub mod item;
 pub mod job;
@@ -49,6 +51,7 @@ pub mod restart;
 pub mod rm;
 mod role;
 pub mod rollout;
+#[cfg(feature = "daemon")]
 pub mod root;
 pub mod routes;
 pub mod run;
@@ -60,10 +63,12 @@ pub mod start;
 pub mod state;
 pub mod stats;
 pub mod stop;
+#[cfg(feature = "daemon")]
 pub mod systemd;
 #[cfg(test)]
 mod tests;
 pub mod ticket;
+#[cfg(feature = "daemon")]
 pub mod up;
 pub mod version;
 pub mod volume;
@@ -97,6 +102,7 @@ fn dispatch(
 
 #[expect(clippy::too_many_lines, reason = "one for each command")]
 async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Failure> {
+    const LOCAL: &str = "this command asks no daemon";
     match command {
         Command::Add(args) => add::run(&args, context).await,
         Command::Join(args) => join::run(&args, context).await,
@@ -149,9 +155,11 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Login(args) => login::run(&args, context).await,
         Command::Logout(args) => logout::run(&args, context).await,
         Command::Leave(args) => leave::run(&args, context).await,
+        #[cfg(feature = "daemon")]
         Command::Dns(args) => dns::run(&args, context).await,
         Command::Doctor(args) => doctor::run(&args, context).await,
         Command::Version(args) => version::run(&args, context).await,
+        #[cfg(feature = "daemon")]
         Command::Systemd(args) => systemd::run(&args, context).await,
         Command::Images(args) => docker::images::run(&args, context).await,
         Command::Port(args) => docker::port::run(&args, context).await,
@@ -159,13 +167,14 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Stack(args) => docker::stack::run(&args, context).await,
         Command::Service(args) => docker::service::run(&args, context).await,
         Command::Swarm(args) => docker::swarm::run(&args, context).await,
+        #[cfg(feature = "daemon")]
         Command::Up(_)
         | Command::Root(_)
         | Command::Demo(_)
         | Command::Whoami(_)
-        | Command::Context(_)
-        | Command::Install(_)
-        | Command::Man(_)
-        | Command::Completions(_) => Err(Failure::usage("this command asks no daemon")),
+        | Command::Install(_) => Err(Failure::usage(LOCAL)),
+        Command::Context(_) | Command::Man(_) | Command::Completions(_) => {
+            Err(Failure::usage(LOCAL))
+        }
     }
 }

@@ -10,12 +10,14 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use dunlin_api::Exit;
 use dunlin_api::client::{Client, Host};
 
-use crate::args::{Cli, Command, Global};
+use crate::args::{ABSENT, Cli, Command, Global};
 use crate::context::{Context, default_socket, names};
 use crate::contexts::Contexts;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::{commands, complete, demo, help, whoami};
+use crate::{commands, complete, help};
+#[cfg(feature = "daemon")]
+use crate::{demo, whoami};
 
 /// Socket of a daemon that runs as a system service.
 const SOCKET_OF_ROOT: &str = "/run/dunlin/api.sock";
@@ -24,11 +26,13 @@ pub fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     // Before anything else: the supervisor of a process must start with a single thread, and must
     // not depend on how the command line is spelt.
+    #[cfg(feature = "daemon")]
     if let [_, first, directory] = words.as_slice()
         && first == dunlin_node::supervisor::SUBCOMMAND
     {
         return dunlin_node::supervisor::main(Path::new(directory));
     }
+    #[cfg(feature = "daemon")]
     if let [_, first, directory] = words.as_slice()
         && first == dunlin_node::handover::SUBCOMMAND
     {
@@ -62,6 +66,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(exit.code());
         }
     };
+    #[cfg(feature = "daemon")]
     if let Command::Whoami(args) = cli.command {
         return whoami::run(args);
     }
@@ -92,7 +97,7 @@ fn as_meant(mut words: Vec<OsString>) -> Vec<OsString> {
     words
 }
 
-/// Suggests the replacement for a Docker command that Dunlin does not have.
+/// Suggests the replacement for a Docker command that Dunlin does not have, or a command that this build lacks.
 fn instead(error: &clap::Error, words: &[OsString]) -> Option<String> {
     let kind = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
@@ -109,6 +114,11 @@ fn instead(error: &clap::Error, words: &[OsString]) -> Option<String> {
         .take_while(|word| *word != unknown.as_str());
     let mut before = before.filter_map(|word| command.find_subcommand(word));
     let before = before.next().map(clap::Command::get_name);
+    if before.is_none() && ABSENT.contains(&unknown.as_str()) {
+        return Some(format!(
+            "dunlin: this is the client-only program, which has no `dunlin {unknown}`: run it on a Linux host with the full program. `dunlin context add` connects this one to a cluster"
+        ));
+    }
     let answer = commands::docker::answers::instead_of(before, unknown)?;
     let name = before
         .map(|before| format!("{before} "))
@@ -120,10 +130,14 @@ fn instead(error: &clap::Error, words: &[OsString]) -> Option<String> {
 
 fn run(cli: Cli, output: &mut Output) -> Result<Exit, Failure> {
     match cli.command {
+        #[cfg(feature = "daemon")]
         Command::Root(args) => commands::root::run(&args),
+        #[cfg(feature = "daemon")]
         Command::Up(args) => commands::up::run(*args, &cli.global),
+        #[cfg(feature = "daemon")]
         Command::Demo(args) => demo::run(&args, cli.global.json, output),
         Command::Context(args) => commands::context::run(args, &cli.global, output),
+        #[cfg(feature = "daemon")]
         Command::Install(args) => commands::install::run(&args, cli.global.json, output),
         Command::Man(args) => commands::man::run(&args, output),
         Command::Completions(args) => commands::completions::run(&args, output),

@@ -2,6 +2,8 @@
 
 use clap::Command;
 
+use crate::args::ABSENT;
+
 /// Each command is in exactly one group, in the order in which a user needs them.
 const GROUPS: [(&str, &[&str]); 6] = [
     (
@@ -83,7 +85,7 @@ fn text(command: &Command) -> String {
     for (group, names) in GROUPS {
         text.push_str(group);
         text.push_str(":\n");
-        for name in names {
+        for name in names.iter().filter(|name| !ABSENT.contains(name)) {
             let about = command.find_subcommand(name).and_then(Command::get_about);
             let about = about.map(ToString::to_string);
             // Clap adds the `help` command only when it parses.

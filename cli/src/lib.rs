@@ -9,6 +9,7 @@ pub mod commands;
 mod complete;
 pub mod context;
 pub mod contexts;
+#[cfg(feature = "daemon")]
 pub mod demo;
 mod entry;
 mod environment;
@@ -23,6 +24,7 @@ mod sealed;
 mod template;
 #[cfg(test)]
 mod testing;
+#[cfg(feature = "daemon")]
 pub mod whoami;
 mod words;
 

@@ -88,6 +88,7 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
 }
 
 /// Parses a rate in bits a second, such as `100mbit`, into bytes a second.
+#[cfg(feature = "daemon")]
 pub(crate) fn bit_rate(text: &str) -> Result<u64, String> {
     let lower = text.to_ascii_lowercase();
     let units = [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)];

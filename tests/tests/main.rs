@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 mod architecture;
+mod client_only;
 mod hostile_bytes;
 mod licences;
 mod summary;

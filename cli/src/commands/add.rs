@@ -99,7 +99,7 @@ enum Member {
 
 /// Adds hosts. Logins happen one at a time; the installations run concurrently.
 pub async fn run(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let program = program(args);
+    let program = program(args)?;
     let machine = probe::machine_of(&program)?;
     let ssh = Arc::new(Ssh::new(&args.ssh_option, std::io::stdin().is_terminal())?);
     let mut outcomes = Vec::new();
@@ -289,10 +289,15 @@ fn report(
 }
 
 /// The program to copy to the hosts.
-fn program(args: &AddArgs) -> PathBuf {
-    // The file may have been replaced since this process started.
-    let own = || Path::new("/proc/self/exe").to_owned();
-    args.binary.clone().unwrap_or_else(own)
+fn program(args: &AddArgs) -> Result<PathBuf, Failure> {
+    match &args.binary {
+        Some(binary) => Ok(binary.clone()),
+        // The file may have been replaced since this process started.
+        None if cfg!(feature = "daemon") => Ok("/proc/self/exe".into()),
+        None => Err(Failure::usage(
+            "this is the client-only program, which cannot run a node: name the program for Linux with --binary FILE",
+        )),
+    }
 }
 
 impl Context {

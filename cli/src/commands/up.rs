@@ -18,13 +18,14 @@ use dunlin_state::route::METERED_LABEL;
 use tracing_subscriber::EnvFilter;
 
 use super::context::io_ticket;
-use super::http_proxy::HttpProxyArgs;
 use crate::args::Global;
 use crate::context::{default_data_dir, default_socket};
 use crate::failure::Failure;
 use crate::words;
+use http_proxy::HttpProxyArgs;
 use images::ImageArgs;
 
+mod http_proxy;
 mod images;
 
 /// The daemon's worker threads. It mostly waits for the network and disks. Two let one thread serve while the other
