@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use dunlin_api::client::Client;
 use dunlin_state::model::ServiceKey;
 
-use crate::environment::variable;
+use crate::environment::{HOME, variable};
 use crate::output::Output;
 
 pub struct Context {
@@ -29,9 +29,8 @@ pub struct Context {
 /// The default socket of this user's daemon: `/run/dunlin/api.sock` for root, else `dunlin/api.sock` in the user's
 /// runtime directory, or in the data directory if there is no runtime directory (cron, containers).
 pub fn default_socket() -> PathBuf {
-    let root = rustix::process::geteuid().is_root();
     socket_for(
-        root,
+        is_root(),
         variable("XDG_RUNTIME_DIR").map(PathBuf::from),
         &default_data_dir(),
     )
@@ -39,12 +38,18 @@ pub fn default_socket() -> PathBuf {
 
 /// The default data directory of this user's daemon.
 pub fn default_data_dir() -> PathBuf {
-    let root = rustix::process::geteuid().is_root();
     data_dir_for(
-        root,
+        is_root(),
         variable("XDG_DATA_HOME").map(PathBuf::from),
-        variable("HOME").map(PathBuf::from),
+        variable(HOME).map(PathBuf::from),
     )
+}
+
+fn is_root() -> bool {
+    cfg_select! {
+        unix => rustix::process::geteuid().is_root(),
+        _ => false,
+    }
 }
 
 fn socket_for(root: bool, runtime_dir: Option<PathBuf>, data_dir: &Path) -> PathBuf {

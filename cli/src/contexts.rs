@@ -11,18 +11,18 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use dunlin_api::client::{Credentials, Host};
 use dunlin_files::durable::{FileError, io_error, write_durably};
+use dunlin_files::modes;
 use dunlin_state::model::check_label;
 use dunlin_trust::{Chain, PublicKey, SecretKey, Verified};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::environment::variable;
+use crate::environment::{HOME, variable};
 
 /// Name of the context for the local daemon.
 pub const LOCAL: &str = "default";
@@ -80,7 +80,7 @@ impl Contexts {
     pub fn of_user() -> Self {
         let config = variable("XDG_CONFIG_HOME").map(PathBuf::from);
         let config = config.filter(|directory| directory.is_absolute());
-        let home = || variable("HOME").map(|home| PathBuf::from(home).join(".config"));
+        let home = || variable(HOME).map(|home| PathBuf::from(home).join(".config"));
         let config = config
             .or_else(home)
             .unwrap_or_else(|| PathBuf::from("/etc"));
@@ -147,8 +147,9 @@ impl Contexts {
             Err(source) => return Err(io_error("read", &path)(source).into()),
         };
         let metadata = fs::metadata(&path).map_err(io_error("look at", &path))?;
-        let mode = metadata.permissions().mode() & 0o7777;
-        if mode & 0o077 != 0 {
+        if let Some((mode, ..)) = modes::of(&metadata)
+            && mode & 0o077 != 0
+        {
             return Err(ContextError::Open { path, mode });
         }
         decode(&text).map_err(|reason| ContextError::Damaged { path, reason })
@@ -238,9 +239,8 @@ fn decode(text: &str) -> Result<Remote, String> {
 
 fn write(path: &Path, content: &[u8]) -> Result<(), ContextError> {
     let directory = path.parent().unwrap_or(path);
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true).mode(0o700);
-    builder
+    modes::folder(0o700)
+        .recursive(true)
         .create(directory)
         .map_err(io_error("create", directory))?;
     Ok(write_durably(path, content)?)

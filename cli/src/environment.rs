@@ -5,6 +5,8 @@
 
 use std::ffi::OsString;
 
+pub(crate) const HOME: &str = if cfg!(windows) { "USERPROFILE" } else { "HOME" };
+
 /// A variable that is set and not empty.
 pub(crate) fn variable(name: &str) -> Option<OsString> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty());
@@ -27,7 +29,7 @@ mod tests {
 
     #[test]
     fn no_test_gets_at_the_files_of_who_runs_it() {
-        let of_user = ["(\"HOME\"", "(\"XDG_", "(\"DOCKER_CONFIG\""];
+        let of_user = ["(\"HOME\"", "(HOME", "(\"XDG_", "(\"DOCKER_CONFIG\""];
         let unguarded = ["Command::new(env!(\"CARGO_BIN", "env::var"];
         for path in sources(Path::new(env!("CARGO_MANIFEST_DIR"))) {
             let text = std::fs::read_to_string(&path).unwrap_or_default();

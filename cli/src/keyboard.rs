@@ -10,7 +10,9 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use dunlin_api::TerminalSize;
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+// Commands take signals from here, because on Windows they are events of the console.
+pub(crate) use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 /// Bytes read at once.
@@ -49,7 +51,10 @@ impl Drop for Keyboard {
         // Close both before joining, so that the thread blocks neither on a full queue nor on input.
         self.pieces = None;
         self.wake = None;
-        if let Some(thread) = self.thread.take() {
+        // macOS cannot poll `/dev/tty`, so the thread may be blocked in a read there.
+        if let Some(thread) = self.thread.take()
+            && !cfg!(target_os = "macos")
+        {
             // The thread has no result.
             let _ended = thread.join();
         }
@@ -92,9 +97,18 @@ pub(crate) struct Raw(Termios);
 impl Raw {
     /// Puts the terminal into raw mode until this value is dropped.
     pub(crate) fn begin() -> io::Result<Self> {
+        Self::with(Termios::make_raw)
+    }
+
+    /// Only hides the input; the terminal still edits lines.
+    pub(crate) fn without_echo() -> io::Result<Self> {
+        Self::with(|modes| modes.local_modes.remove(LocalModes::ECHO))
+    }
+
+    fn with(change: fn(&mut Termios)) -> io::Result<Self> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
-        raw.make_raw();
+        change(&mut raw);
         tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
         Ok(Self(before))
     }

@@ -15,6 +15,7 @@ mod entry;
 mod environment;
 pub mod failure;
 mod help;
+#[cfg_attr(windows, path = "keyboard/windows.rs")]
 mod keyboard;
 pub mod output;
 mod progress;

@@ -2,22 +2,16 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _};
 
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-
 use crate::failure::Failure;
+use crate::keyboard::Raw;
 
 /// Prompts without echoing the input. `otherwise` says what to do if there is no terminal.
 pub(crate) fn hidden(prompt: &str, otherwise: &str) -> Result<String, Failure> {
     let stdin = terminal(otherwise)?;
-    let before = tcgetattr(&stdin).map_err(|e| failed(e.into()))?;
-    let mut hidden = before.clone();
-    hidden.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(&stdin, OptionalActions::Now, &hidden).map_err(|e| failed(e.into()))?;
+    let _hidden = Raw::without_echo().map_err(failed)?;
     anstream::eprint!("{prompt}");
     let line = read(&stdin);
-    let restored = tcsetattr(&stdin, OptionalActions::Now, &before);
     anstream::eprintln!();
-    restored.map_err(|e| failed(e.into()))?;
     line
 }
 

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
-use crate::environment::variable;
+use crate::environment::{HOME, variable};
 
 /// Docker Hub, as Docker names it in its files and to credential helpers.
 const DEFAULT_SERVER: &str = "https://index.docker.io/v1/";
@@ -125,7 +125,7 @@ impl Entry {
 
 fn path() -> Option<PathBuf> {
     let folder = variable("DOCKER_CONFIG").map(PathBuf::from);
-    let usual = || variable("HOME").map(|home| PathBuf::from(home).join(".docker"));
+    let usual = || variable(HOME).map(|home| PathBuf::from(home).join(".docker"));
     Some(folder.or_else(usual)?.join("config.json"))
 }
 

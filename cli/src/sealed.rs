@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use dunlin_files::modes;
 use dunlin_trust::SealedFile;
 
 use crate::failure::Failure;
@@ -45,14 +45,11 @@ fn ask(question: &str) -> Result<String, Failure> {
 /// Encrypts content into a new file, and reads it back to verify it.
 pub(crate) fn write(path: &Path, passphrase: &str, content: &[u8]) -> Result<(), Failure> {
     let mut random = [0; 40];
-    let source = fs::File::open("/dev/urandom")
-        .and_then(|mut file| io::Read::read_exact(&mut file, &mut random));
-    source.map_err(system("cannot read /dev/urandom"))?;
+    getrandom::fill(&mut random)
+        .map_err(|error| system("cannot get random bytes")(error.into()))?;
     let sealed = SealedFile::seal(passphrase, random, content).map_err(ended)?;
-    let mut out = fs::OpenOptions::new()
-        .write(true)
+    let mut out = modes::file(0o600)
         .create_new(true)
-        .mode(0o600)
         .open(path)
         .map_err(system(&format!("cannot create {}", path.display())))?;
     out.write_all(sealed.as_bytes())

@@ -7,7 +7,7 @@ mod replica;
 mod tests;
 
 use std::io::{IsTerminal as _, stdin, stdout};
-use std::path::{Path, PathBuf};
+use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 use clap::Args;
 use dunlin_api::client::ClientError;
@@ -74,7 +74,8 @@ pub async fn run(args: &CpArgs, context: &mut Context) -> Result<Exit, Failure> 
 fn split(text: &str) -> Option<(&str, &str)> {
     let (service, path) = text.split_once(':')?;
     let is_path = service.is_empty() || service.starts_with(['/', '.']);
-    (!is_path).then_some((service, path))
+    let is_on_drive = cfg!(windows) && Path::new(text).is_absolute();
+    (!is_path && !is_on_drive).then_some((service, path))
 }
 
 async fn end(text: &str, context: &mut Context) -> Result<End, Failure> {
@@ -92,7 +93,7 @@ async fn end(text: &str, context: &mut Context) -> Result<End, Failure> {
 impl End {
     fn path(&self) -> String {
         match self {
-            Self::Here(path) => path.display().to_string(),
+            Self::Here(path) => path.to_string_lossy().replace(MAIN_SEPARATOR, "/"),
             Self::There(_, path) => path.clone(),
             Self::Stream => String::new(),
         }

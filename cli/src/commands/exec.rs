@@ -7,12 +7,11 @@ use clap::Args;
 use dunlin_api::client::{ExecInput, ExecOutput, ExecReply};
 use dunlin_api::{ExecFrame, ExecStart, Exit, PING_EVERY, TerminalSize};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, stderr, stdout};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::keyboard::{Keyboard, Raw, terminal_size};
+use crate::keyboard::{Keyboard, Raw, Signal, SignalKind, signal, terminal_size};
 use crate::words;
 
 /// The default terminal size, for a command when this process has no terminal.

@@ -11,11 +11,11 @@ use clap::{Args, Subcommand};
 use data_encoding::HEXLOWER;
 use dunlin_api::Exit;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::context::Context;
 use crate::environment::variable;
 use crate::failure::Failure;
+use crate::keyboard::{SignalKind, signal};
 pub(super) use publish::read as site;
 use serve::{Access, serve};
 
@@ -111,13 +111,15 @@ fn open(link: &str) {
     let has_screen = ["DISPLAY", "WAYLAND_DISPLAY"]
         .iter()
         .any(|name| variable(name).is_some());
-    let program = match cfg!(target_os = "macos") {
-        true => "open",
-        false if has_screen => "xdg-open",
-        false => return,
+    let program = match std::env::consts::OS {
+        "macos" => "open",
+        "windows" => "rundll32",
+        _ if has_screen => "xdg-open",
+        _ => return,
     };
     let mut command = Command::new(program);
     command
+        .args(cfg!(windows).then_some("url.dll,FileProtocolHandler"))
         .arg(link)
         .stdin(Stdio::null())
         .stdout(Stdio::null())

@@ -1,5 +1,7 @@
 //! Contexts on a real disk.
 
+use std::os::unix::fs::PermissionsExt as _;
+
 use dunlin_trust::Founding;
 
 use super::*;

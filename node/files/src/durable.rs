@@ -1,8 +1,7 @@
 //! Small files that survive a power loss.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
@@ -26,10 +25,8 @@ pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> Result<(), Fil
     let temporary = path.with_added_extension("new");
     // One that a crash has left may have another mode.
     let _absent = fs::remove_file(&temporary);
-    let mut file = OpenOptions::new()
+    let mut file = crate::modes::file(mode)
         .create_new(true)
-        .write(true)
-        .mode(mode)
         .open(&temporary)
         .map_err(io_error("create", &temporary))?;
     file.write_all(content)
@@ -41,6 +38,10 @@ pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> Result<(), Fil
 pub fn replace(file: &File, temporary: &Path, path: &Path) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(temporary, path)?;
+    // `File::open` cannot open a folder there.
+    if cfg!(windows) {
+        return Ok(());
+    }
     let folder = path.parent().filter(|folder| *folder != Path::new(""));
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }

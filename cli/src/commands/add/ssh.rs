@@ -2,9 +2,8 @@
 //!
 //! The first connection to each host stays open and all later commands reuse it, so ssh asks for a password only once.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
@@ -41,7 +40,7 @@ impl Sockets {
         let name = format!("dunlin-ssh-{}", std::process::id());
         let path = parent.unwrap_or_else(std::env::temp_dir).join(name);
         // Fails if the folder exists: another user may own it.
-        DirBuilder::new().mode(0o700).create(&path)?;
+        dunlin_files::modes::folder(0o700).create(&path)?;
         Ok(Self(path))
     }
 }
@@ -86,6 +85,10 @@ impl Ssh {
             format!("ControlPath={}/%C", sockets.0.display()),
             "ControlPersist=60".to_owned(),
         ];
+        // OpenSSH for Windows cannot share connections.
+        if cfg!(windows) {
+            all.clear();
+        }
         // If an option is given twice, ssh uses the first value.
         all.extend(more.iter().cloned());
         all.push("ConnectTimeout=10".to_owned());

@@ -88,6 +88,8 @@ fn split(path: &str) -> (&str, &str) {
     let path = path.trim_end_matches('/');
     match path.rsplit_once('/') {
         Some(("", name)) => ("/", name),
+        // Without its slash, a drive stands for the working directory on it.
+        Some((drive, _)) if cfg!(windows) && drive.ends_with(':') => path.split_at(drive.len() + 1),
         Some((above, name)) => (above, name),
         None => (".", path),
     }

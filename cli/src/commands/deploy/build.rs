@@ -5,7 +5,6 @@
 //! the image's content: a deploy replaces the replicas only if a file has changed.
 
 use std::collections::BTreeMap;
-use std::os::fd::AsFd as _;
 use std::process::Stdio;
 
 use dunlin_api::{ImageLook, ImageQuestion, Snapshot};
@@ -298,9 +297,8 @@ fn words(build: &Build, name: &str) -> Vec<String> {
 async fn run(build: &Build, name: &str) -> Result<(), Failure> {
     let words = words(build, name);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let shown = std::io::stderr().as_fd().try_clone_to_owned();
     let mut command = command(&words);
-    command.stdout(shown.map_err(failed)?);
+    command.stdout(std::io::stderr());
     if build.dockerfile_inline.is_some() {
         command.stdin(Stdio::piped());
     }

@@ -1,7 +1,6 @@
 //! Collects the facts of a deploy that only this machine knows: the files of its bind mounts.
 
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use dunlin_compose::{Disk, Files as _, Project, RegularFile};
@@ -9,7 +8,7 @@ use dunlin_deploy::{Facts, OnDisk};
 use dunlin_state::model::MAX_ITEM_BYTES;
 
 use crate::context::Context;
-use crate::environment::variable;
+use crate::environment::{HOME, variable};
 
 pub(super) fn facts(project: &Project, context: &Context) -> Facts {
     let mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
@@ -17,7 +16,7 @@ pub(super) fn facts(project: &Project, context: &Context) -> Facts {
     Facts {
         // A Unix socket means that the daemon runs on this host.
         is_node: context.client.host().socket().is_some(),
-        home: variable("HOME").map(PathBuf::from),
+        home: variable(HOME).map(PathBuf::from),
         paths: binds
             .map(|mount| (mount.source.clone(), on_disk(Path::new(&mount.source))))
             .collect(),
@@ -41,12 +40,16 @@ fn on_disk(path: &Path) -> OnDisk {
     }
     let is_small = metadata.is_file() && metadata.len() <= MAX_ITEM_BYTES as u64;
     let bytes = is_small.then(|| Disk.read_bytes(path).ok()).flatten();
+    // Windows does not mark programs, and a mounted script must be able to run.
+    let is_script = bytes.as_ref().is_some_and(|bytes| bytes.starts_with(b"#!"));
+    let guess = if is_script { 0o755 } else { 0o644 };
+    let (mode, uid, gid) = dunlin_files::modes::of(&metadata).unwrap_or((guess, 0, 0));
     match bytes {
         Some(bytes) if bytes.len() <= MAX_ITEM_BYTES => OnDisk::File(RegularFile {
             bytes,
-            mode: metadata.mode() & 0o777,
-            uid: metadata.uid(),
-            gid: metadata.gid(),
+            mode: mode & 0o777,
+            uid,
+            gid,
         }),
         Some(_) | None => OnDisk::Other,
     }

@@ -1,12 +1,12 @@
 //! The output file of an export. An existing file is replaced only once the archive is complete.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+#[cfg(unix)]
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use dunlin_files::durable;
-use rustix::fs::{FlockOperation, flock};
+use dunlin_files::{durable, modes};
 
 /// The suffix of the temporary file. It is fixed, so that killed exports leave at most one such file, which the next
 /// export reuses.
@@ -30,15 +30,14 @@ impl Backup {
         }
         let mut part = path.clone().into_os_string();
         part.push(PART);
-        let file = OpenOptions::new()
+        let file = modes::file(0o600)
             .create(true)
             .truncate(false)
-            .write(true)
-            .mode(0o600)
             .open(&part)?;
-        flock(&file, FlockOperation::NonBlockingLockExclusive)
+        file.try_lock()
             .map_err(|_locked| io::Error::other("another export writes to it"))?;
-        file.set_permissions(Permissions::from_mode(0o600))?;
+        #[cfg(unix)]
+        file.set_permissions(fs::Permissions::from_mode(0o600))?;
         file.set_len(0)?;
         let part = Some(part.into());
         Ok((Self { part, path }, file))

@@ -9,7 +9,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{IpAddr, Ipv4Addr, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 use super::{Client, ClientError, Host, Lines};
@@ -71,8 +71,11 @@ impl Link {
     pub(super) async fn open(client: &Client) -> Result<Self, ClientError> {
         let host = &client.host;
         match host {
+            #[cfg(windows)]
+            Host::Unix(_) => Err(ClientError::NotRunning { host: host.clone() }),
+            #[cfg(unix)]
             Host::Unix(socket) => {
-                let stream = UnixStream::connect(socket).await;
+                let stream = tokio::net::UnixStream::connect(socket).await;
                 let stream = stream.map_err(|source| ClientError::from_connect(host, source))?;
                 Self::begin(host, stream, None).await
             }

@@ -1,6 +1,7 @@
 //! Client errors, with hints for the user.
 
 use std::io;
+#[cfg(unix)]
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
@@ -83,6 +84,10 @@ impl ClientError {
     pub fn hint(&self) -> Option<String> {
         match self {
             Self::Answered(body) => body.hint.clone(),
+            Self::NotRunning { host: Host::Unix(_) } if !cfg!(target_os = "linux") => Some(
+                "the daemon runs only on Linux: connect to a cluster with `dunlin context add` and `dunlin context use`"
+                    .to_owned(),
+            ),
             Self::NotRunning { .. } => {
                 Some("start it, or name another one with --host or DUNLIN_HOST".to_owned())
             }
@@ -137,6 +142,7 @@ impl ClientError {
         let host = host.clone();
         match source.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => Self::NotRunning { host },
+            #[cfg(unix)]
             io::ErrorKind::PermissionDenied => Self::Denied {
                 advice: advice(&host),
                 host,
@@ -146,6 +152,7 @@ impl ClientError {
     }
 }
 
+#[cfg(unix)]
 fn advice(host: &Host) -> String {
     /// Permission bit that lets members of the group write.
     const GROUP: u32 = 0o020;

@@ -15,7 +15,9 @@ const FIRST: Duration = Duration::from_secs(5);
 /// reaches only this process.
 pub(super) fn command(words: &[&str]) -> Command {
     let mut command = Command::new("docker");
-    command.args(words).process_group(0).kill_on_drop(true);
+    command.args(words).kill_on_drop(true);
+    #[cfg(unix)]
+    command.process_group(0);
     command
 }
 

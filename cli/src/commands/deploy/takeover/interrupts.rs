@@ -1,9 +1,9 @@
 //! Holds back signals during a takeover, so that an interrupt cannot leave the project running nowhere.
 
 use dunlin_api::Exit;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
+use crate::keyboard::{Signal, SignalKind, signal};
 
 /// Keeps this process alive when it is interrupted, until it is released.
 #[derive(Debug)]
