@@ -3,7 +3,11 @@
 //! All code that reads such files gets the variables here. Unit tests see none of them, so they never read or change
 //! the files of the user who runs them.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::PathBuf;
+
+use dunlin_compose::{Disk, Files as _};
 
 pub(crate) const HOME: &str = if cfg!(windows) { "USERPROFILE" } else { "HOME" };
 
@@ -11,6 +15,25 @@ pub(crate) const HOME: &str = if cfg!(windows) { "USERPROFILE" } else { "HOME" }
 pub(crate) fn variable(name: &str) -> Option<OsString> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty());
     value.filter(|_| !cfg!(test))
+}
+
+/// The home directory, in the form that the paths of a Compose project have.
+pub(crate) fn compose_home() -> Option<PathBuf> {
+    let home = PathBuf::from(variable(HOME)?);
+    match cfg!(windows) {
+        true => Disk.absolute(&home).ok(),
+        false => Some(home),
+    }
+}
+
+/// The environment for a Compose file, without variables that are not UTF-8, which a specification cannot hold.
+pub(crate) fn variables() -> BTreeMap<String, String> {
+    // `~` stands for HOME, which Windows does not set.
+    let home = compose_home().map(|home| ("HOME".into(), home.into()));
+    std::env::vars_os()
+        .chain(home)
+        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
+        .collect()
 }
 
 #[cfg(test)]

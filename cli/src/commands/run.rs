@@ -3,12 +3,12 @@
 //! The arguments become an in-memory Compose document, which the Compose reader turns into a specification. A flag
 //! therefore means exactly the same as the matching key, and each rule is implemented once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use clap::{Args, ValueEnum};
 use dunlin_api::{Exit, ServiceQuery};
-use dunlin_compose::{self as compose, ComposeError, Disk, Project};
+use dunlin_compose::{self as compose, ComposeError, Disk, Files as _, Project};
 use dunlin_deploy::{Kind, Options};
 use dunlin_state::model::ServiceKey;
 use serde_json::{Value, json};
@@ -211,10 +211,12 @@ fn base_name(runs: &str) -> String {
 }
 
 fn read(args: &RunArgs, key: &ServiceKey, context: &mut Context) -> Result<Project, Failure> {
-    let here = std::env::current_dir().map_err(|source| Failure::System {
-        message: "cannot find the working directory".to_owned(),
-        source,
-    })?;
+    let here = Disk
+        .absolute(Path::new("."))
+        .map_err(|source| Failure::System {
+            message: "cannot find the working directory".to_owned(),
+            source,
+        })?;
     let mut project = parse(args, key, &here).map_err(|faults| refuse(&faults, key))?;
     // There is no file, so the warnings are printed without line numbers.
     for warning in std::mem::take(&mut project.warnings) {
@@ -225,9 +227,7 @@ fn read(args: &RunArgs, key: &ServiceKey, context: &mut Context) -> Result<Proje
 
 fn parse(args: &RunArgs, key: &ServiceKey, here: &Path) -> Result<Project, Vec<ComposeError>> {
     // Only `-e KEY` reads the environment; `$` is literal.
-    let variables: BTreeMap<String, String> = std::env::vars_os()
-        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
-        .collect();
+    let variables = crate::environment::variables();
     compose::parse(
         &document(args, key.name()).to_string(),
         &compose::Context {

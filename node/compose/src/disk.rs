@@ -1,10 +1,11 @@
 //! Reads project files from the local file system.
 
 use std::io::{Error, ErrorKind, Read};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
 
 use super::load::STDIN;
+use super::volumes::normal;
 use super::{Files, MAX_FILE_BYTES};
 
 /// Reads local files, and `-` as standard input.
@@ -28,7 +29,19 @@ impl Files for Disk {
     }
 
     fn absolute(&self, path: &Path) -> std::io::Result<PathBuf> {
-        std::path::absolute(path)
+        let full = std::path::absolute(path)?;
+        // Paths go into specifications, which Linux hosts read. Windows understands their form too, on the current
+        // drive: `C:\shop` becomes `/shop`.
+        let mut parts = full.components();
+        match parts.next() {
+            Some(drive @ Component::Prefix(_)) if std::env::current_dir()?.starts_with(drive) => {
+                Ok(normal(parts.as_path()).into())
+            }
+            Some(Component::Prefix(_)) => Err(Error::other(
+                "it is on another drive; run the command from there",
+            )),
+            _ => Ok(full),
+        }
     }
 }
 

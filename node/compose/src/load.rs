@@ -69,7 +69,7 @@ pub fn find_files_in(
         let separator = variables.get("COMPOSE_PATH_SEPARATOR");
         let separator = separator
             .filter(|s| !s.is_empty())
-            .map_or(":", String::as_str);
+            .map_or(if cfg!(windows) { ";" } else { ":" }, String::as_str);
         return list
             .split(separator)
             .map(|path| directory.join(path))

@@ -1,7 +1,7 @@
 //! `volumes`, of services and at the top level.
 
 use std::collections::BTreeMap;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Component, MAIN_SEPARATOR, Path, PathBuf};
 
 use dunlin_state::model::{
     BackupPolicy, Failover, KeepBackups, Standby, VolumeDriver, VolumeMount, VolumeScope,
@@ -551,7 +551,7 @@ pub(super) fn normal(path: &Path) -> String {
             }
         }
     }
-    out.display().to_string()
+    out.to_string_lossy().replace(MAIN_SEPARATOR, "/")
 }
 
 /// Checks a volume's name as Docker does.

@@ -82,7 +82,7 @@ impl Facts {
     pub(crate) fn own<'s>(&'s self, directory: Option<&'s Path>) -> Vec<&'s Path> {
         let own = directory.into_iter().chain(self.home.as_deref());
         // Exclude the root directory, which contains every path.
-        own.filter(|own| own.is_absolute() && own.parent().is_some())
+        own.filter(|own| own.has_root() && own.parent().is_some())
             .collect()
     }
 }

@@ -7,6 +7,7 @@ use clap::Args;
 use dunlin_compose::{self as compose, Choice, ComposeError, Project};
 
 use crate::context::Context;
+use crate::environment::variables;
 use crate::failure::Failure;
 
 /// Arguments that select the Compose files and their variables.
@@ -125,13 +126,6 @@ pub(crate) fn namespace_here() -> Option<String> {
     };
     let project = compose::load(&files, &asked, &variables).ok()?;
     Some(project.namespace)
-}
-
-/// The environment without variables that are not UTF-8, which a specification cannot hold.
-fn variables() -> BTreeMap<String, String> {
-    std::env::vars_os()
-        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
-        .collect()
 }
 
 /// The files that replace `.env`: those on the command line, or else the comma-separated list in `COMPOSE_ENV_FILES`.

@@ -1,14 +1,14 @@
 //! Collects the facts of a deploy that only this machine knows: the files of its bind mounts.
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use dunlin_compose::{Disk, Files as _, Project, RegularFile};
 use dunlin_deploy::{Facts, OnDisk};
 use dunlin_state::model::MAX_ITEM_BYTES;
 
 use crate::context::Context;
-use crate::environment::{HOME, variable};
+use crate::environment::compose_home;
 
 pub(super) fn facts(project: &Project, context: &Context) -> Facts {
     let mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
@@ -16,7 +16,7 @@ pub(super) fn facts(project: &Project, context: &Context) -> Facts {
     Facts {
         // A Unix socket means that the daemon runs on this host.
         is_node: context.client.host().socket().is_some(),
-        home: variable(HOME).map(PathBuf::from),
+        home: compose_home(),
         paths: binds
             .map(|mount| (mount.source.clone(), on_disk(Path::new(&mount.source))))
             .collect(),
