@@ -1,4 +1,4 @@
-# Packages for a tag: for x86-64 and 64-bit ARM, with glibc and with musl.
+# Packages for a tag: for x86-64 and 64-bit ARM, with glibc and with musl; and the client for macOS and Windows.
 name: release
 on:
   push:
@@ -41,8 +41,40 @@ jobs:
         with:
           name: ${{ matrix.target }}
           path: packages/*
+  client:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { runner: macos-15, target: aarch64-apple-darwin, name: aarch64-macos }
+          - { runner: macos-15-intel, target: x86_64-apple-darwin, name: x86_64-macos }
+          - { runner: windows-2025, target: x86_64-pc-windows-msvc, name: x86_64-windows, suffix: .exe }
+    runs-on: ${{ matrix.runner }}
+    defaults:
+      run: { shell: bash }
+    steps:
+      # The program contains shell scripts, which must keep their line ends.
+      - run: git config --global core.autocrlf false
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with: { python-version: "3.12" }
+      - name: Build
+        run: cargo build --profile dist --locked --package dunlin --no-default-features --target ${{ matrix.target }}
+      - name: Try the program
+        run: target/${{ matrix.target }}/dist/dunlin context ls
+      - name: Package
+        run: |
+          name="dunlin-client-${GITHUB_REF_NAME#v}-${{ matrix.name }}"
+          mkdir packages "$name"
+          cp target/${{ matrix.target }}/dist/dunlin${{ matrix.suffix }} LICENSE "$name"
+          python -X utf8 scripts/packaging/notices.py ${{ matrix.target }} >"$name/THIRD-PARTY-NOTICES"
+          tar czf "packages/$name.tar.gz" "$name"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.target }}
+          path: packages/*
   release:
-    needs: package
+    needs: [package, client]
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4

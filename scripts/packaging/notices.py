@@ -36,7 +36,8 @@ def read(path: Path) -> str:
 
 def linked_crates(target: str) -> list[Crate]:
     # The metadata alone would also list the crates of tests, and of features that are off.
-    tree = cargo("tree", "--package=dunlin", "--edges=normal,no-proc-macro", "--prefix=none", f"--target={target}")
+    package = ["--package=dunlin"] + ([] if "linux" in target else ["--no-default-features"])
+    tree = cargo("tree", *package, "--edges=normal,no-proc-macro", "--prefix=none", f"--target={target}")
     linked = {" ".join(line.split()[:2]) for line in tree.splitlines()}
     packages = json.loads(cargo("metadata", "--format-version=1", f"--filter-platform={target}"))["packages"]
     return [
