@@ -4,6 +4,7 @@
 mod commands;
 mod hosts;
 mod remote;
+mod rights;
 mod rules;
 mod secrets;
 mod starting;

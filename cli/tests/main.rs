@@ -15,6 +15,7 @@ mod failures;
 mod folders;
 mod habits;
 mod http_proxy;
+mod interrupted;
 mod jobs;
 mod joining;
 mod moves;

@@ -23,7 +23,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["dunlin-trust", "dunlin-state", "dunlin-gossip"],
     ),
     ("dunlin-api", &["dunlin-trust", "dunlin-model"]),
-    ("dunlin-backup", &[]),
+    ("dunlin-files", &[]),
+    ("dunlin-outbound", &[]),
+    ("dunlin-backup", &["dunlin-outbound"]),
     ("dunlin-panel", &["dunlin-api", "dunlin-model"]),
     ("dunlin-dns", &["dunlin-model"]),
     ("dunlin-clients", &["dunlin-model"]),
@@ -35,24 +37,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dunlin-state",
             "dunlin-core",
             "dunlin-clients",
-        ],
-    ),
-    (
-        "dunlin-node",
-        &[
-            "dunlin-backup",
-            "dunlin-runtime",
-            "dunlin-trust",
-            "dunlin-state",
-            "dunlin-gossip",
-            "dunlin-core",
-            "dunlin-api",
-            "dunlin-compose",
-            "dunlin-deploy",
-            "dunlin-dns",
-            "dunlin-clients",
-            "dunlin-lb",
-            "dunlin-panel",
+            "dunlin-files",
         ],
     ),
     ("dunlin-compose", &["dunlin-state"]),
@@ -66,6 +51,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dunlin-api",
             "dunlin-compose",
             "dunlin-deploy",
+            "dunlin-files",
             "dunlin-node",
             "dunlin-state",
             "dunlin-trust",
@@ -93,10 +79,44 @@ const ALLOWED: &[(&str, &[&str])] = &[
 ];
 
 /// Additional workspace crates that each crate uses in its tests. A crate with test-only features lists itself.
-const ALLOWED_IN_TESTS: &[(&str, &[&str])] = &[
-    ("dunlin-api", &["dunlin-api"]),
-    ("dunlin-node", &["dunlin-api"]),
-    ("dunlin", &["dunlin-dns"]),
+const ALLOWED_IN_TESTS: &[(&str, &[&str])] =
+    &[("dunlin-api", &["dunlin-api"]), ("dunlin", &["dunlin-dns"])];
+
+/// The daemon's crates, from the bottom. Each uses only lower layers, so no cycle between subjects can form.
+const LAYERS: &[&[&str]] = &[
+    &["dunlin-base"],
+    &["dunlin-images", "dunlin-data", "dunlin-ingress"],
+    &["dunlin-monitor", "dunlin-services"],
+    &["dunlin-members"],
+    &["dunlin-server"],
+    &["dunlin-node"],
+];
+
+/// The only places that may make a caller with rights: each has authenticated it, or acts for a stored trigger.
+const CALLERS: &[(&str, &[&str])] = &[
+    ("Caller::local(", &["node/server/src/local.rs"]),
+    (
+        "Caller::certified(",
+        &[
+            "node/base/src/authority.rs",
+            "node/base/src/streams/admission.rs",
+        ],
+    ),
+    (
+        "Caller::image_trigger(",
+        &[
+            "node/base/src/streams/admission.rs",
+            "node/services/src/tags.rs",
+        ],
+    ),
+    ("Caller::login(", &["node/server/src/panel/openid.rs"]),
+    (
+        "Caller::viewer(",
+        &[
+            "node/monitor/src/alerts/rules.rs",
+            "node/server/src/scrape.rs",
+        ],
+    ),
 ];
 
 /// For each special-purpose library, the only crates that depend on it and the folders that use it.
@@ -108,8 +128,8 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("redb", "dunlin-node", &["node/src/store"]),
     (
         "axum",
-        "dunlin-node",
-        &["node/src/api", "node/runtime/src/docker/execute/tests"],
+        "dunlin-server",
+        &["node/server/src", "node/runtime/src/docker/execute/tests"],
     ),
     (
         "quinn",
@@ -118,6 +138,7 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ),
     ("saphyr-parser", "dunlin-compose", &["node/compose/src"]),
     ("rustic_core", "dunlin-backup", &["node/backup/src"]),
+    ("reqwest", "dunlin-outbound", &["node/outbound/src"]),
     ("maud", "dunlin-panel", &["node/panel/src"]),
 ];
 
@@ -140,6 +161,16 @@ const CRATE_FOLDERS: &[&str] = &[
     "dns/src",
     "lb/clients/src",
     "lb/src",
+    "node/files/src",
+    "node/outbound/src",
+    "node/base/src",
+    "node/images/src",
+    "node/data/src",
+    "node/ingress/src",
+    "node/monitor/src",
+    "node/services/src",
+    "node/members/src",
+    "node/server/src",
     "node/src",
     "cli/src",
     "tests/sim/src",
@@ -201,16 +232,56 @@ fn crates_use_those_that_they_are_said_to_use() {
     for (kind, listed) in [(None, ALLOWED), (Some("dev"), ALLOWED_IN_TESTS)] {
         let mut listed = table(listed);
         for (name, dependencies) in manifests(kind) {
+            if layer(&name).is_some() {
+                continue;
+            }
             assert!(
                 ALLOWED.iter().any(|(crate_name, _)| *crate_name == name),
                 "{name} is a new crate: give it a place in ALLOWED and in docs/internals/architecture.md"
             );
-            let ours = |d: &String| ALLOWED.iter().any(|(name, _)| name == d);
+            let ours = |d: &String| d.starts_with("dunlin");
             let used: BTreeSet<String> = dependencies.into_iter().filter(ours).collect();
             let said = listed.remove(&name).unwrap_or_default();
             assert_same(&format!("{name} ({kind:?} dependencies)"), &used, &said);
         }
         assert!(listed.is_empty(), "there are no such crates: {listed:?}");
+    }
+}
+
+fn layer(name: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| layer.contains(&name))
+}
+
+#[test]
+fn subjects_use_only_lower_layers() {
+    let mut seen = 0;
+    for (name, dependencies) in manifests(None) {
+        let Some(own) = layer(&name) else {
+            continue;
+        };
+        seen += 1;
+        for used in dependencies {
+            assert!(
+                layer(&used).is_none_or(|other| other < own),
+                "{name} uses {used}"
+            );
+        }
+    }
+    assert_eq!(seen, LAYERS.concat().len());
+}
+
+#[test]
+fn callers_are_made_only_where_they_are_checked() {
+    let sources = sources("node");
+    for (constructor, places) in CALLERS {
+        let found = sources
+            .iter()
+            .filter(|(path, text)| !of_tests(path) && code(text).contains(constructor));
+        let found: BTreeSet<_> = found.map(|(path, _)| path.clone()).collect();
+        assert_eq!(
+            found,
+            places.iter().map(|place| root().join(place)).collect()
+        );
     }
 }
 

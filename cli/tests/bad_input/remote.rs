@@ -36,7 +36,7 @@ impl Person {
 }
 
 /// Starts a daemon that serves the API to other hosts, and returns it with its address.
-fn served(name: &str) -> (Daemon, String) {
+pub(super) fn served(name: &str) -> (Daemon, String) {
     let daemon = Daemon::start(name, &["--api-listen", "127.0.0.1:0"]);
     let log = daemon.log();
     let host = log.split_whitespace().find(|w| w.starts_with("tcp://"));

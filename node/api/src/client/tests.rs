@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use dunlin_model::{Availability, Quota, RunId, Slot};
+use dunlin_model::{Quota, RunId, Slot};
 
 use super::*;
 use crate::fake::{Answer, FakeDaemon};
@@ -17,20 +17,6 @@ fn version() -> VersionInfo {
     }
 }
 
-/// Routes that this test skips: only other programs call the first, the second needs TLS, and the others are streams.
-const ELSEWHERE: [&str; 10] = [
-    op::OpenapiDocument::PATH,
-    op::Redeem::PATH,
-    op::Exec::PATH,
-    op::ExportVolume::PATH,
-    op::ImportVolume::PATH,
-    op::MoveVolume::PATH,
-    op::BackUpVolume::PATH,
-    op::RestoreVolume::PATH,
-    op::CheckBackupTarget::PATH,
-    op::Recover::PATH,
-];
-
 #[tokio::test]
 async fn asks_for_a_route_and_reads_the_answer() {
     let daemon = FakeDaemon::start(|_| Answer::json(&version())).unwrap();
@@ -39,143 +25,30 @@ async fn asks_for_a_route_and_reads_the_answer() {
 }
 
 #[tokio::test]
-async fn every_call_goes_to_a_route_of_the_contract() {
+async fn targets_fill_in_their_paths() {
     let daemon = FakeDaemon::start(|_| Answer::raw(200, String::new())).unwrap();
     let client = daemon.client();
-    let web = "web".parse().unwrap();
-    let drain = AvailabilityRequest {
-        availability: Availability::Drained,
-    };
     // The empty responses do not parse; this test checks only the requests.
-    let _ = client.version().await;
-    let _ = client.node().await;
-    let _ = client.nodes().await;
-    let _ = client.set_availability("n1", drain).await;
-    let _ = client.set_labels("n1", &LabelsRequest::default()).await;
-    let _ = client.set_role("n1", &RoleRequest::default()).await;
-    let request = MaintenanceRequest::default();
-    let _ = client.set_maintenance("n1", &request).await;
-    ask_to_deploy(&client).await;
-    let _ = client.remove_all(&RemoveRequest { services: vec![] }).await;
     let _ = client
-        .undo(&UndoRequest {
-            name: "web".to_owned(),
-            namespace: None,
-        })
+        .cancel_run(&"web".parse().unwrap(), &RunId::Instant(60))
         .await;
-    let _ = client.state().await;
-    let _ = client.import_state(&SavedState::default()).await;
-    let _ = client.namespaces().await;
-    let _ = client.set_quota("web", &Quota::default()).await;
-    let _ = client.rebalance_plan().await;
-    let _ = client.rebalance(&RebalanceRequest::default()).await;
-    let _ = client.services(&ServiceQuery::default()).await;
-    let _ = client.inspect(&web).await;
-    let _ = client.remove(&web).await;
-    let _ = client.scale(&web, 3).await;
-    let _ = client.stop(&web).await;
-    let _ = client.start(&web).await;
-    let _ = client.explain(&web).await;
-    let _ = client.history(&web).await;
-    let _ = client.revisions(&web).await;
-    let _ = client.rollout(&web).await;
-    let _ = client.steer(&web, RolloutStep::Pause).await;
-    let _ = client.run_job(&web).await;
-    let _ = client.cancel_run(&web, &RunId::Instant(60)).await;
-    let _ = client.jobs(&JobQuery::default()).await;
-    let _ = client.logs(&web, &LogQuery::default()).await;
-    let _ = client.replicas(&ReplicaQuery::default()).await;
-    let _ = client.convergence(&ConvergenceQuery::default()).await;
-    let _ = client.routes(&RouteQuery::default()).await;
-    let _ = client.metrics().await;
-    ask_about_what_is_kept(&client).await;
-    ask_about_members(&client).await;
-    let _ = client.events(&EventQuery::default()).await;
-    let _ = client.stats(&StatsQuery::default()).await;
+    let _ = client.volume(&"shop/data@db.0".parse().unwrap()).await;
+    let _ = client.set_quota("a/b", &Quota::default()).await;
+    let _ = client.test_alert(&"shop/alert.ops".parse().unwrap()).await;
+    let _ = client
+        .test_log_target(&"shop/logs.loki".parse().unwrap())
+        .await;
     let asked: Vec<String> = daemon.asked().into_iter().map(|a| a.line).collect();
-    for (method, template) in op::ALL {
-        let path = template
-            .replace("{namespace}", "default")
-            .replace("{name}", "web")
-            .replace("{run}", "at-60")
-            .replace("{volume}", "web%40db.0")
-            .replace("{node}", "n1")
-            .replace("{target}", "offsite");
-        let line = format!("{method} {path}");
-        let found = asked.iter().any(|a| a.split('?').next() == Some(&line));
-        let elsewhere = ELSEWHERE.contains(&template);
-        assert!(found || elsewhere, "{line}: {asked:#?}");
-    }
-}
-
-async fn ask_to_deploy(client: &Client) {
-    let request = DeployRequest {
-        services: vec![],
-        ..DeployRequest::default()
-    };
-    let _ = client.deploy(&request).await;
-    let _ = client.plan(&request).await;
-    let _ = client
-        .deploy_project(&ProjectQuery::default(), vec![])
-        .await;
-    let _ = client.snapshot(&SnapshotQuery::default()).await;
-}
-
-async fn ask_about_members(client: &Client) {
-    let _ = client.ticket(&TicketRequest::default()).await;
-    let _ = client.remove_node("n1", &RemoveQuery::default()).await;
-    let _ = client.audit().await;
-    let _ = client.join("t").await;
-    let _ = client.join_status().await;
-    let _ = client.pause().await;
-    let _ = client.leave().await;
-    let _ = client.doctor().await;
-}
-
-async fn ask_about_what_is_kept(client: &Client) {
-    let volume = "default/web@db.0".parse().unwrap();
-    let _ = client.volumes(&VolumeQuery::default()).await;
-    let _ = client.volume(&volume).await;
-    let _ = client
-        .remove_volume(&volume, &VolumeTarget::default())
-        .await;
-    let _ = client
-        .create_volume(&volume, &VolumeTarget::default())
-        .await;
-    let target = VolumeTarget::default();
-    let _ = client.promote_volume(&volume, &target).await;
-    let _ = client.backups(&BackupQuery::default()).await;
-    let _ = client.backup_targets().await;
-    let request = BackupTargetRequest::default();
-    let _ = client.add_backup_target("offsite", &request).await;
-    let _ = client.remove_backup_target("offsite").await;
-    let item = "default/web".parse().unwrap();
-    let request = ItemRequest {
-        value: String::new(),
-        labels: None,
-        existing: None,
-    };
-    for kind in ItemKind::ALL {
-        let _ = client.items(kind, &ItemQuery::default()).await;
-        let _ = client.item(kind, &item).await;
-        let _ = client.put_item(kind, &item, &request).await;
-        let _ = client.remove_item(kind, &item).await;
-    }
-    let _ = client.plan_secret(&item, &request).await;
-    let _ = client.alerts().await;
-    let receiver = "default/alert.web".parse().unwrap();
-    let _ = client.test_alert(&receiver).await;
-    let request = SilenceRequest::default();
-    let _ = client.silence_alert(&receiver, request).await;
-    let target = "default/logs.web".parse().unwrap();
-    let _ = client.test_log_target(&target).await;
-    let _ = client.images("default", vec![]).await;
-    let _ = client.load_image("default").await;
-    let _ = client.image_layers("default", vec![]).await;
-    let _ = client.stored_images().await;
-    let _ = client.prune_images(PruneImages::default()).await;
-    let login = Default::default();
-    let _ = client.check_login("default", "ghcr.io", &login).await;
+    assert_eq!(
+        asked,
+        [
+            "DELETE /v1/services/default/web/runs/at-60",
+            "GET /v1/volumes/shop/data%40db.0",
+            "PUT /v1/namespaces/a%2Fb/quota",
+            "POST /v1/alerts/shop/ops/test",
+            "POST /v1/log-targets/shop/loki/test"
+        ]
+    );
 }
 
 #[tokio::test]

@@ -1,0 +1,153 @@
+//! Operations of several steps finish or are undone when the command line or the daemon ends in their middle.
+
+use std::fs;
+use std::process::Stdio;
+
+use tempfile::TempDir;
+
+use crate::daemon::{Daemon, base, until};
+
+/// `NAME` stops only once the file `go` exists.
+const COMPOSE: &str = "
+name: p
+services:
+  NAME:
+    command: [sh, -c, 'cd HERE; trap \"touch stopping; until [ -e go ]; do sleep 0.05; done; echo end NAME >> log; exit\" TERM; echo start NAME >> log; while :; do sleep 0.05; done']
+    volumes: ['data:/data']
+    depends_on: [db]
+    stop_grace_period: 5m
+    x-dunlin: {runtime: process}
+  db:
+    command: [sleep, '1000']
+    x-dunlin: {runtime: process}
+volumes: {data: {}}
+";
+
+struct Project {
+    node: Daemon,
+    folder: TempDir,
+}
+
+impl Project {
+    fn deployed() -> Self {
+        let project = Self {
+            node: Daemon::start("n1", &[]),
+            folder: tempfile::tempdir().expect("a folder"),
+        };
+        project
+            .node
+            .ask(&["deploy", &project.file("old")])
+            .expect(0, &[]);
+        project.logs("start old\n");
+        project
+    }
+
+    fn file(&self, name: &str) -> String {
+        let here = self.folder.path().display().to_string();
+        let file = format!("{here}/compose.yaml");
+        fs::write(&file, COMPOSE.replace("NAME", name).replace("HERE", &here))
+            .expect("it is written");
+        file
+    }
+
+    /// Kills the command while the service stops.
+    fn interrupt(&self, words: &[&str]) {
+        let mut command = base(&[&["-H", &self.node.host()], words].concat());
+        let mut child = command
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("it starts");
+        until("the stop signal", || {
+            self.folder.path().join("stopping").exists()
+        });
+        child.kill().expect("it runs");
+        child.wait().expect("it ends");
+    }
+
+    fn let_it_stop(&self) {
+        fs::write(self.folder.path().join("go"), "").expect("it is written");
+    }
+
+    fn logs(&self, expected: &str) {
+        until(expected, || {
+            fs::read_to_string(self.folder.path().join("log")).is_ok_and(|log| log == expected)
+        });
+    }
+
+    fn ends_with(&self, services: &[&str]) {
+        let records = self.node.directory.join("operations");
+        until("the operation's end", || {
+            fs::read_dir(&records).is_ok_and(|files| files.count() == 0)
+                && self
+                    .node
+                    .ask(&["ls", "-q"])
+                    .text
+                    .lines()
+                    .eq(services.iter().copied())
+        });
+    }
+}
+
+#[test]
+fn a_rename_finishes_without_its_command() {
+    let project = Project::deployed();
+    project.interrupt(&["deploy", "--remove-orphans", &project.file("new")]);
+    project.let_it_stop();
+    project.logs("start old\nend old\nstart new\n");
+    project.ends_with(&["p/db", "p/new"]);
+}
+
+#[test]
+fn a_repeated_rename_does_not_overtake_the_first() {
+    let project = Project::deployed();
+    let file = project.file("new");
+    project.interrupt(&["deploy", &file]);
+    let again = project.node.ask(&["deploy", &file]);
+    assert!(
+        again.code != Some(0) && again.text.contains("still replacing 'p/old'"),
+        "{}",
+        again.text
+    );
+    project.let_it_stop();
+    project.node.ask(&["deploy", &file]).expect(0, &[]);
+    project.logs("start old\nend old\nstart new\n");
+}
+
+#[test]
+fn the_next_daemon_undoes_a_rename() {
+    let mut project = Project::deployed();
+    project.interrupt(&["deploy", &project.file("new")]);
+    project.node.restart(|_| {}, &[]);
+    project.let_it_stop();
+    project.logs("start old\nend old\nstart old\n");
+    project.ends_with(&["p/db", "p/old"]);
+    until("the event", || {
+        project.node.ask(&["events"]).text.contains("it is undone")
+    });
+}
+
+#[test]
+fn the_next_daemon_finishes_a_removal() {
+    let mut project = Project::deployed();
+    project.interrupt(&["down", "p", "--volumes", "--yes"]);
+    project.node.upgrade(&[]);
+    project.node.ask(&["ls", "-q"]).expect(0, &["db"]);
+    project.let_it_stop();
+    project.ends_with(&[]);
+    let volumes = project.node.ask(&["volume", "ls"]).text;
+    assert!(!volumes.contains("p_data"), "{volumes}");
+}
+
+#[test]
+fn a_later_deploy_ends_a_removal() {
+    let project = Project::deployed();
+    project.interrupt(&["down", "p", "--volumes", "--yes"]);
+    project
+        .node
+        .ask(&["deploy", "-d", &project.file("old")])
+        .expect(0, &[]);
+    project.let_it_stop();
+    project.ends_with(&["p/db", "p/old"]);
+    project.node.ask(&["volume", "ls"]).expect(0, &["p_data"]);
+}
