@@ -131,10 +131,10 @@ fn a_plain_node_changes_no_volume() {
         .expect(0, &[]);
     for words in [
         &[
-            "volume", "import", "--force", "--node", "n2", "shop/db", &archive,
+            "volume", "import", "--force", "--node", "n2", "shop/db", "-i", &archive,
         ][..],
         &["volume", "create", "shop/other"],
-        &["volume", "move", "shop/db", "n1"],
+        &["volume", "move", "shop/db", "--node", "n1"],
     ] {
         plain.ask(words).expect(7, &["n2 may not change"]);
     }
