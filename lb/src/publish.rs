@@ -26,7 +26,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
-use self::plan::{Place, Refusal, Site};
+pub use self::plan::Place;
+use self::plan::{Refusal, Site};
 use self::ports::Ports;
 pub use self::views::{ListenerView, Listeners, Views};
 use crate::proxy::node_link::NodeLink;

@@ -1,6 +1,7 @@
 //! Remote users, with real daemons and TLS: what their certificates allow and forbid.
 
 use std::fs;
+use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 
 use tempfile::TempDir;
@@ -111,6 +112,51 @@ fn an_operator_acts_in_exactly_their_namespace() {
         person.says(words).expect(7, &["'operator:ab'"]);
     }
     node.ask(&["ls", "-q", "-n", "a"]).expect(0, &["web"]);
+}
+
+#[test]
+fn receivers_of_a_namespace_do_not_reach_the_host() {
+    let (node, host) = served("n1");
+    let person = Person::new();
+    person
+        .adds("prod", &host, &ticket(&node, "operator:ab"))
+        .expect(0, &[]);
+    person.says(&["context", "use", "prod"]).expect(0, &[]);
+    let tcp = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let udp = UdpSocket::bind("127.0.0.1:0").expect("a port");
+    tcp.set_nonblocking(true).expect("a socket");
+    udp.set_nonblocking(true).expect("a socket");
+    let port = tcp.local_addr().expect("an address").port();
+    let datagrams = format!("syslog+udp://{}", udp.local_addr().expect("an address"));
+    for (kind, name, url) in [
+        ("alert", "hook", format!("http://127.0.0.1:{port}/any")),
+        (
+            "alert",
+            "mail",
+            format!("smtp://localhost:{port}/?to=a@b.example"),
+        ),
+        ("ship", "loki", format!("loki+http://localhost:{port}")),
+        ("ship", "tcp", format!("syslog://[::ffff:127.0.0.1]:{port}")),
+        ("ship", "udp", datagrams.clone()),
+    ] {
+        person
+            .says(&["-n", "ab", kind, "add", name, &url])
+            .expect(0, &[]);
+        // The node may not have opened the secret yet.
+        until(&format!("the refusal of {url}"), || {
+            let said = person.says(&["-n", "ab", kind, "test", name]);
+            said.code == Some(6) && said.text.contains("its address is not allowed")
+        });
+    }
+    assert!(tcp.accept().is_err() && udp.recv(&mut [0]).is_err());
+    person
+        .says(&["-n", "dunlin-logs", "ship", "add", "all", &datagrams])
+        .expect(7, &[]);
+    node.ask(&["ship", "add", "all", &datagrams]).expect(0, &[]);
+    until("a line for the cluster's own target", || {
+        node.ask(&["ship", "test", "all"]);
+        udp.recv(&mut [0]).is_ok()
+    });
 }
 
 // docs/operate/security.md: wrong scope
@@ -259,7 +305,7 @@ fn a_daemon_says_when_it_cannot_serve_other_hosts() {
     let words = crate::daemon::up(&home.path().join("d"), "n2", &address());
     let wrong = crate::daemon::refused(&words, &["--api-group", "no-such-group-here"]);
     wrong.expect(1, &["no group 'no-such-group-here'"]);
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let place = taken.local_addr().expect("an address").to_string();
     let wrong = crate::daemon::refused(&words, &["--api-listen", &place]);
     wrong.expect(1, &[&place, "choose another --api-listen"]);

@@ -1,58 +1,46 @@
-//! A blocking HTTP/1.1 client.
-
-mod moving;
+//! Blocking HTTP requests that fail when they stall, but not when they are slow.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Limited};
-use hyper::body::{Body, Frame, SizeHint};
+use dunlin_outbound::{Body, Client, Error, read};
+use http_body_util::BodyExt as _;
+use hyper::body::{Frame, SizeHint};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use rustix::net::sockopt;
-use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use self::moving::{Counted, Moved};
 use crate::address::Url;
-use crate::{Connect, Connection, Network};
+use crate::{Connect, Network};
 
-/// Connect timeout, including the DNS lookup and the TLS handshake.
-const REACH: Duration = Duration::from_secs(20);
+/// How long a request may make no progress. A suspended server keeps its connections open.
+const STALL: Duration = Duration::from_secs(30);
+/// Bytes of an upload that are handed over at once. A whole pack would hide the progress on a slow link.
+const FRAME: usize = 16 << 10;
 /// Maximum response size in bytes. Other programs write larger files than Dunlin does, but none this large.
 const MAX_ANSWER: usize = 512 << 20;
-/// Milliseconds until a server that vanished without closing the connection is detected.
-const SILENCE_MS: u32 = 60_000;
 /// Maximum number of idle connections kept for reuse.
 const IDLE: usize = 8;
 
+/// When a request last sent or received a part of a body.
+type Progress = Arc<Mutex<Instant>>;
+
 /// A body made of several buffers, which avoids copying them into one.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Pieces {
+struct Upload {
     pieces: VecDeque<Bytes>,
-    bytes: u64,
+    progress: Progress,
 }
 
-impl From<Vec<Bytes>> for Pieces {
-    fn from(pieces: Vec<Bytes>) -> Self {
-        let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
-        let pieces = pieces.into();
-        Self { pieces, bytes }
-    }
-}
-
-impl Body for Pieces {
+impl hyper::body::Body for Upload {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -60,10 +48,11 @@ impl Body for Pieces {
         mut self: Pin<&mut Self>,
         _context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let piece = self.pieces.pop_front();
-        if let Some(piece) = &piece {
-            self.bytes -= piece.len() as u64;
-        }
+        *locked(&self.progress) = Instant::now();
+        let piece = match self.pieces.front_mut() {
+            Some(piece) if piece.len() > FRAME => Some(piece.split_to(FRAME)),
+            _ => self.pieces.pop_front(),
+        };
         Poll::Ready(piece.map(|piece| Ok(Frame::data(piece))))
     }
 
@@ -72,116 +61,118 @@ impl Body for Pieces {
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.bytes)
+        SizeHint::with_exact(self.pieces.iter().map(|piece| piece.len() as u64).sum())
     }
 }
 
-struct Open {
-    sender: SendRequest<Pieces>,
-    moved: Moved,
-    _driver: AbortOnDropHandle<()>,
+/// A stream to a member, and the task that drives it.
+type Open = (SendRequest<Body>, AbortOnDropHandle<hyper::Result<()>>);
+
+enum Server {
+    /// With its origin, such as `https://nas:8000`.
+    Outside(Client, String),
+    /// With its idle streams. The outgoing client can use only sockets of its own.
+    Member(Connect, Mutex<Vec<Open>>),
 }
 
-/// A client for one server, with its idle connections.
+/// A client for one server.
 pub(crate) struct Http {
     runtime: Handle,
-    connect: Connect,
-    idle: Mutex<Vec<Open>>,
+    server: Server,
 }
 
 impl Http {
     pub(crate) fn new(runtime: Handle, connect: Connect) -> Self {
-        Self {
-            runtime,
-            connect,
-            idle: Mutex::default(),
-        }
+        let server = Server::Member(connect, Mutex::default());
+        Self { runtime, server }
     }
 
     /// Creates a client for the server of `url`.
-    pub(crate) fn to(url: &Url, network: &Network) -> io::Result<Self> {
-        let tls = match url.tls {
-            true => Some(network.tls.clone().map_err(io::Error::other)?),
-            false => None,
-        };
-        let (host, port) = (url.host.clone(), url.port);
-        let connect: Connect = Arc::new(move || {
-            let (host, tls) = (host.clone(), tls.clone());
-            Box::pin(async move {
-                let bare = host.trim_start_matches('[').trim_end_matches(']');
-                let stream = TcpStream::connect((bare, port)).await?;
-                stream.set_nodelay(true)?;
-                sockopt::set_tcp_user_timeout(&stream, SILENCE_MS)?;
-                let Some(tls) = tls else {
-                    return Ok(Box::new(stream) as Connection);
-                };
-                let name = ServerName::try_from(bare.to_owned()).map_err(io::Error::other)?;
-                let stream = TlsConnector::from(tls).connect(name, stream).await?;
-                Ok(Box::new(stream) as Connection)
-            })
-        });
-        Ok(Self::new(network.runtime.clone(), connect))
+    pub(crate) fn to(url: &Url, network: &Network) -> Self {
+        Self {
+            runtime: network.runtime.clone(),
+            server: Server::Outside(Client::pooled(IDLE), url.origin()),
+        }
     }
 
     /// Sends a request and reads the whole response.
-    pub(crate) fn ask(&self, request: Request<Pieces>) -> io::Result<Response<Bytes>> {
-        self.runtime.block_on(self.converse(request))
-    }
-
-    async fn converse(&self, request: Request<Pieces>) -> io::Result<Response<Bytes>> {
-        let mut open = self.open().await?;
-        let moved = open.moved.clone();
-        let answered = moved.or_still(async {
-            let answer = open.sender.send_request(request).await;
-            let (head, body) = answer.map_err(io::Error::other)?.into_parts();
-            let body = Limited::new(body, MAX_ANSWER).collect().await;
-            Ok::<_, io::Error>((head, body.map_err(io::Error::other)?.to_bytes()))
-        });
-        let answered = answered.await;
-        let (head, body) = answered.ok_or_else(|| late("it has stopped answering"))??;
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        if idle.len() < IDLE {
-            idle.push(open);
-        }
-        Ok(Response::from_parts(head, body))
-    }
-
-    async fn open(&self) -> io::Result<Open> {
-        loop {
-            let known = self.idle.lock();
-            let known = known.unwrap_or_else(PoisonError::into_inner).pop();
-            let Some(mut known) = known else {
-                break;
-            };
-            // The server may have closed it meanwhile.
-            if known.sender.ready().await.is_ok() {
-                return Ok(known);
-            }
-        }
-        let opened = timeout(REACH, (self.connect)()).await;
-        let stream = opened.unwrap_or_else(|_elapsed| Err(late("it does not answer")))?;
-        let moved = Moved::default();
-        let stream = Counted {
-            stream,
-            moved: moved.clone(),
-        };
-        let (sender, connection) = handshake(TokioIo::new(stream))
-            .await
-            .map_err(io::Error::other)?;
-        let driver = self.runtime.spawn(async move {
-            // A connection error also fails the pending request, which reports it.
-            let _ended = connection.await;
-        });
-        Ok(Open {
-            sender,
-            moved,
-            _driver: AbortOnDropHandle::new(driver),
-        })
+    pub(crate) fn ask(&self, request: Request<Vec<Bytes>>) -> io::Result<Response<Bytes>> {
+        self.runtime.block_on(self.server.ask(request, STALL))
     }
 }
 
-fn late(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, why)
+impl Server {
+    async fn ask(
+        &self,
+        request: Request<Vec<Bytes>>,
+        stall: Duration,
+    ) -> io::Result<Response<Bytes>> {
+        let progress = Arc::new(Mutex::new(Instant::now()));
+        let deadline = || *locked(&progress) + stall;
+        let mut exchange = pin!(self.exchange(request, Arc::clone(&progress)));
+        while Instant::now() < deadline() {
+            if let Ok(done) = timeout_at(deadline(), &mut exchange).await {
+                return done.map_err(|error| match error {
+                    Error::Io(error) => error,
+                    Error::Timeout => io::Error::new(io::ErrorKind::TimedOut, error),
+                    _ => io::Error::new(io::ErrorKind::InvalidInput, error),
+                });
+            }
+        }
+        let text = "it has stopped answering";
+        Err(io::Error::new(io::ErrorKind::TimedOut, text))
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<Vec<Bytes>>,
+        progress: Progress,
+    ) -> Result<Response<Bytes>, Error> {
+        let mut request = request.map(|pieces| {
+            let (pieces, progress) = (pieces.into(), Arc::clone(&progress));
+            Body::wrap(Upload { pieces, progress })
+        });
+        let note = move |frame| {
+            *locked(&progress) = Instant::now();
+            frame
+        };
+        let watch = |body: Body| Body::wrap(body.map_frame(note));
+        match self {
+            Self::Outside(client, origin) => {
+                let uri = format!("{origin}{}", request.uri()).parse();
+                *request.uri_mut() = uri.map_err(io::Error::other)?;
+                read(client.send(request).await?.map(watch), MAX_ANSWER).await
+            }
+            Self::Member(connect, idle) => {
+                let (mut sender, driver) = open(connect, idle).await?;
+                let answer = sender.send_request(request).await;
+                let answer = answer.map_err(io::Error::other)?.map(Body::wrap);
+                let answer = read(answer.map(watch), MAX_ANSWER).await?;
+                let mut idle = locked(idle);
+                idle.push((sender, driver));
+                idle.truncate(IDLE);
+                Ok(answer)
+            }
+        }
+    }
+}
+
+async fn open(connect: &Connect, idle: &Mutex<Vec<Open>>) -> io::Result<Open> {
+    let next = || locked(idle).pop();
+    while let Some((mut sender, driver)) = next() {
+        // The member may have closed it meanwhile.
+        if sender.ready().await.is_ok() {
+            return Ok((sender, driver));
+        }
+    }
+    let stream = TokioIo::new(connect().await?);
+    let (sender, connection) = handshake(stream).await.map_err(io::Error::other)?;
+    // A connection error also fails the pending request, which reports it.
+    Ok((sender, AbortOnDropHandle::new(tokio::spawn(connection))))
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The kind of error that a status means; `None` for success.
@@ -212,3 +203,6 @@ pub(crate) fn encoded(text: &str, slashes: bool) -> String {
     }
     out
 }
+
+#[cfg(test)]
+mod tests;

@@ -22,9 +22,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 
 pub use address::{Address, BadAddress, Url};
@@ -56,12 +54,8 @@ impl std::fmt::Debug for Access {
     }
 }
 
-pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
-
 /// A connection to an HTTP server.
-pub type Connection = Box<dyn Duplex>;
+pub type Connection = Box<dyn dunlin_outbound::Connection>;
 
 /// Opens a connection.
 pub type Connect = Arc<dyn Fn() -> BoxFuture<'static, io::Result<Connection>> + Send + Sync>;
@@ -70,8 +64,6 @@ pub type Connect = Arc<dyn Fn() -> BoxFuture<'static, io::Result<Connection>> + 
 #[derive(Clone)]
 pub struct Network {
     pub runtime: Handle,
-    /// The TLS client configuration, or the reason why none is available.
-    pub tls: Result<Arc<ClientConfig>, String>,
     /// Connects to the member that has the repository, for [`Address::Node`].
     pub member: Option<Connect>,
     /// Whether failed requests are retried for 20 s instead of one second. Set when no client is waiting for the

@@ -57,7 +57,7 @@ pub(crate) fn open(
 ) -> io::Result<Box<dyn Store>> {
     Ok(match address {
         Address::Folder(path) => Box::new(Folder::new(path)),
-        Address::Rest(url) => Box::new(Rest::new(url, access, network)?),
+        Address::Rest(url) => Box::new(Rest::new(url, access, network)),
         Address::Node(name) => Box::new(Rest::of_member(name, network)?),
         Address::S3 {
             url,

@@ -28,7 +28,6 @@ fn network(runtime: &Runtime, folder: &Path) -> Network {
     });
     Network {
         runtime: runtime.handle().clone(),
-        tls: Err("no TLS in this test".to_owned()),
         member: Some(connect),
         patient: false,
         stop: Stop::default(),

@@ -10,7 +10,6 @@ use dunlin_backup::{
     Access, Address, Backup as Saved, Connect, Connection, Fault, Network, Repository, Stop,
 };
 use dunlin_base::handle::EngineHandle;
-use dunlin_base::https::client_config;
 use dunlin_base::nodes::place;
 use dunlin_base::streams::{BackupRequest, StreamRequest, Streams};
 use dunlin_gossip::membership::Distance;
@@ -258,7 +257,6 @@ impl Backups {
         let member = target.node.map(|node| self.member(node, &target.name));
         Network {
             runtime: Handle::current(),
-            tls: client_config(None).map(Arc::new),
             member,
             patient,
             stop: Stop::default(),

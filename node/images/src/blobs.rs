@@ -79,7 +79,7 @@ impl Peers {
         let is_shared = self.engine.ask(move |engine| is_shared(engine, &wanted));
         is_shared.await.ok().filter(|is| *is)?;
         let offer = async {
-            let registry = Registry::of(image, access).await?;
+            let registry = Registry::of(image, access).await;
             let (upstream, namespace) = (self.upstream(image, slot), slot.service.namespace());
             self.pulls
                 .offer((image, namespace), registry, upstream)

@@ -4,22 +4,20 @@
 //! specification.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
 use dunlin_api::routes::escape;
-use dunlin_base::https::{self, Pieces};
+use dunlin_outbound::{Body, Client};
 use dunlin_runtime::{RegistryAccess, RuntimesHandle};
 use dunlin_state::model::{DEFAULT_REGISTRY, ImageRef, RegistryLogin};
-use http_body_util::Full;
+use http_body_util::{BodyDataStream, BodyExt as _};
 use hyper::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderName, LINK, LOCATION, RANGE, USER_AGENT,
-    WWW_AUTHENTICATE,
+    ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderName, LINK, LOCATION, RANGE, WWW_AUTHENTICATE,
 };
 use hyper::{Request, Response, StatusCode, Uri};
-use rustls::ClientConfig;
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -66,7 +64,7 @@ pub(crate) struct Registry {
     origin: String,
     /// The repository's path there.
     path: String,
-    trusted: Arc<ClientConfig>,
+    client: Client,
     login: Option<RegistryLogin>,
     /// The `Authorization` header that answered the last challenge.
     authorization: Mutex<Option<String>>,
@@ -79,7 +77,7 @@ pub async fn tags(
     namespace: &str,
 ) -> Result<Vec<String>, String> {
     let access = runtimes.registry_access(image, namespace).await;
-    let registry = Registry::of(image, access).await?;
+    let registry = Registry::of(image, access).await;
     let listed = timeout(DEADLINE, registry.tags()).await;
     let listed = listed.unwrap_or_else(|_elapsed| Err("it does not answer in time".to_owned()));
     let (origin, path) = (&registry.origin, &registry.path);
@@ -87,27 +85,23 @@ pub async fn tags(
 }
 
 impl Registry {
-    pub(crate) async fn of(image: &str, access: RegistryAccess) -> Result<Self, String> {
+    pub(crate) async fn of(image: &str, access: RegistryAccess) -> Self {
         let repository = ImageRef::new(image).repository();
         let (host, path) = repository.split_once('/').unwrap_or_default();
         let authority = PathBuf::from(AUTHORITIES).join(host).join("ca.crt");
-        let trusted = tokio::task::spawn_blocking(move || {
-            let own = authority.exists().then_some(authority);
-            https::client_config(own.as_deref())
-        });
-        let trusted = trusted.await.map_err(|error| error.to_string())??;
+        let has_own = tokio::fs::metadata(&authority).await.is_ok();
         let scheme = if access.is_plain { "http" } else { "https" };
         let server = match host {
             DEFAULT_REGISTRY => DEFAULT_HOST,
             other => other,
         };
-        Ok(Self {
+        Self {
             origin: format!("{scheme}://{server}"),
             path: path.to_owned(),
-            trusted: Arc::new(trusted),
+            client: Client::trusting(has_own.then_some(authority)),
             login: access.login,
             authorization: Mutex::default(),
-        })
+        }
     }
 
     async fn tags(&self) -> Result<Vec<String>, String> {
@@ -139,13 +133,19 @@ impl Registry {
     }
 
     /// A blob, from an offset on.
-    pub(crate) async fn blob(&self, digest: &str, from: u64) -> Result<Pieces, String> {
+    pub(crate) async fn blob(
+        &self,
+        digest: &str,
+        from: u64,
+    ) -> Result<BodyDataStream<Body>, String> {
         let path = format!("/v2/{}/blobs/{digest}", self.path);
         let range = (RANGE, format!("bytes={from}-"));
         let headers = if from > 0 { &[range][..] } else { &[] };
         let answer = self.get(&path, headers).await?;
         match (answer.status(), from) {
-            (StatusCode::OK, 0) | (StatusCode::PARTIAL_CONTENT, 1..) => Ok(answer.into_body()),
+            (StatusCode::OK, 0) | (StatusCode::PARTIAL_CONTENT, 1..) => {
+                Ok(answer.into_body().into_data_stream())
+            }
             (status, _) => Err(format!("it answers {status}")),
         }
     }
@@ -154,11 +154,11 @@ impl Registry {
         &self,
         path: &str,
         headers: &[(HeaderName, String)],
-    ) -> Result<Response<Pieces>, String> {
+    ) -> Result<Response<Body>, String> {
         let mut url = format!("{}{path}", self.origin);
         let mut is_asked = false;
         for _ in 0..MAX_STEPS {
-            let mut request = Request::get(&url).header(USER_AGENT, "dunlin");
+            let mut request = Request::get(&url);
             for (name, value) in headers {
                 request = request.header(name, value);
             }
@@ -168,7 +168,7 @@ impl Registry {
             if let Some(known) = self.known().filter(|_| is_registry) {
                 request = request.header(AUTHORIZATION, known);
             }
-            let answer = self.send(request.body(Full::default())).await?;
+            let answer = self.send(request.body(Body::default())).await?;
             match answer.status() {
                 StatusCode::UNAUTHORIZED if is_registry && !is_asked => {
                     is_asked = true;
@@ -194,7 +194,7 @@ impl Registry {
         known.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn redirected(&self, answer: &Response<Pieces>) -> Result<String, String> {
+    fn redirected(&self, answer: &Response<Body>) -> Result<String, String> {
         let to = answer.headers().get(LOCATION);
         let to = to.and_then(|to| to.to_str().ok()).unwrap_or_default();
         match to.starts_with('/') {
@@ -208,10 +208,10 @@ impl Registry {
 
     async fn send(
         &self,
-        request: Result<Request<Full<Bytes>>, hyper::http::Error>,
-    ) -> Result<Response<Pieces>, String> {
+        request: Result<Request<Body>, hyper::http::Error>,
+    ) -> Result<Response<Body>, String> {
         let request = request.map_err(|error| error.to_string())?;
-        let answer = https::open(Arc::clone(&self.trusted), request).await;
+        let answer = self.client.send(request).await;
         answer.map_err(|error| error.to_string())
     }
 
@@ -240,16 +240,14 @@ impl Registry {
                 let form = format!(
                     "grant_type=refresh_token&client_id=dunlin&refresh_token={token}&{query}"
                 );
-                let request = Request::post(realm)
-                    .header(USER_AGENT, "dunlin")
-                    .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-                self.send(request.body(Full::from(form))).await?
+                let request =
+                    Request::post(realm).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+                self.send(request.body(Body::from(form))).await?
             }
             None => {
                 let joint = if realm.contains('?') { '&' } else { '?' };
                 let request = Request::get(format!("{realm}{joint}{query}"));
-                let request = request.header(USER_AGENT, "dunlin");
-                let body = Full::default;
+                let body = Body::default;
                 match &basic {
                     None => self.send(request.body(body())).await?,
                     Some(basic) => {
@@ -275,11 +273,9 @@ impl Registry {
 }
 
 /// Reads a short body to its end.
-async fn whole(answer: Response<Pieces>) -> Result<Response<Bytes>, String> {
-    let (parts, pieces) = answer.into_parts();
-    let body = https::whole(pieces, MAX_ANSWER).await;
-    let body = body.map_err(|error| error.to_string())?;
-    Ok(Response::from_parts(parts, body))
+async fn whole(answer: Response<Body>) -> Result<Response<Bytes>, String> {
+    let answer = dunlin_outbound::read(answer, MAX_ANSWER).await;
+    answer.map_err(|error| error.to_string())
 }
 
 fn read<'a, T: Deserialize<'a>>(answer: &'a Response<Bytes>) -> Result<T, String> {

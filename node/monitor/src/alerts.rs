@@ -16,10 +16,10 @@ use std::time::Duration;
 use dunlin_api::{AlertAddress, AlertService};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::events::record_event;
-use dunlin_base::post::{self, Undelivered};
 use dunlin_core::alerts::Message;
 use dunlin_core::io::Event;
-use dunlin_state::model::{ItemKey, Receiver};
+use dunlin_outbound::Reach;
+use dunlin_state::model::{ItemKey, Protocol, Receiver};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::formats::Letter;
 use crate::Monitor;
+use crate::post::{self, Undelivered};
 
 pub(crate) use problems::watch;
 
@@ -95,7 +96,10 @@ async fn deliver(
     let address = address(context, receiver)?;
     let mut pauses = PAUSES.into_iter();
     loop {
-        match send(&address, letter).await {
+        let reach = context
+            .reach(receiver, Receiver::EVERYTHING, Protocol::Tcp)
+            .await?;
+        match send(&reach, &address, letter).await {
             Err(undelivered) if !undelivered.permanent => match pauses.next() {
                 Some(pause) => sleep(pause).await,
                 None => return Err(undelivered),
@@ -119,16 +123,19 @@ fn address(context: &Monitor, receiver: &ItemKey) -> Result<AlertAddress, Undeli
 /// Sends a test message, without retries.
 pub(crate) async fn test(context: &Monitor, receiver: &ItemKey) -> Result<(), Undelivered> {
     let letter = Letter::test(&context.info.cluster.to_string(), wall_millis());
-    send(&address(context, receiver)?, &letter).await
+    let reach = context
+        .reach(receiver, Receiver::EVERYTHING, Protocol::Tcp)
+        .await?;
+    send(&reach, &address(context, receiver)?, &letter).await
 }
 
-async fn send(address: &AlertAddress, letter: &Letter) -> Result<(), Undelivered> {
+async fn send(reach: &Reach, address: &AlertAddress, letter: &Letter) -> Result<(), Undelivered> {
     let sending = async {
         match address.service {
-            AlertService::Mail => mail::send(address, letter).await,
+            AlertService::Mail => mail::send(reach, address, letter).await,
             _ => {
                 let body = formats::body(address, letter);
-                post::json(&address.url, &formats::path(address), &[], &body).await
+                post::json(reach, &address.url, &formats::path(address), &[], &body).await
             }
         }
     };

@@ -5,6 +5,8 @@ mod follower;
 mod history;
 pub mod metrics;
 pub mod operations;
+mod post;
+mod reach;
 mod shipping;
 
 use std::ops::Deref;

@@ -14,17 +14,18 @@ use std::time::Duration;
 
 use dunlin_api::{LogAddress, LogService};
 use dunlin_base::events::record_event;
-use dunlin_base::post::{self, Undelivered};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::Event;
+use dunlin_outbound::Reach;
 use dunlin_runtime::LogLine;
-use dunlin_state::model::{ContentId, ItemKey, LogTarget, SlotId};
+use dunlin_state::model::{ContentId, ItemKey, LogTarget, Protocol, SlotId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::Monitor;
 use crate::follower::Follower;
+use crate::post::{self, Undelivered};
 
 /// Poll intervals for the desired state and for the logs.
 const LOOK: Duration = Duration::from_secs(5);
@@ -194,7 +195,14 @@ pub(crate) async fn send(
     let address = address.map_err(|error| Undelivered::transient(error.to_string()))?;
     let node = context.engine.ask(|engine| engine.report().name).await;
     let node = node.map_err(|error| Undelivered::transient(error.to_string()))?;
-    let sending = send_to(&address, &node, lines);
+    let protocol = match address.url.scheme.as_str() {
+        "udp" => Protocol::Udp,
+        _ => Protocol::Tcp,
+    };
+    let reach = context
+        .reach(target, LogTarget::EVERYTHING, protocol)
+        .await?;
+    let sending = send_to(&reach, &address, &node, lines);
     let sent = timeout(PATIENCE, sending).await;
     sent.unwrap_or_else(|_elapsed| {
         let text = format!("{} does not answer", address.url.host);
@@ -203,20 +211,35 @@ pub(crate) async fn send(
 }
 
 async fn send_to(
+    reach: &Reach,
     address: &LogAddress,
     node: &str,
     lines: &[(SlotId, LogLine)],
 ) -> Result<(), Undelivered> {
     let url = &address.url;
     match address.service {
-        LogService::Syslog => syslog::send(url, &formats::syslog(node, lines)).await,
+        LogService::Syslog => syslog::send(reach, url, &formats::syslog(node, lines)).await,
         LogService::Loki => {
             let tenant = url.query("tenant").map(|tenant| ("x-scope-orgid", tenant));
             let headers: Vec<_> = tenant.into_iter().collect();
-            post::json(url, url.plain_path(), &headers, &formats::loki(node, lines)).await
+            post::json(
+                reach,
+                url,
+                url.plain_path(),
+                &headers,
+                &formats::loki(node, lines),
+            )
+            .await
         }
         LogService::OpenTelemetry => {
-            post::json(url, &url.path, &[], &formats::opentelemetry(node, lines)).await
+            post::json(
+                reach,
+                url,
+                &url.path,
+                &[],
+                &formats::opentelemetry(node, lines),
+            )
+            .await
         }
     }
 }

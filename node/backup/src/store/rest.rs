@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Store;
 use super::folder::size;
 use crate::address::Url;
-use crate::http::{Http, Pieces, encoded, kind as error_of};
+use crate::http::{Http, encoded, kind as error_of};
 use crate::{Access, Network};
 
 /// Responses of this media type include file sizes.
@@ -34,17 +34,17 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    pub(super) fn new(url: &Url, access: &Access, network: &Network) -> io::Result<Self> {
+    pub(super) fn new(url: &Url, access: &Access, network: &Network) -> Self {
         let login = (!access.user.is_empty()).then(|| {
             let login = format!("{}:{}", access.user, access.password);
             format!("Basic {}", BASE64.encode(login.as_bytes()))
         });
-        Ok(Self {
-            http: Http::to(url, network)?,
+        Self {
+            http: Http::to(url, network),
             host: url.authority(),
             path: encoded(&url.path, true),
             login,
-        })
+        }
     }
 
     /// Connects to the member that has the repository, where [`crate::serve()`] handles the requests.
@@ -81,7 +81,7 @@ impl Rest {
             let last = u64::from(offset) + u64::from(length).saturating_sub(1);
             request = request.header(RANGE, format!("bytes={offset}-{last}"));
         }
-        let request = request.body(Pieces::from(content));
+        let request = request.body(content);
         let answer = self.http.ask(request.map_err(io::Error::other)?)?;
         match error_of(answer.status()) {
             None => Ok(answer),

@@ -14,7 +14,7 @@ use rustic_core::{FileType, Id};
 use super::folder::size;
 use super::{Store, path};
 use crate::address::Url;
-use crate::http::{Http, Pieces, encoded, kind as error_of};
+use crate::http::{Http, encoded, kind as error_of};
 use crate::{Access, Network};
 
 const REGION: &str = "us-east-1";
@@ -50,7 +50,7 @@ impl S3 {
             region => region,
         };
         Ok(Self {
-            http: Http::to(url, network)?,
+            http: Http::to(url, network),
             host: url.authority(),
             bucket: bucket.to_owned(),
             prefix,
@@ -106,7 +106,7 @@ impl S3 {
             let last = u64::from(offset) + u64::from(length).saturating_sub(1);
             request = request.header(RANGE, format!("bytes={offset}-{last}"));
         }
-        let request = request.body(Pieces::from(content));
+        let request = request.body(content);
         let answer = self.http.ask(request.map_err(io::Error::other)?)?;
         match error_of(answer.status()) {
             None => Ok(answer),

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use data_encoding::HEXLOWER;
-use dunlin_base::https;
+use dunlin_outbound::{Body, Client, read};
 use futures::FutureExt as _;
 use hyper::StatusCode;
 use sha2::{Digest as _, Sha256};
@@ -75,11 +75,9 @@ async fn get(offer: &Offer, path: &str) -> (StatusCode, Bytes) {
     let (place, _digest) = offer.reference.split_once('@').unwrap();
     let (host, name) = place.split_once('/').unwrap();
     let url = format!("http://{host}/v2/{name}/{path}");
-    let request = hyper::Request::get(url).body(http_body_util::Empty::<Bytes>::new());
-    let trusted = Registry::at(([127, 0, 0, 1], 1).into(), "").trusted();
-    let answer = https::ask(trusted, request.unwrap(), 1 << 20)
-        .await
-        .unwrap();
+    let request = hyper::Request::get(url).body(Body::default());
+    let answer = Client::default().send(request.unwrap()).await.unwrap();
+    let answer = read(answer, 1 << 20).await.unwrap();
     (answer.status(), answer.into_body())
 }
 

@@ -1,7 +1,5 @@
 use std::net::SocketAddr;
 
-use dunlin_api::tls::provider;
-use rustls::RootCertStore;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -56,20 +54,13 @@ async fn serve(listener: TcpListener) {
 impl Registry {
     /// A registry without TLS on this host.
     pub(crate) fn at(address: SocketAddr, path: &str) -> Self {
-        let config = ClientConfig::builder_with_provider(provider());
-        let config = config.with_safe_default_protocol_versions().unwrap();
-        let config = config.with_root_certificates(RootCertStore::empty());
         Self {
             origin: format!("http://{address}"),
             path: path.to_owned(),
-            trusted: Arc::new(config.with_no_client_auth()),
+            client: Client::default(),
             login: None,
             authorization: Mutex::default(),
         }
-    }
-
-    pub(crate) fn trusted(&self) -> Arc<ClientConfig> {
-        Arc::clone(&self.trusted)
     }
 }
 

@@ -3,10 +3,11 @@
 use chrono::DateTime;
 use data_encoding::BASE64;
 use dunlin_api::AlertAddress;
-use dunlin_base::post::{Connection, Undelivered, connect, host_and_port, secure};
+use dunlin_outbound::{Connection, Reach, secure};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufStream};
 
 use super::formats::Letter;
+use crate::post::{Undelivered, host_and_port};
 
 /// Maximum length of a reply line. The protocol allows 512 bytes.
 const MAX_LINE: u64 = 2_048;
@@ -22,13 +23,18 @@ struct Session {
     stream: BufStream<Box<dyn Connection>>,
 }
 
-pub(super) async fn send(address: &AlertAddress, letter: &Letter) -> Result<(), Undelivered> {
+pub(super) async fn send(
+    reach: &Reach,
+    address: &AlertAddress,
+    letter: &Letter,
+) -> Result<(), Undelivered> {
     let is_secure = address.url.scheme == "smtps";
     let (host, port) = host_and_port(&address.url.host, if is_secure { 465 } else { 587 })?;
-    let stream = connect(&host, port).await?;
+    let lost = |error| Undelivered::unreachable(&format!("{host}:{port}"), &error);
+    let stream = reach.connect(&host, port).await.map_err(lost)?;
     let is_local = stream.peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
     let stream: Box<dyn Connection> = match is_secure {
-        true => Box::new(secure(&host, stream).await?),
+        true => secure(&host, Box::new(stream)).await.map_err(lost)?,
         false => Box::new(stream),
     };
     let mut session = Session::new(&host, stream);
@@ -43,7 +49,7 @@ pub(super) async fn send(address: &AlertAddress, letter: &Letter) -> Result<(), 
         session.ask("STARTTLS", 220).await?;
         // Plaintext received before the TLS handshake must be ignored, so the buffer is dropped with the old session.
         let plain = session.stream.into_inner();
-        session = Session::new(&host, Box::new(secure(&host, plain).await?));
+        session = Session::new(&host, secure(&host, plain).await.map_err(lost)?);
         offers = session.greet().await?;
         is_private = true;
     }

@@ -116,7 +116,10 @@ async fn a_webhook_gets_json_and_its_refusal_differs_from_a_transient_fault() {
         let port = listener.local_addr().unwrap().port();
         let address = address(&format!("http://me:pw@127.0.0.1:{port}/hook?x=1"));
         let letter = letter(&[NASTY]);
-        let (sent, (head, body)) = tokio::join!(send(&address, &letter), serve(listener, status));
+        let (sent, (head, body)) = tokio::join!(
+            send(&Reach::Anywhere, &address, &letter),
+            serve(listener, status)
+        );
         assert_eq!(
             sent.as_ref().err().map(|error| error.permanent),
             permanent,
@@ -170,7 +173,10 @@ async fn mail_arrives_as_one_mail_whatever_is_in_it() {
         let url =
             format!("smtp://u:p@127.0.0.1:{port}/?to=a@b.example,c@d.example&from=x@y.example");
         let (address, letter) = (address(&url), letter(&[NASTY]));
-        let (sent, reported) = tokio::join!(send(&address, &letter), take_mail(listener, refuses));
+        let (sent, reported) = tokio::join!(
+            send(&Reach::Anywhere, &address, &letter),
+            take_mail(listener, refuses)
+        );
         assert_eq!(sent.is_err(), refuses, "{sent:?}");
         assert!(
             reported.contains(&"AUTH PLAIN AHUAcA==".to_owned()),
@@ -197,6 +203,7 @@ async fn a_closed_port_is_a_transient_fault() {
     let port = listener.local_addr().unwrap().port();
     drop(listener);
     let sent = send(
+        &Reach::Anywhere,
         &address(&format!("http://127.0.0.1:{port}/")),
         &letter(&["x"]),
     )

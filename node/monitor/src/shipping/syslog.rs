@@ -4,10 +4,12 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use dunlin_api::Url;
-use dunlin_base::post::{Connection, Undelivered, connect, host_and_port, secure};
+use dunlin_outbound::{Connection, Error, Reach, secure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
+
+use crate::post::{Undelivered, host_and_port};
 
 /// The datagram size that receivers should accept.
 const MAX_DATAGRAM: usize = 2_048;
@@ -15,15 +17,16 @@ const MAX_DATAGRAM: usize = 2_048;
 /// Time to wait for the server to close the connection after us. Some servers keep it open.
 const GOODBYE: Duration = Duration::from_secs(1);
 
-pub(super) async fn send(url: &Url, messages: &[String]) -> Result<(), Undelivered> {
+pub(super) async fn send(reach: &Reach, url: &Url, messages: &[String]) -> Result<(), Undelivered> {
     let is_secure = url.scheme == "tls";
     let (host, port) = host_and_port(&url.host, if is_secure { 6514 } else { 514 })?;
+    let lost = |error| Undelivered::unreachable(&format!("{host}:{port}"), &error);
     if url.scheme == "udp" {
-        return datagrams(&host, port, messages).await;
+        return datagrams(reach, &host, port, messages).await.map_err(lost);
     }
-    let stream = connect(&host, port).await?;
+    let stream = reach.connect(&host, port).await.map_err(lost)?;
     let mut stream: Box<dyn Connection> = match is_secure {
-        true => Box::new(secure(&host, stream).await?),
+        true => secure(&host, Box::new(stream)).await.map_err(lost)?,
         false => Box::new(stream),
     };
     let mut framed = String::new();
@@ -47,24 +50,17 @@ async fn write(stream: &mut impl Connection, bytes: &[u8]) -> std::io::Result<()
     }
 }
 
-async fn datagrams(host: &str, port: u16, messages: &[String]) -> Result<(), Undelivered> {
-    let lost = |error: std::io::Error| Undelivered::transient(format!("{host}:{port}: {error}"));
-    let mut found = tokio::net::lookup_host((host, port)).await.map_err(lost)?;
-    let to = found
-        .next()
-        .ok_or_else(|| Undelivered::transient(format!("{host} has no address")))?;
+async fn datagrams(reach: &Reach, host: &str, port: u16, messages: &[String]) -> Result<(), Error> {
+    let to = reach.resolve(host, port).await?[0];
     let own = match to.is_ipv4() {
         true => "0.0.0.0:0",
         false => "[::]:0",
     };
-    let socket = UdpSocket::bind(own).await.map_err(lost)?;
-    socket.connect(to).await.map_err(lost)?;
+    let socket = UdpSocket::bind(own).await?;
+    socket.connect(to).await?;
     for message in messages {
         let end = message.floor_char_boundary(MAX_DATAGRAM);
-        socket
-            .send(&message.as_bytes()[..end])
-            .await
-            .map_err(lost)?;
+        socket.send(&message.as_bytes()[..end]).await?;
     }
     Ok(())
 }

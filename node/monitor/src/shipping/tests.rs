@@ -59,7 +59,7 @@ async fn syslog_counts_bytes_over_tcp_and_cuts_datagrams() {
         stream.read_to_string(&mut text).await.unwrap();
         text
     };
-    let (sent, text) = tokio::join!(send_to(&address, "n1", &lines), read);
+    let (sent, text) = tokio::join!(send_to(&Reach::Anywhere, &address, "n1", &lines), read);
     assert_eq!(sent, Ok(()));
     assert!(
         text.starts_with("53 <30>1 1970-01-01T00:00:01.000Z n1 shop/web 0 - - same"),
@@ -72,7 +72,13 @@ async fn syslog_counts_bytes_over_tcp_and_cuts_datagrams() {
 
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = format!("syslog+udp://{}", socket.local_addr().unwrap());
-    let sent = send_to(&address.parse().unwrap(), "n1", &lines[2..]).await;
+    let sent = send_to(
+        &Reach::Anywhere,
+        &address.parse().unwrap(),
+        "n1",
+        &lines[2..],
+    )
+    .await;
     assert_eq!(sent, Ok(()));
     let mut datagram = [0; 4_096];
     let length = socket.recv(&mut datagram).await.unwrap();

@@ -4,30 +4,22 @@
 //! forward the code to one. The ID token comes directly from the provider over TLS, so its signature need not be
 //! checked (OpenID Connect Core, 3.1.3.7).
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use dunlin_base::Caller;
 use dunlin_base::authority::Authority;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::handle::EngineHandle;
-use dunlin_base::{Caller, https};
 use dunlin_core::engine::Engine;
+use dunlin_outbound::{Client, Error, Reach, read};
 use dunlin_state::desired::{Command, TrustCommand};
 use dunlin_state::model::{PanelLogin, PanelSite};
 use dunlin_trust::{Chain, InviteKey, PublicKey};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
 use hyper::{Request, Uri, header};
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsConnector;
 
 /// Maximum response size in bytes. The certificates and groups of some users take tens of kilobytes.
 const MAX_ANSWER: usize = 1 << 20;
@@ -327,9 +319,6 @@ fn form(fields: &[(&str, &str)]) -> String {
     each.collect::<Vec<_>>().join("&")
 }
 
-trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
-
 /// Fetches JSON, with a POST of `form` if it is given.
 async fn fetch(url: &str, form: Option<String>) -> Result<Value, String> {
     let asked = timeout(DEADLINE, ask(url, form)).await;
@@ -339,74 +328,33 @@ async fn fetch(url: &str, form: Option<String>) -> Result<Value, String> {
 
 async fn ask(url: &str, form: Option<String>) -> Result<Value, String> {
     let uri: Uri = url.parse().map_err(|_malformed| "this is not a URL")?;
-    let host = uri.host().ok_or("this URL names no host")?.to_owned();
-    let is_secure = uri.scheme_str() == Some("https");
-    let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-    let stream = TcpStream::connect((host.as_str(), port))
-        .await
-        .map_err(|error| error.to_string())?;
-    let stream: Box<dyn Connection> = match is_secure {
-        true => Box::new(secure(&host, stream).await?),
-        // Only a provider on loopback may be used without TLS.
-        false if stream.peer_addr().is_ok_and(|peer| peer.ip().is_loopback()) => Box::new(stream),
-        false => return Err("a provider needs https://".to_owned()),
-    };
+    // Only a provider on loopback may be used without TLS.
+    let client = Client::within(match uri.scheme_str() {
+        Some("https") => Reach::Anywhere,
+        _ => Reach::Loopback,
+    });
     let request = match form {
-        Some(_) => Request::post(uri.path_and_query().map_or("/", |path| path.as_str())),
-        None => Request::get(uri.path_and_query().map_or("/", |path| path.as_str())),
+        Some(_) => Request::post(uri),
+        None => Request::get(uri),
     };
     let request = request
-        .header(
-            header::HOST,
-            uri.authority().map_or("", |authority| authority.as_str()),
-        )
         .header(header::ACCEPT, "application/json")
         .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
-        .body(Full::new(Bytes::from(form.unwrap_or_default())));
+        .body(form.unwrap_or_default().into());
     let request = request.map_err(|error| error.to_string())?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    let answered = async {
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(|error| error.to_string())?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_ANSWER)
-            .collect()
-            .await;
-        let body = body.map_err(|error| error.to_string())?.to_bytes();
-        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-        match status.is_success() {
-            true => Ok(body),
-            false => {
-                let why = body["error_description"]
-                    .as_str()
-                    .or(body["error"].as_str());
-                Err(format!("{status} {}", why.unwrap_or_default()))
-            }
-        }
-    };
-    let mut connection = std::pin::pin!(connection);
-    let mut answered = std::pin::pin!(answered);
-    tokio::select! {
-        answer = &mut answered => answer,
-        ended = &mut connection => match ended {
-            Ok(()) => answered.await,
-            Err(error) => Err(error.to_string()),
-        },
+    let answer = async { read(client.send(request).await?, MAX_ANSWER).await };
+    let answer = answer.await.map_err(|error| match error {
+        Error::Forbidden => "a provider needs https://".to_owned(),
+        error => error.to_string(),
+    })?;
+    let body: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
+    if answer.status().is_success() {
+        return Ok(body);
     }
-}
-
-async fn secure(host: &str, stream: TcpStream) -> Result<impl Connection + use<>, String> {
-    let config = tokio::task::spawn_blocking(|| https::client_config(None)).await;
-    let config = config.map_err(|error| error.to_string())??;
-    let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-    let secured = TlsConnector::from(Arc::new(config))
-        .connect(name, stream)
-        .await;
-    secured.map_err(|error| error.to_string())
+    let why = body["error_description"]
+        .as_str()
+        .or(body["error"].as_str());
+    Err(format!("{} {}", answer.status(), why.unwrap_or_default()))
 }
 
 #[cfg(test)]

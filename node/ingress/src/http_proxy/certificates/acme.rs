@@ -6,6 +6,7 @@ mod https;
 
 use std::time::Duration;
 
+use dunlin_outbound::Client;
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, ExternalAccountKey,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
@@ -52,7 +53,7 @@ pub(super) async fn order(
     report: impl Fn(Progress<'_>) + Send + Sync,
     now: u64,
 ) -> Result<Bundle, String> {
-    let https = Https::new(config.root.as_deref())?;
+    let https = Https(Client::trusting(config.root.clone()));
     let ordering = async {
         let is_lost = known.as_ref().is_some_and(|(_, is_lost)| *is_lost);
         let known = known.map(|(account, _)| account);
@@ -127,7 +128,7 @@ pub(super) async fn window(
     account: String,
     bundle: &Bundle,
 ) -> Result<((u64, u64), u64), String> {
-    let https = Https::new(config.root.as_deref())?;
+    let https = Https(Client::trusting(config.root.clone()));
     let asking = async {
         let account = self::account(config, Some(account), &https, &|_: Progress<'_>| {}).await?;
         let id = identifier(bundle).ok_or("a certificate that can be named")?;
