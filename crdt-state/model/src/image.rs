@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::constraint::{Constraint, ConstraintOp};
 use super::item::{BadItemName, ItemKey};
+use super::spec::ServiceSpec;
 
 mod content;
 mod range;
@@ -20,6 +21,18 @@ pub const DEFAULT_REGISTRY: &str = "docker.io";
 /// Aliases of the default registry, in references and in Docker's configuration files.
 const DEFAULT_REGISTRY_ALIASES: [&str; 3] =
     ["index.docker.io", "registry-1.docker.io", "hub.docker.com"];
+
+/// Adds the digest to the specification's image, after the tag, and records the image's architectures.
+pub fn pin(spec: &mut ServiceSpec, digest: &str, archs: &[String]) {
+    spec.image = ImageRef::pinned(&spec.image, digest);
+    spec.placement.for_image = ImageRef::runs_on(archs);
+    let travels = ImageRef::travels();
+    let constraints = &mut spec.placement.constraints;
+    constraints.retain(|constraint| *constraint != travels);
+    if ImageRef::new(&spec.image).local_id().is_some() {
+        constraints.push(travels);
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageRef<'a> {

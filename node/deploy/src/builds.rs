@@ -7,7 +7,7 @@ use dunlin_api::Snapshot;
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{Constraint, ConstraintOp, ImageRef, ServiceKey, ServiceSpec};
 
-use crate::{Built, Facts, images};
+use crate::{Built, Facts, pin};
 
 /// Prefix of the content hash in the tag of an image that was built for a project.
 const TAG: &str = "dunlin-";
@@ -58,7 +58,7 @@ fn give(spec: &mut ServiceSpec, built: &Built, known: Option<&ServiceSpec>) {
     }
     settle(spec, image);
     if let Some(digest) = digest {
-        images::pin(spec, digest, arch.as_slice());
+        pin(spec, digest, arch.as_slice());
     } else if let Some(node) = node {
         let only = Constraint::new("node.id", ConstraintOp::Equal, node.to_string());
         spec.placement.constraints.push(only);

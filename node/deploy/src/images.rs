@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_api::{ImageContent, ImageLook, ImageQuestion, Snapshot};
 use dunlin_compose::units::duration_ms;
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::{ImageRef, PullPolicy, RuntimeKind, ServiceKey, ServiceSpec, TagRange};
+use dunlin_state::model::{ImageRef, PullPolicy, RuntimeKind, ServiceKey, TagRange, pin};
 
 use crate::binds::holds;
 use crate::{Facts, Pull, Refusal};
@@ -243,18 +243,6 @@ fn choose(want: &Wanted, answer: &ImageContent) -> Option<String> {
         (Some(digest), false) if answer.local => Some(digest.clone()),
         (digest, false) => known.or_else(|| digest.clone()),
         (digest, true) => digest.clone().or(known),
-    }
-}
-
-/// Adds the digest to the specification's image, after the tag, and records the image's architectures.
-pub fn pin(spec: &mut ServiceSpec, digest: &str, archs: &[String]) {
-    spec.image = ImageRef::pinned(&spec.image, digest);
-    spec.placement.for_image = ImageRef::runs_on(archs);
-    let travels = ImageRef::travels();
-    let constraints = &mut spec.placement.constraints;
-    constraints.retain(|constraint| *constraint != travels);
-    if ImageRef::new(&spec.image).local_id().is_some() {
-        constraints.push(travels);
     }
 }
 

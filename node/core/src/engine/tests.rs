@@ -1,3 +1,4 @@
+mod data;
 mod holders;
 mod moved;
 mod net;

@@ -52,6 +52,12 @@ impl Engine {
         self.replication.observed().iter()
     }
 
+    /// The registers of this node and of the nodes that are alive.
+    pub fn reachable(&self) -> impl Iterator<Item = &Arc<NodeRegister>> {
+        let answers = |node| node == self.me().node || self.health(node) == NodeHealth::Alive;
+        self.observed().filter(move |known| answers(known.node))
+    }
+
     /// This node's report at this moment; the replicated one may be some milliseconds older.
     pub fn report(&self) -> NodeReport {
         self.controller.report()

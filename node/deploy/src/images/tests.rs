@@ -1,3 +1,5 @@
+use dunlin_state::model::ServiceSpec;
+
 use super::*;
 
 fn answer(digest: Option<&str>, local: bool) -> ImageContent {

@@ -1,0 +1,67 @@
+//! Decides whether and where an empty volume may be created.
+//!
+//! Dunlin never recreates a volume by itself while its data may come back. A user can, knowing which node has the data:
+//! if that node has left or was removed, or with `force`. The empty volume has a later generation, so it permanently
+//! supersedes the old data on all nodes, even if that node returns.
+
+use dunlin_state::model::{NodeId, VolumeId};
+use dunlin_trust::PublicKey;
+
+use super::VolumeError;
+use crate::cluster::liveness::NodeHealth;
+use crate::engine::Engine;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Creation {
+    /// The node of this name has the volume, so nothing is done.
+    Exists(String),
+    /// Node `on` creates an empty volume, which supersedes the copies on the nodes of these names.
+    Empty { on: NodeId, superseded: Vec<String> },
+}
+
+/// Plans to create a volume on `node`, by default this one. Fails if that could silently lose data.
+pub fn plan(
+    engine: &Engine,
+    volume: &VolumeId,
+    node: Option<NodeId>,
+    force: bool,
+) -> Result<Creation, VolumeError> {
+    let mut copies = engine.volumes();
+    copies.retain(|copy| copy.held.volume == *volume);
+    if let Some(home) = copies.iter().find(|copy| copy.counts)
+        && node.is_none_or(|node| node == home.node)
+        && home.health == NodeHealth::Alive
+    {
+        return Ok(Creation::Exists(home.name.clone()));
+    }
+    let removed = &engine.desired().trust.revoked;
+    for copy in copies.iter().filter(|_| !force) {
+        let error = match copy.health {
+            NodeHealth::Alive => VolumeError::ExistingData,
+            NodeHealth::Left => continue,
+            _ if removed.contains_key(&PublicKey(*copy.node.as_bytes())) => continue,
+            NodeHealth::Suspect | NodeHealth::Gone => VolumeError::UnreachableData,
+        };
+        return Err(error(volume.clone(), copy.name.clone()));
+    }
+    check_unused(engine, volume)?;
+    Ok(Creation::Empty {
+        on: node.unwrap_or(engine.me().node),
+        superseded: copies.into_iter().map(|copy| copy.name).collect(),
+    })
+}
+
+/// Fails if a replica on a reachable node mounts the volume or may soon do so.
+pub fn check_unused(engine: &Engine, volume: &VolumeId) -> Result<(), VolumeError> {
+    let claims = engine.reachable().flat_map(|node| &node.report.claims);
+    for claim in claims.filter(|claim| claim.workload.is_some()) {
+        let service = engine.desired().services.get(&claim.slot.service);
+        let spec = service.and_then(|service| service.spec_of(&claim.revision));
+        let mut mounts = spec.iter().flat_map(|spec| &spec.volumes);
+        if mounts.any(|mount| mount.volume(&claim.slot).as_ref() == Some(volume)) {
+            let slot = Box::new(claim.slot.clone());
+            return Err(VolumeError::InUse(slot, volume.clone()));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! The reasons for refusing to move, promote or create a volume.
+
+use dunlin_state::model::{ServiceKey, SlotId, VolumeId};
+use dunlin_state::windows::in_words;
+use thiserror::Error;
+
+use crate::placement::Reason;
+
+type NodeName = String;
+type HostPath = String;
+type TargetName = String;
+
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum VolumeError {
+    #[error("the data of volume {0} is on {1} already")]
+    SameNode(VolumeId, NodeName),
+    #[error("the data of volume {0} is not here any more")]
+    NotLocal(VolumeId),
+    #[error("replicas of {0} begin with an empty volume {1} on every node")]
+    AllowsEmpty(ServiceKey, VolumeId),
+    #[error("the rollout of {0} is not complete")]
+    IncompleteRollout(ServiceKey),
+    #[error("{0} has not run with {1} on this node yet")]
+    UnreportedFiles(ServiceKey, HostPath),
+    #[error("{0} uses {1}, and its file names its node")]
+    NodeConstraint(ServiceKey, HostPath),
+    #[error("no service mounts {0} any more")]
+    UnmountedFiles(VolumeId),
+    #[error("{0} belongs to the system, and is never moved")]
+    SystemPath(HostPath),
+    #[error("{0} also uses {1}, and cannot move with it")]
+    SharedPath(ServiceKey, HostPath),
+    #[error("{0} is a run of a job that uses the data")]
+    RunningJob(ServiceKey),
+    #[error("{0} has not reported yet")]
+    NoReport(NodeName),
+    #[error("{0} cannot run on {1}: {2}")]
+    Placement(ServiceKey, NodeName, Box<Reason>),
+
+    #[error("no node has data of a volume '{0}'")]
+    NoData(VolumeId),
+    #[error("the data of volume {0} is on {1}, which answers")]
+    PrimaryAlive(VolumeId, NodeName),
+    #[error("{1} has the data of volume {0}, and may answer again")]
+    PrimarySuspect(VolumeId, NodeName),
+    #[error("no node that answers has a copy of volume {0}")]
+    NoStandby(VolumeId, NodeName),
+    #[error("{1} has no copy of volume {0}")]
+    MissingCopy(VolumeId, NodeName),
+
+    #[error("{1} has data of volume {0}")]
+    ExistingData(VolumeId, NodeName),
+    #[error("{1} has data of volume {0}, does not answer, and may come back")]
+    UnreachableData(VolumeId, NodeName),
+    #[error("{0} runs with volume {1}")]
+    InUse(Box<SlotId>, VolumeId),
+
+    #[error("there is no backup target '{0}'")]
+    NoTarget(TargetName),
+    #[error("no node has volume {0}, and {1} has its backup of {at}", at = in_words(*.2))]
+    ExistingBackup(VolumeId, TargetName, u64),
+    #[error("cannot find out whether volume {volume} has a backup: {fault}")]
+    UnreadableTarget { volume: String, fault: String },
+}
+
+impl VolumeError {
+    /// What the user can do about it.
+    pub fn hint(&self) -> Option<String> {
+        let hint: &str = match self {
+            Self::SameNode(..) | Self::NoData(_) => return None,
+            Self::NotLocal(_) => "try again",
+            Self::AllowsEmpty(..) => {
+                "`dunlin drain`, or constraints, bring them elsewhere without it"
+            }
+            Self::IncompleteRollout(_) => "finish it or roll it back first",
+            Self::UnreportedFiles(..) => "start it once, and try again",
+            Self::NodeConstraint(..) => "remove that constraint, deploy the file, and try again",
+            Self::UnmountedFiles(_) => "deploy it again",
+            Self::SystemPath(_) => {
+                "name a volume in its place in the Compose file: the next deploy copies the files"
+            }
+            Self::SharedPath(..) => "remove that mount or that service first",
+            Self::RunningJob(_) => "wait until it has ended",
+            Self::NoReport(_) => "`dunlin nodes` lists the nodes",
+            Self::Placement(.., reason) => &reason.fix(),
+            Self::PrimaryAlive(volume, _) => &format!(
+                "`dunlin volume move {volume} --node NODE` brings it to another node with nothing lost"
+            ),
+            Self::PrimarySuspect(..) => "try again in a few seconds, when it is known to be lost",
+            Self::NoStandby(_, lost) => {
+                &format!("wait for {lost}, or bring the data with `dunlin volume import --force`")
+            }
+            Self::MissingCopy(..) => "`dunlin volume ls` shows which nodes have one",
+            Self::ExistingData(volume, name) => &format!(
+                "`dunlin volume export {volume}` and `import --node` bring it elsewhere; with \
+                 --force an empty volume is used, and what {name} has stays there unused"
+            ),
+            Self::UnreachableData(_, name) => &format!(
+                "wait for it; remove it for good with `dunlin remove {name}`; or use --force: \
+                 then an empty volume is used, even when {name} is back"
+            ),
+            Self::InUse(slot, _) => &format!("stop it first: `dunlin stop {}`", slot.service),
+            Self::NoTarget(name) => &format!("`dunlin backup target add {name} ADDRESS` adds it"),
+            Self::ExistingBackup(volume, ..) => &format!(
+                "`dunlin backup restore {volume}` brings it back; `dunlin volume create {volume}` begins with an empty one"
+            ),
+            Self::UnreadableTarget { volume, .. } => {
+                &format!("`dunlin volume create {volume}` begins with an empty one")
+            }
+        };
+        Some(hint.to_owned())
+    }
+}

@@ -1,0 +1,118 @@
+//! Schedules the refreshes of the standby copies of this node's volumes.
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+
+use dunlin_gossip::membership::Distance;
+use dunlin_state::model::{NodeId, Standby, VolumeId};
+
+use crate::engine::Engine;
+
+/// Maximum concurrent transfers. They share a disk with the services.
+const MAX_TRANSFERS: usize = 2;
+/// Least time between two refreshes over a metered link.
+const METERED_EVERY_MS: u64 = 3_600_000;
+const MAX_BACKOFF_MS: u64 = 600_000;
+/// Fewer failures in a row are not worth reporting.
+const STALE_AFTER: u32 = 3;
+
+/// A volume, and the node that keeps a copy of it.
+pub type CopyId = (VolumeId, NodeId);
+
+/// The copies to refresh at this hour: those behind a metered link wait for the night.
+pub fn wanted(engine: &Engine, is_night: impl FnOnce() -> bool) -> BTreeMap<CopyId, Standby> {
+    // The daemon reads its time zone from disk, which most clusters never need.
+    let is_night = LazyCell::new(is_night);
+    let mut wanted = BTreeMap::new();
+    for copied in engine.copied() {
+        for node in copied.nodes {
+            let mut standby = copied.standby;
+            match engine.distance(node) {
+                Some(Distance::Metered) if !*is_night => continue,
+                Some(Distance::Metered) => {
+                    standby.every_ms = standby.every_ms.max(METERED_EVERY_MS)
+                }
+                _ => {}
+            }
+            wanted.insert((copied.volume.clone(), node), standby);
+        }
+    }
+    wanted
+}
+
+#[derive(Debug, Default)]
+pub struct RefreshSchedule(BTreeMap<CopyId, Entry>);
+
+#[derive(Debug, Default)]
+struct Entry {
+    due: u64,
+    failures: u32,
+    is_busy: bool,
+}
+
+impl RefreshSchedule {
+    /// The transfers to start now, each with its limit in bytes per second. Each must be [finished](Self::finish).
+    pub fn start(&mut self, wanted: BTreeMap<CopyId, Standby>, now: u64) -> Vec<(CopyId, u64)> {
+        self.0.retain(|id, e| e.is_busy || wanted.contains_key(id));
+        let busy = self.0.values().filter(|entry| entry.is_busy).count();
+        let mut transfers = Vec::new();
+        for (id, standby) in wanted {
+            let entry = self.0.entry(id.clone()).or_default();
+            if !entry.is_busy && entry.due <= now && busy + transfers.len() < MAX_TRANSFERS {
+                let backoff = standby.every_ms.saturating_mul(1 << entry.failures.min(10));
+                // If a transfer takes longer than this, the next one starts at once.
+                entry.due = now.saturating_add(backoff.min(MAX_BACKOFF_MS).max(standby.every_ms));
+                entry.is_busy = true;
+                transfers.push((id, standby.rate()));
+            }
+        }
+        transfers
+    }
+
+    /// Returns whether users should hear of the result: the copy has become stale, or is fresh again.
+    pub fn finish(&mut self, id: &CopyId, is_ok: bool) -> bool {
+        let entry = self.0.entry(id.clone()).or_default();
+        let before = entry.failures;
+        entry.is_busy = false;
+        entry.failures = if is_ok { 0 } else { before.saturating_add(1) };
+        (before >= STALE_AFTER) != (entry.failures >= STALE_AFTER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(node: u8) -> CopyId {
+        ("shop/data".parse().unwrap(), NodeId::from_bytes([node; 32]))
+    }
+
+    fn start(schedule: &mut RefreshSchedule, copies: u8, seconds: u64) -> Vec<CopyId> {
+        let wanted = (0..copies).map(|node| (id(node), Standby::default()));
+        let transfers = schedule.start(wanted.collect(), seconds * 1_000);
+        transfers.into_iter().map(|(id, _)| id).collect()
+    }
+
+    #[test]
+    fn two_transfers_run_at_once() {
+        let mut schedule = RefreshSchedule::default();
+        assert_eq!(start(&mut schedule, 3, 0), [id(0), id(1)]);
+        assert!(start(&mut schedule, 3, 1).is_empty());
+        schedule.finish(&id(0), true);
+        assert_eq!(start(&mut schedule, 3, 2), [id(2)]);
+    }
+
+    #[test]
+    fn failures_back_off_and_are_reported_once() {
+        let mut schedule = RefreshSchedule::default();
+        let (mut starts, mut reports) = (Vec::new(), Vec::new());
+        for seconds in 0..2_000 {
+            for id in start(&mut schedule, 1, seconds) {
+                starts.push(seconds);
+                reports.extend(schedule.finish(&id, seconds > 1_000).then_some(seconds));
+            }
+        }
+        assert_eq!(starts, [0, 30, 90, 210, 450, 930, 1_530]);
+        assert_eq!(reports, [90, 1_530]);
+    }
+}
