@@ -15,6 +15,7 @@ use dunlin_state::model::{
 
 use super::world::{SECOND, Simulation};
 
+mod evacuation;
 mod evenness;
 mod hooks;
 mod isolation;
@@ -34,6 +35,7 @@ mod times;
 mod volumes;
 mod writes;
 
+pub(super) use evacuation::{all_slots_answer, drain_is_allowed, promotion_loses_least};
 pub(super) use hooks::start_is_in_turn;
 pub(super) use jobs::{ended, start_has_its_outputs, start_is_no_repetition};
 pub(super) use moves::move_is_worth_it;
@@ -118,6 +120,8 @@ pub struct Watch {
     rescaled: BTreeMap<dunlin_state::model::ServiceKey, u32>,
     /// Whether load and nodes stay as they are.
     pub(super) steady: bool,
+    /// Whether further faults strike during a failover.
+    pub(super) worst_case: bool,
     /// Whether updates are the only thing that happens.
     pub(super) gentle: bool,
     /// Whether nothing dies either, so that no replica may stop before its replacement responds.

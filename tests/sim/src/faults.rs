@@ -35,6 +35,8 @@ pub enum Fault {
     MoveData,
     /// Not a fault in itself: a user promotes a copy of lost data.
     Promote,
+    /// Like `Promote`, but this host chooses the copy.
+    PromoteThrough(usize),
     /// A fault hits a host, usually one that writes data.
     HitData,
     /// For this many microseconds, every sync takes seconds.
@@ -115,7 +117,8 @@ pub(super) fn strike(world: &mut Simulation, fault: Fault) {
         Fault::ClockJump(host, by) => world.hosts[host].skew += by,
         Fault::Lie(host) => world.lie(host),
         Fault::MoveData => world.move_data(),
-        Fault::Promote => world.promote(),
+        Fault::Promote => world.promote_named(),
+        Fault::PromoteThrough(host) => world.promote_any(host),
         Fault::HitData => worst::hit_data(world),
         Fault::SlowDisk(host, micros) => {
             world.hosts[host].disk.slow_until = world.now + micros;

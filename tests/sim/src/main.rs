@@ -35,7 +35,7 @@ struct Args {
     seed: Option<u64>,
     /// Only this scenario: calm, crash, partition, lossy, disk, runtime, clock, drain, full, health,
     /// rollout, liar, depend, jobs, ranks, strict, standby, projects, churn, volumes, autoscale, rebalance, quota, forget,
-    /// far, site, scale, placement.
+    /// far, site, evacuation, scale, placement.
     #[arg(long)]
     scenario: Option<String>,
     /// Simulated hours of faults in each run of 'lossy', 'far' and 'site', instead of a minute.

@@ -12,6 +12,7 @@ use dunlin_state::observed::SharedSecret;
 
 use super::disk::Disk;
 use super::runtime::{Runtime, Temper};
+use super::world::timers::Timers;
 
 /// Wall clocks start here: 2026-01-01, in milliseconds since the Unix epoch.
 const WALL_START: i64 = 1_767_225_600_000;
@@ -39,6 +40,7 @@ pub struct Host {
     /// The daemon is frozen until then, in microseconds.
     pub stalled_until: u64,
     pub timer: Option<u64>,
+    pub(crate) timers: Timers,
 }
 
 pub(super) fn address(index: usize) -> SocketAddr {
@@ -133,6 +135,7 @@ impl Host {
             drift: 0,
             stalled_until: 0,
             timer: None,
+            timers: Timers::default(),
         }
     }
 
@@ -167,6 +170,7 @@ impl Host {
         let (engine, effects) = Engine::new(config, self.seal(), recovered, self.now(micros))
             .map_err(|e| e.to_string())?;
         self.engine = Some(engine);
+        self.timers = Timers::default();
         Ok(effects)
     }
 

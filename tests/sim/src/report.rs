@@ -29,6 +29,8 @@ pub struct Outcome {
     pub moved_volumes: u64,
     /// Standby copies that replaced the data of lost hosts.
     pub inherited: u64,
+    /// Volumes that users promoted.
+    pub promoted: u64,
     /// Changes that were refused because of a quota.
     pub refused: u64,
     pub rebalanced: u64,

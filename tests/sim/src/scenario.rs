@@ -63,6 +63,8 @@ pub enum Scenario {
     Strict,
     /// Like `Strict`, with standby copies of the data on other nodes. Worst-case faults strike during a failover.
     Standby,
+    /// A host with data is lost, and a user promotes its copies. Then a host is drained while daemons crash.
+    Evacuation,
     /// Slots stay with their data while nodes die, the network splits, and finally all nodes lose power.
     Volumes,
     /// Nodes with data lose their state files and come back.
@@ -85,7 +87,7 @@ pub enum Scenario {
 
 impl Scenario {
     /// The scenarios that run without `--scenario`.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::Calm,
         Self::Crash,
         Self::Partition,
@@ -112,6 +114,7 @@ impl Scenario {
         Self::Standby,
         Self::Far,
         Self::Site,
+        Self::Evacuation,
     ];
 
     /// Its name on the command line.
@@ -137,6 +140,7 @@ impl Scenario {
             Self::Projects => "projects",
             Self::Strict => "strict",
             Self::Standby => "standby",
+            Self::Evacuation => "evacuation",
             Self::Volumes => "volumes",
             Self::Forget => "forget",
             Self::Autoscale => "autoscale",
@@ -185,6 +189,7 @@ impl Scenario {
             | Self::Projects
             | Self::Strict
             | Self::Standby
+            | Self::Evacuation
             | Self::Volumes
             | Self::Forget
             | Self::Autoscale
@@ -215,6 +220,7 @@ impl Scenario {
             | Self::Projects
             | Self::Strict
             | Self::Standby
+            | Self::Evacuation
             | Self::Volumes
             | Self::Forget
             | Self::Autoscale
@@ -253,7 +259,7 @@ impl Scenario {
             Self::Quota => Variety::Bounded,
             Self::Projects => Variety::Projects,
             Self::Strict => Variety::Strict,
-            Self::Standby => Variety::Standby,
+            Self::Standby | Self::Evacuation => Variety::Standby,
             Self::Volumes | Self::Forget => Variety::Volumes,
             Self::Autoscale => Variety::Following,
         }
@@ -282,6 +288,8 @@ impl Scenario {
         // After a total power loss, no node remembers the claims of the nodes that stay down. A node that has lost its
         // own claims has given them up.
         watch.epochs_are_kept = !matches!(self, Self::Disk | Self::Volumes | Self::Forget);
+        watch.worst_case = self == Self::Standby;
+        world.standby.is_scheduled = self == Self::Evacuation;
         world.ops.crash_on_accept = self == Self::Disk;
         self.choose_half(world);
     }
@@ -369,7 +377,7 @@ pub fn run(
     let stretched = hours.filter(|_| has_sites || scenario == Scenario::Lossy);
     let usual = match scenario {
         Scenario::Rebalance if world.watch.gentle => SLOWLY_ENDS,
-        Scenario::Standby => TAKEOVERS_END,
+        Scenario::Standby | Scenario::Evacuation => TAKEOVERS_END,
         _ => TROUBLE_ENDS,
     };
     let ends = stretched.map_or(usual, |h| FORMED + (h * 3_600.0 * SECOND as f64) as u64);
@@ -418,6 +426,9 @@ fn settle(world: &mut Simulation, scenario: Scenario) {
     if scenario == Scenario::Projects {
         check::projects(world);
     }
+    if scenario == Scenario::Evacuation {
+        check::all_slots_answer(world);
+    }
 }
 
 /// Runs the periodic tasks that all scenarios share.
@@ -425,6 +436,9 @@ fn look(world: &mut Simulation, at: u64) {
     check::observe(world);
     if at.is_multiple_of(load::EVERY) {
         load::measure(world);
+    }
+    if at.is_multiple_of(SECOND) {
+        world.tick();
     }
     if at.is_multiple_of(COPY_EVERY) {
         world.keep_copies();
@@ -540,6 +554,7 @@ fn rest_until(world: &mut Simulation, deadline: u64) {
         }
         world.run_until(until);
         load::measure(world);
+        world.tick();
         let wrong = check::at_rest(world);
         if wrong.is_empty() || world.outcome.violations.len() > 10 {
             return;

@@ -4,6 +4,7 @@ mod ends;
 mod lies;
 mod moves;
 mod standby;
+pub(crate) mod timers;
 mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,6 @@ use dunlin_state::model::VolumeId;
 use rand::RngExt as _;
 
 use super::faults::{Fault, strike};
-use super::workload::Variety;
 use super::world::{SECOND, Simulation};
 
 /// Hits a host that writes data, or occasionally a random host.
@@ -42,7 +41,7 @@ pub(super) fn hit_data(world: &mut Simulation) {
 /// Called when a host is about to promote its copy. Within seconds the old host returns, and the new one is cut off or
 /// dies, in either order.
 pub(super) fn taken_over(world: &mut Simulation, host: usize, volume: &VolumeId) {
-    if world.ops.variety != Variety::Standby || world.rng.random_bool(0.4) {
+    if !world.watch.worst_case || world.rng.random_bool(0.4) {
         return;
     }
     let engine = world.hosts[host].engine.iter();

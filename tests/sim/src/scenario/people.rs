@@ -39,7 +39,7 @@ pub(super) fn plan_people(world: &mut Simulation, scenario: Scenario, services: 
     let quiet = quiet
         || matches!(
             scenario,
-            Scenario::Rebalance | Scenario::Far | Scenario::Site
+            Scenario::Rebalance | Scenario::Far | Scenario::Site | Scenario::Evacuation
         );
     let edits = if quiet { 0 } else { services * 3 };
     if !quiet && services > 1 {

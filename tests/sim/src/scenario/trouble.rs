@@ -34,6 +34,7 @@ pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64
             plan_moves(world);
             plan_darkness(world);
         }
+        Scenario::Evacuation => plan_evacuation(world),
         Scenario::Forget => plan_losses(world),
         Scenario::Rebalance => plan_joins(world),
         Scenario::Strict => {
@@ -214,6 +215,30 @@ fn plan_hits(world: &mut Simulation, ends: u64) {
         };
         world.plan(at, fault);
         at += world.rng.random_range(2 * SECOND..16 * SECOND);
+    }
+}
+
+/// The drained host must be empty when the cluster has settled, and the cordoned one must keep its data.
+fn plan_evacuation(world: &mut Simulation) {
+    let (lost, cordoned) = (some_host(world), some_host(world));
+    // By then the replicas have their first votes, and run.
+    world.plan_op(20 * SECOND, Op::Cordon { host: cordoned });
+    let (host, drained) = (cordoned, false);
+    world.plan_op(23 * SECOND, Op::Drain { host, drained });
+    // Just after the hosts have reported their copies.
+    world.plan(25 * SECOND + SECOND / 2, Fault::PowerOff(lost));
+    for second in 23..36 {
+        let host = some_host(world);
+        world.plan(second * SECOND, Fault::PromoteThrough(host));
+    }
+    world.plan(50 * SECOND, Fault::Start(lost));
+    let (host, drained) = (some_host(world), true);
+    world.plan_op(60 * SECOND, Op::Drain { host, drained });
+    for second in [61, 75] {
+        let host = some_host(world);
+        let at = second * SECOND + world.rng.random_range(0..8 * SECOND);
+        world.plan(at, Fault::Kill(host));
+        world.plan(at + 2 * SECOND, Fault::Start(host));
     }
 }
 

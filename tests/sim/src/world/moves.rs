@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_core::data::moves;
 use dunlin_core::handover::{Change, Order, Round, Task};
 use dunlin_core::io::{Input, VolumeEvent};
-use dunlin_state::model::{SlotId, VolumeId};
+use dunlin_state::model::{NodeId, SlotId, VolumeId};
 use rand::RngExt as _;
 
 use super::{Next, Simulation};
-use crate::node::Host;
 use crate::runtime::Data;
 
 /// Microseconds for which a host waits for an unresponsive peer.
@@ -63,7 +63,6 @@ impl Simulation {
         for host in up.clone() {
             let copies = host.engine.iter().flat_map(|engine| engine.volumes());
             let own = copies.filter(|copy| copy.node == host.id && copy.counts && copy.held.used);
-            let own = own.filter(|copy| self.is_needed(host, &copy.held.volume));
             all.extend(own.map(|copy| (host.index, copy.held.volume)));
         }
         let hosts: Vec<usize> = up.map(|host| host.index).collect();
@@ -72,29 +71,25 @@ impl Simulation {
         }
         let (host, volume) = all.swap_remove(self.rng.random_range(0..all.len()));
         let to = hosts[self.rng.random_range(0..hosts.len())];
-        if to == host {
-            return;
+        let (engine, to) = (self.hosts[host].engine.as_ref(), self.hosts[to].id);
+        match engine.map(|engine| moves::plan(engine, &volume, to)) {
+            Some(Ok(plan)) => self.begin_move(host, plan.volumes, to),
+            Some(Err(error)) => self.note(format!("n{host} refuses a move: {error}")),
+            None => {}
         }
-        self.moves.next += 1;
-        self.note(format!("{volume} is to move from n{host} to n{to}"));
-        let order = Order {
-            id: self.moves.next,
-            volumes: BTreeSet::from([volume]),
-            to: self.hosts[to].id,
-        };
-        let volumes = order.volumes.clone();
-        self.moves.under_way.insert((host, order.id), volumes);
-        self.deliver(host, Input::Handover(Change::Begin(order)));
     }
 
-    /// Whether replicas require this data. For a volume that may be empty, each host has its own copy.
-    fn is_needed(&self, host: &Host, volume: &VolumeId) -> bool {
-        let services = host.engine.iter().flat_map(|e| &e.desired().services);
-        let mut mounts = services.flat_map(|(key, service)| {
-            let mounts = service.spec.volumes.iter();
-            mounts.filter(move |mount| volume.is_used_by(key, std::slice::from_ref(mount)))
-        });
-        mounts.all(|mount| !mount.allow_empty)
+    pub(super) fn begin_move(&mut self, host: usize, volumes: BTreeSet<VolumeId>, to: NodeId) {
+        self.moves.next += 1;
+        let id = self.moves.next;
+        if let Some(to) = self.host_of(to) {
+            for volume in &volumes {
+                self.note(format!("{volume} is to move from n{host} to n{to}"));
+            }
+        }
+        self.moves.under_way.insert((host, id), volumes.clone());
+        let order = Order { id, volumes, to };
+        self.deliver(host, Input::Handover(Change::Begin(order)));
     }
 
     pub(super) fn reaches(&self, from: usize, to: usize) -> bool {
@@ -234,6 +229,7 @@ impl Simulation {
                 continue;
             };
             self.hosts[to].runtime.put_data(volume.clone(), data);
+            self.standby.remove(to, &volume);
             let change = VolumeEvent::Taken(volume, generation);
             self.deliver(to, Input::Volume(change));
         }

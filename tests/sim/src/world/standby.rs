@@ -1,10 +1,11 @@
-//! Simulates how the daemon updates and promotes standby copies of volumes.
+//! Simulates the daemon's I/O for refreshing and promoting standby copies, and the users who promote them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::Together;
+use dunlin_core::data::promote;
+use dunlin_core::engine::Engine;
 use dunlin_core::io::{Input, VolumeEvent};
-use dunlin_state::model::{StandbyCopy, VolumeId};
+use dunlin_state::model::{HeldVolume, NodeId, StandbyCopy, VolumeId};
 use rand::RngExt as _;
 
 use super::Simulation;
@@ -23,6 +24,19 @@ pub(crate) struct Copies {
     /// Standby copies, by host and volume.
     kept: BTreeMap<(usize, VolumeId), Copy>,
     unanswered: Vec<Promotion>,
+    /// Whether refreshes follow the daemon's schedule. Otherwise they happen as often as any setting allows, so that
+    /// more of them meet a fault.
+    pub(crate) is_scheduled: bool,
+}
+
+impl Copies {
+    pub(crate) fn copy_time(&self, host: usize, volume: &VolumeId) -> Option<u64> {
+        Some(self.kept.get(&(host, volume.clone()))?.reported.at)
+    }
+
+    pub(super) fn remove(&mut self, host: usize, volume: &VolumeId) -> Option<Data> {
+        Some(self.kept.remove(&(host, volume.clone()))?.data)
+    }
 }
 
 /// A user's command to promote copies, which is answered when the host has recorded all of them on disk.
@@ -34,21 +48,19 @@ struct Promotion {
 }
 
 impl Simulation {
-    /// Updates the standby copies, skipping some at random.
+    /// Reports the standby copies, after refreshing them unless a schedule does that.
     pub(crate) fn keep_copies(&mut self) {
         for promotion in std::mem::take(&mut self.standby.unanswered) {
             self.await_answer(promotion);
         }
         for host in 0..self.hosts.len() {
-            let from = &self.hosts[host];
-            let copied = from.engine.as_ref().map(|engine| engine.copied());
+            let engine = self.hosts[host].engine.as_ref();
+            let copied = engine
+                .filter(|_| !self.standby.is_scheduled)
+                .map(Engine::copied);
             for copied in copied.into_iter().flatten() {
                 for node in copied.nodes {
-                    if let Some(to) = self.host_of(node).filter(|to| self.reaches(host, *to))
-                        && self.rng.random_bool(0.8)
-                    {
-                        self.copy(host, to, &copied.volume);
-                    }
+                    self.refresh(host, &copied.volume, node);
                 }
             }
         }
@@ -60,31 +72,44 @@ impl Simulation {
         }
     }
 
-    fn copy(&mut self, from: usize, to: usize, volume: &VolumeId) {
-        let (sender, taker) = (&self.hosts[from], &self.hosts[to]);
-        let own = |index: usize| {
-            let host = &self.hosts[index];
-            let copies = host.engine.iter().flat_map(|engine| engine.volumes());
-            let mut own = copies.filter(|copy| copy.node == host.id);
-            own.find(|copy| copy.held.volume == *volume)
+    /// A host's record of its own data of a volume.
+    pub(crate) fn held(&self, host: usize, volume: &VolumeId) -> Option<HeldVolume> {
+        let host = &self.hosts[host];
+        let mut copies = host.engine.as_ref()?.volumes().into_iter();
+        let own = copies.find(|copy| copy.node == host.id && copy.held.volume == *volume);
+        own.map(|copy| copy.held)
+    }
+
+    /// Refreshes a copy, and returns whether that worked. Some transfers fail at random.
+    pub(super) fn refresh(&mut self, from: usize, volume: &VolumeId, to: NodeId) -> bool {
+        let to = self.host_of(to).filter(|to| self.reaches(from, *to));
+        let Some(to) = to.filter(|_| self.rng.random_bool(0.8)) else {
+            return false;
         };
-        // The destination refuses a copy that would overwrite its own data.
-        let is_kept = own(to).is_some_and(|own| own.held.used && own.held.given.is_none());
-        let (Some(original), Some(data)) = (own(from), sender.runtime.data(volume)) else {
-            return;
+        let sender = &self.hosts[from];
+        let (Some(original), Some(data)) = (self.held(from, volume), sender.runtime.data(volume))
+        else {
+            return false;
         };
-        if is_kept || !taker.is_up() {
-            return;
-        }
         let reported = StandbyCopy {
             volume: volume.clone(),
             from: sender.id,
-            generation: original.held.generation,
+            generation: original.generation,
             at: sender.now(self.now).wall,
         };
         let data = data.clone();
+        match self.held(to, volume) {
+            // The data that a move has left becomes the copy.
+            Some(own) if own.given.is_some() && !self.is_home(to, volume) => {
+                self.deliver(to, Input::Volume(VolumeEvent::Dropped(volume.clone())));
+            }
+            // The destination refuses a copy that would overwrite its own data.
+            Some(own) if own.used => return false,
+            Some(_) | None => {}
+        }
         let copy = Copy { reported, data };
         self.standby.kept.insert((to, volume.clone()), copy);
+        true
     }
 
     fn report_copies(&mut self, host: usize) {
@@ -95,23 +120,50 @@ impl Simulation {
         }
     }
 
-    /// A user promotes the newest copy of a volume on a lost host, with the volumes that belong with it, and learns how
-    /// old the copy is.
-    pub(crate) fn promote(&mut self) {
+    fn responsive_engine(&self, host: usize) -> Option<&Engine> {
+        let host = &self.hosts[host];
+        host.engine
+            .as_ref()
+            .filter(|_| host.stalled_until <= self.now)
+    }
+
+    /// A user looks for the latest copy that came from a lost host, and runs `volume promote --node` where it is.
+    pub(crate) fn promote_named(&mut self) {
         let copies = self.standby.kept.iter();
-        let lost = copies.filter_map(|((host, volume), copy)| {
-            Some((
-                copy.reported.at,
-                *host,
-                self.lost_with(*host, volume, copy)?,
-            ))
+        let plans = copies.filter_map(|((host, volume), copy)| {
+            let engine = self.responsive_engine(*host)?;
+            let lost = promote::lost_primary(engine, volume, false).ok()?;
+            let plan = promote::plan(engine, &lost, Some(engine.me().node)).ok()?;
+            (lost.node == copy.reported.from).then_some((copy.reported.at, *host, plan.volumes))
         });
-        let Some((_, host, volumes)) = lost.max() else {
-            return;
-        };
-        let promoted = volumes.into_iter().filter_map(|volume| {
-            let copy = self.standby.kept.remove(&(host, volume.clone()))?;
-            self.hosts[host].runtime.put_data(volume.clone(), copy.data);
+        if let Some((_, host, volumes)) = plans.max() {
+            self.promote_on(host, volumes);
+        }
+    }
+
+    /// A user runs `volume promote` on this host for one volume after the other, until it accepts one.
+    pub(crate) fn promote_any(&mut self, host: usize) {
+        let accepted = self.standby.kept.keys().find_map(|(_, volume)| {
+            let engine = self.responsive_engine(host)?;
+            let lost = promote::lost_primary(engine, volume, false).ok()?;
+            Some((volume.clone(), promote::plan(engine, &lost, None).ok()?))
+        });
+        if let Some((volume, plan)) = accepted
+            && let Some(to) = self.host_of(plan.to).filter(|to| self.reaches(host, *to))
+        {
+            check::promotion_loses_least(self, &volume, to);
+            self.promote_on(to, plan.volumes);
+        }
+    }
+
+    fn promote_on(&mut self, host: usize, volumes: BTreeSet<VolumeId>) {
+        let promoted = volumes.into_iter().map_while(|volume| {
+            let (is_here, _) = promote::local_source(self.responsive_engine(host)?, &volume);
+            if !is_here {
+                let data = self.standby.remove(host, &volume)?;
+                self.hosts[host].runtime.put_data(volume.clone(), data);
+            }
+            self.outcome.promoted += 1;
             Some((volume.clone(), self.promote_one(host, volume)))
         });
         let volumes = promoted.collect();
@@ -145,36 +197,12 @@ impl Simulation {
         self.standby.unanswered.push(promotion);
     }
 
-    /// The volumes that must be promoted with a volume of a lost host, if this host has copies of them all.
-    fn lost_with(&self, host: usize, volume: &VolumeId, copy: &Copy) -> Option<BTreeSet<VolumeId>> {
-        let there = &self.hosts[host];
-        let engine = there.engine.as_ref();
-        let engine = engine.filter(|_| there.stalled_until <= self.now)?;
-        let known = engine.volumes();
-        let mut counting = known.iter().filter(|copy| copy.counts);
-        let home = counting.find(|copy| copy.held.volume == *volume)?.node;
-        if home == there.id || home != copy.reported.from || engine.health(home).holds_claims() {
-            return None;
-        }
-        let lost = known.iter().filter(|copy| copy.counts && copy.node == home);
-        let lost = lost.map(|copy| copy.held.volume.clone()).collect();
-        let mut volumes = Together::find(engine.desired(), volume, &lost).volumes;
-        volumes.retain(|volume| !volume.is_anonymous());
-        let has = |volume: &VolumeId| self.standby.kept.contains_key(&(host, volume.clone()));
-        volumes.iter().all(has).then_some(volumes)
-    }
-
     /// Makes the data that is in place active. Returns the generation that it replaces.
     fn promote_one(&mut self, host: usize, volume: VolumeId) -> u64 {
         self.note(format!("a user promotes {volume} on n{host}"));
         check::accept_loss(self, host, &volume);
-        let engine = self.hosts[host].engine.iter();
-        let known = engine.flat_map(|engine| engine.volumes());
-        let generations = known.filter(|copy| copy.held.volume == volume);
-        let generation = generations
-            .map(|copy| copy.held.generation)
-            .max()
-            .unwrap_or(0);
+        let engine = self.hosts[host].engine.as_ref();
+        let generation = engine.map_or(0, |engine| promote::local_source(engine, &volume).1);
         self.deliver(host, Input::Volume(VolumeEvent::Taken(volume, generation)));
         generation
     }
