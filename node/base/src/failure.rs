@@ -1,6 +1,7 @@
 //! Converts internal errors to API errors.
 
 use dunlin_api::{ErrorBody, ErrorCode};
+use dunlin_core::data::VolumeError;
 use dunlin_state::desired::Rejection;
 use dunlin_state::model::{BadName, ServiceKey};
 
@@ -51,6 +52,27 @@ impl From<Unanswered> for Failure {
 impl From<BadName> for Failure {
     fn from(error: BadName) -> Self {
         Self::new(ErrorCode::BadRequest, error.to_string())
+    }
+}
+
+impl From<VolumeError> for Failure {
+    fn from(error: VolumeError) -> Self {
+        let code = match error {
+            VolumeError::NoData(_) | VolumeError::NoTarget(_) => ErrorCode::NoSuchItem,
+            VolumeError::SameNode(..)
+            | VolumeError::NotLocal(_)
+            | VolumeError::PrimaryAlive(..)
+            | VolumeError::PrimarySuspect(..)
+            | VolumeError::NoStandby(..)
+            | VolumeError::MissingCopy(..)
+            | VolumeError::ExistingData(..)
+            | VolumeError::UnreachableData(..)
+            | VolumeError::ExistingBackup(..) => ErrorCode::Conflict,
+            _ => ErrorCode::Refused,
+        };
+        let mut failure = Self::new(code, error.to_string());
+        failure.0.hint = error.hint();
+        failure
     }
 }
 

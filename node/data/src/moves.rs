@@ -2,7 +2,6 @@
 //! decisions ([`dunlin_core::handover`]) and reports progress to the waiting users.
 
 mod drain;
-mod plan;
 mod session;
 
 use std::collections::BTreeMap;
@@ -10,8 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode, EventRecord};
-use dunlin_base::clock::wall_millis;
+use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::streams::CopyAct;
+use dunlin_core::data::drain::Drain;
 use dunlin_core::handover::{Change, Order, Round, Task};
 use dunlin_state::model::VolumeId;
 use tokio::sync::{Mutex as Turn, mpsc};
@@ -19,7 +19,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
-use self::drain::Drain;
 use crate::standby::{Pace, Sender, destination, folders, take_over};
 use crate::{Data, volume};
 
@@ -98,6 +97,7 @@ impl MoveTask {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut working = JoinSet::new();
         let mut copying: BTreeMap<u64, Rounds> = BTreeMap::new();
+        let clock = Clock::start();
         let (mut drain, mut draining) = (Drain::default(), interval(drain::LOOK_EVERY));
         draining.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut cleaning = interval(CLEAN_EVERY);
@@ -127,7 +127,7 @@ impl MoveTask {
                     });
                 }
                 Some(_done) = working.join_next() => {}
-                _ = draining.tick() => drain.go_on(&self.server).await,
+                _ = draining.tick() => drain::advance(&self.server, &mut drain, clock.now().mono).await,
                 _ = cleaning.tick() => {
                     clean(&self.server).await;
                     clean_folders(&self.server).await;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY};
 use dunlin_base::streams::{CopyAct, Stream, frames};
+use dunlin_core::data::promote::local_source;
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Expected, VolumeEvent};
 use dunlin_runtime::archive::{PieceReader, PieceWriter, discard, pieces, put_in_place, set_aside};
@@ -379,14 +380,10 @@ async fn check_copy(
 
 /// Makes this node's standby copy active, or else its older data of the volume.
 pub(crate) async fn promote(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
-    let (asked, me) = (volume.clone(), server.node);
-    let known = server.engine.ask(move |engine| {
-        let copies = engine.volumes().into_iter();
-        let copies: Vec<_> = copies.filter(|copy| copy.held.volume == asked).collect();
-        let is_here = copies.iter().any(|copy| copy.node == me && copy.held.used);
-        let generations = copies.iter().map(|copy| copy.held.generation);
-        (is_here, generations.max().unwrap_or(0))
-    });
+    let asked = volume.clone();
+    let known = server
+        .engine
+        .ask(move |engine| local_source(engine, &asked));
     let (is_here, generation) = known.await.map_err(unanswered)?;
     if !is_here {
         put(server, volume, generation, VolumeEvent::Taken).await?;

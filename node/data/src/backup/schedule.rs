@@ -1,10 +1,10 @@
 //! Runs the due backups one after the other, and retries failed ones later.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_base::clock::wall_millis;
+use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::host::night::is_night;
+use dunlin_core::data::backups::BackupRetries;
 use dunlin_core::services::backups::DueBackup;
 use dunlin_state::model::{KeepBackups, VolumeId};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -16,41 +16,23 @@ use crate::{Data, removed};
 
 /// Interval between checks for due backups.
 const LOOK: Duration = Duration::from_secs(20);
-/// Initial backoff after a failed backup. It doubles with each failure.
-const FIRST_PAUSE: Duration = Duration::from_secs(60);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1_800);
-
-/// Volumes with a failed backup, with the time of the next attempt and the current backoff.
-type Failed = BTreeMap<VolumeId, (Instant, Duration)>;
 
 /// Runs until `stop` is cancelled.
 pub(crate) async fn follow(server: Data, stop: CancellationToken) {
     // A node that has just started may not know yet that another copy of its data took over meanwhile.
     let mut ticks = interval_at(Instant::now() + LOOK, LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut failed = Failed::new();
+    let (clock, mut retries) = (Clock::start(), BackupRetries::default());
     let looking = async {
         loop {
             ticks.tick().await;
             let now = wall_millis();
             let due = server.engine.ask(move |engine| engine.due_backups(now));
             let due = due.await.unwrap_or_default();
-            failed.retain(|volume, _| due.iter().any(|due| due.volume == *volume));
-            for due in due {
-                let (again, pause) = failed
-                    .get(&due.volume)
-                    .map_or((None, FIRST_PAUSE), |(at, pause)| (Some(*at), *pause));
-                if again.is_some_and(|at| Instant::now() < at)
-                    || waits_for_night(&server, &due).await
-                {
-                    continue;
-                }
-                match make(&server, &due).await {
-                    true => drop(failed.remove(&due.volume)),
-                    false => {
-                        let next = pause.saturating_mul(2).min(LONGEST_PAUSE);
-                        failed.insert(due.volume, (Instant::now() + pause, next));
-                    }
+            for due in retries.ready(due, clock.now().mono) {
+                if !waits_for_night(&server, &due).await {
+                    let is_ok = make(&server, &due).await;
+                    retries.finish(due.volume, is_ok, clock.now().mono);
                 }
             }
         }

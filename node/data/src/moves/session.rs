@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode, EventRecord, ExecFrame, PING_EVERY, VolumeMoved};
+use dunlin_base::Failure;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::{Stream, frames};
 use dunlin_core::Together;
+use dunlin_core::data::moves::plan;
 use dunlin_core::engine::Engine;
 use dunlin_core::handover::{Change, Order, Round};
 use dunlin_state::model::{NodeId, SlotId, VolumeId};
@@ -16,7 +18,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::plan::plan;
 use super::{Progress, REPORTS, Waiting};
 use crate::Data;
 use crate::standby::{destination, folders};
@@ -90,7 +91,7 @@ async fn carry_out(
     let (volume, to) = (request.volume.clone(), request.to);
     let planned = server.engine.ask(move |engine| {
         let name = destination(engine, to).name;
-        let plan = plan(engine, &volume, to)?;
+        let plan = plan(engine, &volume, to).map_err(|error| Failure::from(error).0)?;
         let copied = folders::copied(engine, &plan.volumes);
         let paths = copied
             .iter()

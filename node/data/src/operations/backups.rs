@@ -13,6 +13,8 @@ use dunlin_base::nodes::{self, place};
 use dunlin_base::streams::relay::{Input, converse};
 use dunlin_base::streams::{BackupRequest, Destination, Restore, StreamRequest};
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
+use dunlin_core::data::VolumeError;
+use dunlin_core::data::create::check_unused;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::desired::Command;
@@ -20,7 +22,7 @@ use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId, VolumeId};
 use dunlin_state::windows::in_words;
 use futures::future::join_all;
 
-use super::volumes::{running, source};
+use super::volumes::source;
 use crate::Data;
 use crate::backup::unknown as no_such_target;
 use crate::targets::{ADDRESS, Target, key, shown};
@@ -354,7 +356,7 @@ fn destination(
             ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
         ));
     }
-    if let Some(slot) = running(engine, volume) {
+    if let Err(VolumeError::InUse(slot, _)) = check_unused(engine, volume) {
         let text = format!("{slot} runs with volume {volume}");
         let service = &slot.service;
         let hint = format!(

@@ -1,9 +1,6 @@
 //! Volume routes: locating, creating, moving and deleting data. This node relays archives to and from the node that has
 //! the data.
 
-mod begin;
-pub mod promote;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,13 +14,14 @@ use dunlin_base::streams::relay::{Input, converse};
 use dunlin_base::streams::{Destination, StreamRequest, VolumeAct, unreachable};
 use dunlin_base::views::standbys;
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
+use dunlin_core::data::create::{self, Creation};
+use dunlin_core::data::{VolumeError, promote};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use dunlin_state::model::VolumeId;
+use dunlin_state::model::{NodeId, VolumeId};
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::begin::Beginning;
 use super::kept;
 use crate::Data;
 
@@ -98,19 +96,24 @@ pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<Volu
 pub async fn create(context: &Data, call: Call<op::CreateVolume>) -> Answer<VolumeCreated> {
     let (caller, volume, target) = (call.caller, call.target, call.query);
     let asked = volume.clone();
-    let planned = context
-        .engine
-        .ask(move |engine| begin::plan(engine, &asked, &target));
-    let (to, superseded) = match planned.await?? {
-        Beginning::There(created) => return Ok(created),
-        Beginning::At { to, superseded } => (to, superseded),
-    };
-    let opening = act_on(&volume, VolumeAct::Create);
-    act_there(context, &caller, &to, opening).await?;
+    let planned = context.engine.ask(move |engine| {
+        let plan = create::plan(engine, &asked, named_node(engine, &target)?, target.force)?;
+        Answer::Ok(match plan {
+            Creation::Exists(name) => (name, None, Vec::new()),
+            Creation::Empty { on, superseded } => {
+                let to = place(engine, on, target.node.as_deref().unwrap_or_default());
+                (to.name.clone(), Some(to), superseded)
+            }
+        })
+    });
+    let (node_name, to, superseded) = planned.await??;
+    if let Some(to) = &to {
+        act_there(context, &caller, to, act_on(&volume, VolumeAct::Create)).await?;
+    }
     Ok(VolumeCreated {
         volume,
-        node_name: to.name,
-        created: true,
+        node_name,
+        created: to.is_some(),
         superseded,
     })
 }
@@ -226,28 +229,32 @@ async fn heard(
 pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<VolumePromoted> {
     let (caller, volume, target) = (call.caller, call.target, call.query);
     let until = Instant::now() + SETTLED;
-    let plan = loop {
+    let (to, plan, lost) = loop {
         let (volume, target) = (volume.clone(), target.clone());
         let is_last = until <= Instant::now();
         let planned = context.engine.ask(move |engine| {
-            let waits = !is_last && !target.force && promote::is_in_doubt(engine, &volume);
-            (!waits).then(|| promote::plan(engine, &volume, &target))
+            let lost = match promote::lost_primary(engine, &volume, target.force) {
+                Err(VolumeError::PrimarySuspect(..)) if !is_last => return Ok(None),
+                lost => lost?,
+            };
+            let plan = promote::plan(engine, &lost, named_node(engine, &target)?)?;
+            Answer::Ok(Some((place(engine, plan.to, ""), plan, lost.name)))
         });
-        match planned.await? {
-            Some(plan) => break plan?,
+        match planned.await?? {
+            Some(planned) => break planned,
             None => sleep(LOOK_AGAIN).await,
         }
     };
 
     for volume in &plan.volumes {
         let opening = act_on(volume, VolumeAct::Promote);
-        act_there(context, &caller, &plan.to, opening).await?;
+        act_there(context, &caller, &to, opening).await?;
     }
     Ok(VolumePromoted {
         volumes: plan.volumes.into_iter().collect(),
-        node_name: plan.to.name,
+        node_name: to.name,
         at: plan.at,
-        lost: plan.lost,
+        lost,
     })
 }
 
@@ -327,10 +334,7 @@ pub(crate) fn source(
     target: &VolumeTarget,
 ) -> Result<Destination, Failure> {
     let found = find(engine, volume)?;
-    let node = match &target.node {
-        Some(text) => Some(nodes::resolve(engine, text)?),
-        None => None,
-    };
+    let node = named_node(engine, target)?;
     let mut copies = found.copies.iter();
     let copy = copies.find(|copy| node.map_or(copy.counts, |node| node == copy.node));
     let Some(copy) = copy else {
@@ -378,13 +382,7 @@ fn destination(
             ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
         ));
     }
-    if let Some(slot) = running(engine, volume) {
-        let text = format!("{slot} runs with volume {volume}");
-        let hint = format!("stop it first: `dunlin stop {}`", slot.service);
-        return Err(Failure(
-            ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
-        ));
-    }
+    create::check_unused(engine, volume)?;
     let (node, name) = match (&target.node, home) {
         (Some(text), _) => (nodes::resolve(engine, text)?, text.as_str()),
         (None, Some(copy)) => (copy.node, copy.node_name.as_str()),
@@ -393,24 +391,9 @@ fn destination(
     Ok(place(engine, node, name))
 }
 
-/// Finds a replica on a reachable node that mounts the volume or may soon do so.
-pub(crate) fn running(engine: &Engine, volume: &VolumeId) -> Option<dunlin_state::model::SlotId> {
-    let desired = engine.desired();
-    let mut claims = engine.observed().flat_map(|register| {
-        let alive =
-            register.node == engine.me().node || engine.health(register.node) == NodeHealth::Alive;
-        register.report.claims.iter().filter(move |_| alive)
-    });
-    let claim = claims.find(|claim| {
-        let service = desired.services.get(&claim.slot.service);
-        let spec = service.and_then(|service| service.spec_of(&claim.revision));
-        let mounts = spec.iter().flat_map(|spec| &spec.volumes);
-        let has = |mount: &dunlin_state::model::VolumeMount| {
-            mount.volume(&claim.slot).as_ref() == Some(volume)
-        };
-        claim.workload.is_some() && mounts.into_iter().any(has)
-    });
-    claim.map(|claim| claim.slot.clone())
+fn named_node(engine: &Engine, target: &VolumeTarget) -> Answer<Option<NodeId>> {
+    let name = target.node.as_ref();
+    name.map(|name| nodes::resolve(engine, name)).transpose()
 }
 
 type Plan = Vec<(Destination, bool)>;
@@ -422,10 +405,7 @@ fn plan_removal(
     target: &VolumeTarget,
 ) -> Result<Plan, Failure> {
     let found = find(engine, volume)?;
-    let only = match &target.node {
-        Some(text) => Some(nodes::resolve(engine, text)?),
-        None => None,
-    };
+    let only = named_node(engine, target)?;
     let copies: Vec<&VolumeCopy> = found
         .copies
         .iter()

@@ -10,6 +10,8 @@ use std::path::Path;
 use dunlin_api::{ErrorBody, ErrorCode, EventRecord};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::handle::EngineHandle;
+use dunlin_core::data::active_on;
+use dunlin_core::data::moves::other_user;
 use dunlin_core::engine::Engine;
 use dunlin_core::{Together, path_of_files};
 use dunlin_runtime::VolumeRoot;
@@ -69,31 +71,9 @@ pub(crate) fn copied(engine: &Engine, all: &BTreeSet<VolumeId>) -> BTreeSet<Volu
     copied
 }
 
-/// A service on this node that mounts a part of the path, and is not one of those that are `moving`.
-pub(crate) fn other_user<'a>(
-    engine: &'a Engine,
-    path: &str,
-    moving: impl Fn(&ServiceKey) -> bool,
-) -> Option<&'a ServiceKey> {
-    let me = engine.me().node;
-    let claims = engine.register(me).map(|register| &register.report.claims);
-    let mut services = engine.desired().services.iter();
-    let found = services.find(|(key, service)| {
-        let mut claims = claims.into_iter().flatten();
-        service.spec.mounts_part_of(path)
-            && !moving(key)
-            && (service.spec.files_node() == Some(me)
-                || claims.any(|claim| claim.slot.service == **key))
-    });
-    found.map(|(key, _)| key)
-}
-
 /// The slots and the data that move together with this data of the node `from`.
 fn moving(engine: &Engine, volume: &VolumeId, from: NodeId) -> Together {
-    let copies = engine.data().into_iter();
-    let there = copies.filter(|copy| copy.node == from && copy.counts);
-    let there = there.map(|copy| copy.held.volume).collect();
-    Together::find(engine.desired(), volume, &there)
+    Together::find(engine.desired(), volume, &active_on(engine, from))
 }
 
 /// The services that move together with these files.
