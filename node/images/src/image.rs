@@ -15,6 +15,7 @@ use dunlin_base::handle::EngineHandle;
 use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{Destination, Stream, StreamRequest, Streams};
 use dunlin_core::engine::Engine;
+use dunlin_core::images::spares;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_runtime::{
     BorrowedImage, ImageDescription, ImageNotLent, ImagePeers, ImagePiles, LentImage,
@@ -28,8 +29,8 @@ use tokio::io::{AsyncRead, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::Images;
 use crate::pulls::Pulls;
-use crate::{Images, spares};
 
 pub(crate) mod arriving;
 

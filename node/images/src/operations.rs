@@ -9,8 +9,9 @@ use dunlin_base::streams::relay::{Input, converse};
 use dunlin_base::streams::{Destination, StoredAct, StreamRequest};
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::engine::Engine;
+use dunlin_core::images::tags::pushed;
 use dunlin_runtime::{FoundImage, LoginVerdict as Verdict, LookAtImage, RuntimesHandle};
-use dunlin_state::model::{ImageRef, RegistryLogin};
+use dunlin_state::model::ImageRef;
 use futures::{StreamExt as _, stream};
 
 use crate::Images;
@@ -78,14 +79,6 @@ pub async fn look_up_all(
         answer
     });
     Ok(answers.buffered(AT_ONCE).collect().await)
-}
-
-/// The digest of a tag that was pushed to the cluster, for this namespace or for all.
-pub fn pushed(engine: &Engine, namespace: &str, image: &str) -> Option<String> {
-    let items = &engine.desired().items.configs;
-    let spaces = [namespace, RegistryLogin::EVERYWHERE].into_iter();
-    let mut keys = spaces.filter_map(|space| ImageRef::pushed_key(space, image).ok());
-    keys.find_map(|key| items.get(&key)?.labels.get(ImageRef::PUSHED).cloned())
 }
 
 fn here(content: String) -> FoundImage {

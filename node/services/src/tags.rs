@@ -1,69 +1,32 @@
 //! Updates services that follow their image's tag, when the tag is pushed again or a newer version appears.
 //!
-//! Among the nodes that may change a service, one polls the registry for all: the first by rendezvous hashing that is
-//! alive and has a container engine. The update is an ordinary rollout. An image that was rolled back is not tried
-//! again.
+//! [`dunlin_core::images::tags`] decides. The update is an ordinary rollout.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame};
 use dunlin_base::Caller;
-use dunlin_base::clock::wall_millis;
+use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::handle::{Assumed, EngineHandle};
 use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{Destination, Stream, StreamRequest};
 use dunlin_core::engine::Engine;
-use dunlin_core::liveness::NodeHealth;
-use dunlin_deploy::pin;
-use dunlin_images::operations::pushed as pushed_image;
+use dunlin_core::images::tags::{self, PollSchedule, TagQuery, is_steady, poller};
 use dunlin_images::registry;
 use dunlin_runtime::{RuntimesHandle, TagMeaning};
 use dunlin_state::desired::{AuditRecord, Command, Service};
-use dunlin_state::model::{ImageRef, NodeId, RunId, ServiceKey, ServiceSpec, TagRange};
-use dunlin_trust::PublicKey;
+use dunlin_state::model::{ImageRef, RunId, ServiceKey, ServiceSpec, TagRange};
 use tokio::io::AsyncWriteExt as _;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::Services;
 
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Delay before the first poll of a tag. The deploy has just resolved it and is waiting for its own rollout.
-const FIRST: Duration = Duration::from_secs(60);
-
 /// Timeout for a node to query a registry and update a service.
 const ANSWER: Duration = Duration::from_secs(15);
-
-/// Maximum backoff after a registry reports a rate limit.
-const MAX_PAUSE: Duration = Duration::from_secs(6 * 3_600);
-
-/// Phrases with which registries report a rate limit.
-const TOO_OFTEN: [&str; 3] = ["toomanyrequests", "too many requests", "rate limit"];
-
-/// A service that follows the tag of its image.
-#[derive(Debug)]
-struct Follower {
-    service: ServiceKey,
-    revision: String,
-    spec: Arc<ServiceSpec>,
-    /// The tag's digest, if the image was pushed to the cluster.
-    pushed: Option<String>,
-    /// An image from which the service was rolled back.
-    given_up: Option<String>,
-}
-
-/// A registry query for the services of one namespace, made with that namespace's credentials.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Question {
-    namespace: String,
-    /// The image, with the services' current tag.
-    image: String,
-    /// The version range in which to find the newest tag; `None` to follow only the current tag.
-    range: Option<String>,
-}
 
 /// A tagged image and its current digest.
 #[derive(Debug)]
@@ -72,154 +35,72 @@ pub struct Newest {
     meaning: TagMeaning,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Asked {
-    at: Instant,
-    /// Whether the registry has not been queried yet.
-    is_new: bool,
-    /// The backoff, which applies if it is longer than the services' poll interval.
-    pause: Duration,
-}
-
 /// Polls registries until `stop` is cancelled.
 pub async fn follow(context: Services, stop: CancellationToken) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut asked = BTreeMap::new();
+    let (clock, mut schedule) = (Clock::start(), PollSchedule::default());
     let following = async {
         loop {
             ticks.tick().await;
-            look(&context, &mut asked).await;
+            look(&context, &mut schedule, clock).await;
         }
     };
     stop.run_until_cancelled(following).await;
 }
 
-async fn look(context: &Services, asked: &mut BTreeMap<Question, Asked>) {
-    let Ok(followers) = context.engine.ask(followers).await else {
+async fn look(context: &Services, schedule: &mut PollSchedule, clock: Clock) {
+    let Ok(followers) = context.engine.ask(tags::followers).await else {
         return;
     };
-    asked.retain(|question, _| followers.contains_key(question));
-    for (question, followers) in followers {
-        let pushed = followers
-            .iter()
-            .find_map(|(_, follower)| follower.pushed.clone());
-        let newest = match pushed {
-            Some(content) => Some(Newest::pushed(&question.image, &content)),
-            None => {
-                let every = followers.iter().map(|(every, _)| *every).min();
-                ask(context, &question, every.unwrap_or(MAX_PAUSE), asked).await
-            }
-        };
-        let Some(newest) = newest else {
-            continue;
-        };
-        for (_, follower) in &followers {
+    for (query, followers) in schedule.due(followers, clock.now().mono) {
+        let newest = resolve(&context.runtimes, &query).await;
+        let error = newest.as_ref().err().map(String::as_str);
+        if let Some(reason) = error {
+            let image = &query.image;
+            tracing::debug!(image, reason, "a registry did not resolve a tag");
+        }
+        schedule.finish(query, error, clock.now().mono);
+        let Ok(newest) = newest else { continue };
+        for (service, follower) in &followers {
             let author = format!("push of {}", newest.image);
             // If the service has changed in the meantime, the next poll handles it.
-            let _updated = update(&context.engine, follower, &newest, author).await;
+            let _updated = update(&context.engine, service, follower, &newest, author).await;
         }
     }
 }
 
-/// Resolves a tag at its registry, if a poll is due.
-async fn ask(
-    context: &Services,
-    question: &Question,
-    every: Duration,
-    asked: &mut BTreeMap<Question, Asked>,
-) -> Option<Newest> {
-    let new = Asked {
-        at: Instant::now(),
-        is_new: true,
-        pause: Duration::ZERO,
-    };
-    let before = *asked.entry(question.clone()).or_insert(new);
-    let due = match before.is_new {
-        true => every.min(FIRST),
-        false => every.max(before.pause),
-    };
-    if before.at.elapsed() < due {
-        return None;
+async fn resolve(runtimes: &RuntimesHandle, query: &TagQuery) -> Result<Newest, String> {
+    let mut image = query.image.clone();
+    if let Some(content) = &query.pushed {
+        let (digest, archs) = (format!("{}{content}", ImageRef::LOCAL), Vec::new());
+        let meaning = TagMeaning { digest, archs };
+        return Ok(Newest { image, meaning });
     }
-    let answer = question.ask(&context.runtimes).await;
-    let pause = match &answer {
-        Ok(_) => Duration::ZERO,
-        Err(reason) => {
-            let image = &question.image;
-            tracing::debug!(image, reason, "a registry did not resolve a tag");
-            let reason = reason.to_ascii_lowercase();
-            let is_limit = TOO_OFTEN.iter().any(|word| reason.contains(word));
-            let longer = before.pause.max(every) * 2;
-            if is_limit {
-                longer.min(MAX_PAUSE)
-            } else {
-                Duration::ZERO
-            }
-        }
-    };
-    let at = Instant::now();
-    let known = Asked {
-        at,
-        is_new: false,
-        pause,
-    };
-    asked.insert(question.clone(), known);
-    answer.ok()
-}
-
-impl Question {
-    fn of(service: &ServiceKey, spec: &ServiceSpec) -> Self {
-        Self {
-            namespace: service.namespace().to_owned(),
-            image: ImageRef::shown(&spec.image).to_owned(),
-            range: spec.policy.follow_tag.clone(),
+    if let Some(range) = &query.range {
+        let range = TagRange::new(range)?;
+        let tags = registry::tags(runtimes, &image, &query.namespace).await?;
+        let parts = ImageRef::new(&image);
+        if let Some(tag) = range.newest(parts.tag, tags.iter().map(String::as_str)) {
+            image = format!("{}:{tag}", parts.name);
         }
     }
-
-    async fn ask(&self, runtimes: &RuntimesHandle) -> Result<Newest, String> {
-        let (image, namespace) = (&self.image, &self.namespace);
-        let mut image = image.clone();
-        if let Some(range) = &self.range {
-            let range = TagRange::new(range)?;
-            let tags = registry::tags(runtimes, &image, namespace).await?;
-            let parts = ImageRef::new(&image);
-            if let Some(tag) = range.newest(parts.tag, tags.iter().map(String::as_str)) {
-                image = format!("{}:{tag}", parts.name);
-            }
-        }
-        let meaning = runtimes.newest_image(&image, namespace).await?;
-        Ok(Newest { image, meaning })
-    }
-}
-
-impl Newest {
-    /// For an image that was pushed to the cluster.
-    fn pushed(image: &str, content: &str) -> Self {
-        Self {
-            image: image.to_owned(),
-            meaning: TagMeaning {
-                digest: format!("{}{content}", ImageRef::LOCAL),
-                archs: Vec::new(),
-            },
-        }
-    }
+    let meaning = runtimes.newest_image(&image, &query.namespace).await?;
+    Ok(Newest { image, meaning })
 }
 
 /// Deploys the newest image of a tag. Returns whether it differs from the service's current image.
 async fn update(
     engine: &EngineHandle,
-    follower: &Follower,
+    service: &ServiceKey,
+    follower: &Service,
     newest: &Newest,
     author: String,
 ) -> Result<bool, String> {
-    let mut spec = ServiceSpec::clone(&follower.spec);
-    spec.image.clone_from(&newest.image);
-    pin(&mut spec, &newest.meaning.digest, &newest.meaning.archs);
-    if spec.image == follower.spec.image || follower.given_up.as_ref() == Some(&spec.image) {
+    let TagMeaning { digest, archs } = &newest.meaning;
+    let Some(spec) = tags::update(follower, &newest.image, digest, archs) else {
         return Ok(false);
-    }
-    let service = follower.service.clone();
+    };
     let tag = ImageRef::shown(&spec.image).to_owned();
     let decided_on = Assumed {
         revisions: BTreeMap::from([(service.clone(), Some(follower.revision.clone()))]),
@@ -273,7 +154,7 @@ pub async fn look_now(
     let asked = service.clone();
     let to = context.engine.ask(move |engine| {
         let spec = &engine.desired().services.get(&asked)?.spec;
-        let first = first(engine, asked.namespace(), ImageRef::shown(&spec.image))?;
+        let first = poller(engine, asked.namespace(), ImageRef::shown(&spec.image))?;
         let register = engine.register(first)?;
         Some(Destination {
             node: first,
@@ -306,20 +187,23 @@ pub(crate) async fn look_here(
     let (asked, by) = (service.clone(), author.clone());
     let known = engine.ask(move |engine| {
         let found = engine.desired().services.get(&asked)?;
-        let follower = is_steady(found).then(|| Follower::of(engine, &asked, found))?;
+        let follower = is_steady(found).then(|| found.clone())?;
+        let query = TagQuery::of(engine, &asked, &found.spec);
         let is_repeated = found.is_job() && has_run_for(engine, &asked, &found.spec, &by);
-        Some((follower, found.is_job(), is_repeated))
+        Some((follower, query, found.is_job(), is_repeated))
     });
     let known = known.await.map_err(|error| error.to_string())?;
-    let (follower, is_job, is_repeated) =
+    let (follower, query, is_job, is_repeated) =
         known.ok_or("the service does not run, or its rollout is paused")?;
     if is_repeated {
         return Ok(Looked::Repeated);
     }
-    let is_updated = match has_tag(&follower.spec) {
-        true => renew((engine, runtimes), &follower, author.clone()).await,
-        false => Ok(false),
+    let renewal = async {
+        let Some(query) = query else { return Ok(false) };
+        let newest = resolve(runtimes, &query).await?;
+        update(engine, &service, &follower, &newest, author.clone()).await
     };
+    let is_updated = renewal.await;
     match is_updated {
         _ if !is_job => is_updated.map(|is| if is { Looked::Updated } else { Looked::Newest }),
         // A job that has no schedule and is not manual runs once for each new image.
@@ -338,19 +222,6 @@ pub(crate) async fn look_here(
     }
 }
 
-async fn renew(
-    (engine, runtimes): (&EngineHandle, &RuntimesHandle),
-    follower: &Follower,
-    author: String,
-) -> Result<bool, String> {
-    let question = Question::of(&follower.service, &follower.spec);
-    let newest = match &follower.pushed {
-        Some(content) => Newest::pushed(&question.image, content),
-        None => question.ask(runtimes).await?,
-    };
-    update(engine, follower, &newest, author).await
-}
-
 /// Whether this author has already caused a run of the job. Only authors with a call id count.
 fn has_run_for(engine: &Engine, job: &ServiceKey, spec: &ServiceSpec, author: &str) -> bool {
     let (asked, deployed) = (format!("job/{job}/"), format!("svc/{job}/"));
@@ -363,80 +234,6 @@ fn has_run_for(engine: &Engine, job: &ServiceKey, spec: &ServiceSpec, author: &s
 fn runs_by_itself(spec: &ServiceSpec) -> bool {
     let job = spec.job.as_deref();
     job.is_some_and(|job| job.schedule.is_none() && !job.manual)
-}
-
-/// Whether a service's image has a tag besides its digest. Without a tag there can be no newer image.
-fn has_tag(spec: &ServiceSpec) -> bool {
-    let image = ImageRef::shown(&spec.image);
-    ImageRef::new(image).digest.is_none() && image != spec.image
-}
-
-impl Follower {
-    fn of(engine: &Engine, key: &ServiceKey, service: &Service) -> Self {
-        let previous = service.rollout.previous.as_ref();
-        let previous = previous.filter(|_| service.rollout.is_rollback);
-        let image = ImageRef::shown(&service.spec.image);
-        Self {
-            service: key.clone(),
-            revision: service.revision.clone(),
-            spec: Arc::clone(&service.spec),
-            pushed: pushed_image(engine, key.namespace(), image),
-            given_up: previous.map(|previous| previous.spec.image.clone()),
-        }
-    }
-}
-
-/// The services that follow a tag which this node polls.
-fn followers(engine: &Engine) -> BTreeMap<Question, Vec<(Duration, Follower)>> {
-    let me = engine.me().node;
-    let mut questions: BTreeMap<Question, Vec<(Duration, Follower)>> = BTreeMap::new();
-    for (key, service) in &engine.desired().services {
-        let Some(every) = service.spec.policy.follow_ms.filter(|_| is_steady(service)) else {
-            continue;
-        };
-        let question = Question::of(key, &service.spec);
-        let first = first(engine, &question.namespace, &question.image);
-        if !has_tag(&service.spec) || first != Some(me) {
-            continue;
-        }
-        let every = Duration::from_millis(every);
-        let follower = Follower::of(engine, key, service);
-        let same = questions.entry(question).or_default();
-        same.push((every, follower));
-    }
-    questions
-}
-
-/// Whether a service is running, and its rollout is neither paused nor a canary.
-fn is_steady(service: &Service) -> bool {
-    service.running && !service.rollout.paused && service.rollout.canary.is_none()
-}
-
-/// The node that polls a tag: the first that is able to and may update the namespace's services.
-fn first(engine: &Engine, namespace: &str, image: &str) -> Option<NodeId> {
-    let me = engine.me().node;
-    let weight = |node: NodeId| {
-        let mut hasher = blake3::Hasher::new();
-        let parts = [
-            namespace.as_bytes(),
-            b" ",
-            image.as_bytes(),
-            node.as_bytes(),
-        ];
-        for part in parts {
-            hasher.update(part);
-        }
-        *hasher.finalize().as_bytes()
-    };
-    let roles = &engine.desired().trust.roles;
-    let can = engine.observed().filter(|register| {
-        let role = roles.get(&PublicKey(*register.node.as_bytes()));
-        (image.is_empty() || register.report.facts.engine.is_some())
-            && role.is_some_and(|record| record.role.may_write_in(namespace))
-            && (register.node == me || engine.health(register.node) == NodeHealth::Alive)
-    });
-    can.map(|register| register.node)
-        .max_by_key(|node| weight(*node))
 }
 
 /// Checks a service's tag for a newer image, and replies with the result.
