@@ -117,11 +117,6 @@ impl DnsServer {
         listeners.map(|l| Ok((l.address, l.bound()?))).collect()
     }
 
-    pub async fn also_bind(&mut self, address: SocketAddr) -> Result<(), BindError> {
-        self.listeners.push(Listener::bind(address).await?);
-        Ok(())
-    }
-
     /// Also serves the clients that `allow` accepts. By default only clients on this host are served.
     #[must_use]
     pub fn allow(mut self, allow: Allow) -> Self {

@@ -29,8 +29,10 @@ pub struct ReplaceRequest {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VolumeInheritance {
     /// The volume of the replaced service.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub from: VolumeId,
     /// The volume of its successor.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub to: VolumeId,
     /// The node's name.
     pub node: String,
@@ -63,10 +65,13 @@ pub struct TeardownRequest {
     /// The longest wait for all replicas to stop; by default the `stop_grace_period` and 20 s for each stage.
     pub timeout_ms: Option<u64>,
     /// Secrets to remove, unless another service uses them.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub secrets: Vec<ItemKey>,
     /// Configs to remove, unless another service uses them.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub configs: Vec<ItemKey>,
     /// Volumes to remove.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub volumes: Vec<VolumeId>,
     /// Delete the volumes' data at once instead of keeping it for a day.
     pub now: bool,
@@ -78,10 +83,13 @@ pub struct TeardownRequest {
 #[serde(default)]
 pub struct TeardownReport {
     /// The removed secrets.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub secrets: Vec<ItemKey>,
     /// The removed configs.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub configs: Vec<ItemKey>,
     /// The volumes that are gone from all nodes.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub volumes: Vec<VolumeId>,
     /// What was kept, and why.
     pub notes: Vec<String>,

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dunlin_api::{ChangeResponse, DnsStatus};
+use dunlin_core::engine::Engine;
 use dunlin_gossip::net::{Counters, Tunnel};
 use dunlin_runtime::{RuntimesHandle, SecretVault};
 use dunlin_state::desired::Command;
-use dunlin_state::model::NodeId;
+use dunlin_state::model::{NodeId, ServiceKey};
 use dunlin_trust::ClusterId;
 
-use crate::Caller;
 use crate::events::EventLog;
 use crate::failure::Answer;
 use crate::gate::GateAuthority;
@@ -20,6 +20,7 @@ use crate::handle::EngineHandle;
 use crate::sources::KnownSources;
 use crate::streams::Streams;
 use crate::tasks::Tasks;
+use crate::{Caller, Failure};
 
 /// Facts about the node that stay constant while the daemon runs.
 pub struct NodeInfo {
@@ -61,6 +62,18 @@ pub struct Context {
 }
 
 impl Context {
+    /// Asks the engine about a service; `None` means that there is no such service.
+    pub async fn about<T: Send + 'static>(
+        &self,
+        service: ServiceKey,
+        question: impl FnOnce(&Engine, &ServiceKey) -> Option<T> + Send + 'static,
+    ) -> Answer<T> {
+        let ask = move |engine: &Engine| {
+            question(engine, &service).ok_or_else(|| Failure::no_such_service(&service))
+        };
+        self.engine.ask(ask).await?
+    }
+
     pub async fn change(&self, caller: &Caller, command: Command) -> Answer<ChangeResponse> {
         let changed = self.engine.propose(caller, vec![command]).await?;
         Ok(ChangeResponse { changed })

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_api::EventRecord;
 use dunlin_core::io::Event;
+use dunlin_state::model::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -88,6 +89,20 @@ impl EventLog {
     /// Deletes the log from disk.
     pub fn forget(dir: &Path) {
         Journal::forget(&file(dir));
+    }
+
+    /// Logs and records something that a node has done.
+    pub fn note(&self, node: NodeId, warning: bool, text: String) {
+        let (slot, node) = (None, Some(node));
+        record_event(
+            self,
+            Event {
+                warning,
+                text,
+                slot,
+                node,
+            },
+        );
     }
 
     pub fn push(&self, record: EventRecord) {

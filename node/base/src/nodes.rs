@@ -82,11 +82,7 @@ pub fn members(engine: &Engine) -> Vec<(Destination, NodeState)> {
     registers
         .map(|register| {
             let state = states.get(&register.node).copied();
-            let to = Destination {
-                node: register.node,
-                name: register.report.name.clone(),
-                address: register.report.address,
-            };
+            let to = Destination::of(register);
             (to, state.unwrap_or(NodeState::Down))
         })
         .filter(|(_, state)| *state != NodeState::Left)

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use dunlin_api::ErrorCode;
 use dunlin_gossip::net::{Control, RpcError};
-use dunlin_state::model::NodeId;
+use dunlin_state::model::{NodeId, NodeRegister};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -80,6 +80,16 @@ pub struct Destination {
     pub node: NodeId,
     pub name: String,
     pub address: Option<SocketAddr>,
+}
+
+impl Destination {
+    pub fn of(register: &NodeRegister) -> Self {
+        Self {
+            node: register.node,
+            name: register.report.name.clone(),
+            address: register.report.address,
+        }
+    }
 }
 
 impl Streams {

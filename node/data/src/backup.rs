@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_api::{
-    Backup, BackupChecked, ErrorBody, ErrorCode, EventRecord, ExecFrame, PING_EVERY, RestoredVolume,
+    Backup, BackupChecked, ErrorBody, ErrorCode, ExecFrame, PING_EVERY, RestoredVolume,
 };
 use dunlin_backup::{Restored, Subject};
 use dunlin_base::Caller;
@@ -422,14 +422,7 @@ fn record<T>(server: &Data, what: &str, done: &Result<T, ErrorBody>) {
         Ok(_) => what.to_owned(),
         Err(body) => format!("{what}, which failed: {}", body.message),
     };
-    tracing::info!("{text}");
-    server.events.push(EventRecord {
-        at: wall_millis(),
-        warning: done.is_err(),
-        text,
-        node: Some(server.node),
-        ..EventRecord::default()
-    });
+    server.events.note(server.node, done.is_err(), text);
 }
 
 /// The error for an unknown target.

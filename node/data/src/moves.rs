@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_api::{ErrorBody, ErrorCode, EventRecord};
+use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::streams::CopyAct;
 use dunlin_core::data::drain::Drain;
@@ -168,13 +168,8 @@ impl Worker {
     /// Records why a move for a drain or for rebalancing has failed. A client that waits gets the reason directly.
     fn record_failure(&self, id: u64, why: &str) {
         if !self.server.moves.lock().contains_key(&id) {
-            self.server.events.push(EventRecord {
-                at: wall_millis(),
-                warning: true,
-                text: format!("data stays on {}: {why}", self.server.name),
-                node: Some(self.server.node),
-                ..EventRecord::default()
-            });
+            let text = format!("data stays on {}: {why}", self.server.name);
+            self.server.events.note(self.server.node, true, text);
         }
     }
 

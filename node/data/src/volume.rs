@@ -6,8 +6,7 @@
 use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
-use dunlin_api::{ErrorBody, ErrorCode, EventRecord, ExecFrame, PING_EVERY, SILENCE};
-use dunlin_base::clock::wall_millis;
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY, SILENCE};
 use dunlin_base::handle::Unanswered;
 use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{Stream, VolumeAct};
@@ -343,12 +342,7 @@ fn record_event(server: &Data, order: &Order, last: &ExecFrame) {
         _ => String::new(),
     };
     let text = format!("{author} {word} volume {volume}{how}");
-    tracing::info!("{text}");
-    server.events.push(EventRecord {
-        at: wall_millis(),
-        warning: matches!(last, ExecFrame::Failed(_)),
-        text,
-        node: Some(server.node),
-        ..EventRecord::default()
-    });
+    server
+        .events
+        .note(server.node, matches!(last, ExecFrame::Failed(_)), text);
 }

@@ -5,7 +5,7 @@ use dunlin_api::{
     NodeState, StoredImage, StoredImageList, StoredImages, op,
 };
 use dunlin_base::nodes::members;
-use dunlin_base::streams::relay::{Input, converse};
+use dunlin_base::streams::relay::converse;
 use dunlin_base::streams::{Destination, StoredAct, StreamRequest};
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::engine::Engine;
@@ -153,7 +153,7 @@ pub async fn load(context: &Images, call: Upload<op::LoadImage>) -> Answer<ByteS
         address: None,
     };
     let load = StreamRequest::LoadImage { namespace };
-    converse(context, &caller, Input::new(request), here, load).await
+    converse(context, &caller, request, here, load).await
 }
 
 /// The images on the disks of all nodes.

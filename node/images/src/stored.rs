@@ -26,7 +26,6 @@ const VERSIONS: usize = 3;
 
 /// Maximum bytes of a list per frame, and in total: a few thousand images.
 const PIECE: usize = 32 * 1024;
-const MAX_LIST: usize = 4 * 1024 * 1024;
 
 /// Timeout for a node's reply. A container engine may take long to remove an image.
 const ANSWER: Duration = Duration::from_secs(60);
@@ -143,21 +142,9 @@ pub(crate) async fn ask(
 ) -> Result<Vec<StoredImage>, String> {
     let request = StreamRequest::StoredImages { act };
     let asked = async {
-        let stream = streams.open_for(caller, to, request).await;
-        let mut frames = Frames::new(stream.map_err(|failure| failure.0.message)?);
-        let mut list = Vec::new();
-        loop {
-            match frames.next().await {
-                Ok(Some(ExecFrame::Output(piece))) if list.len() < MAX_LIST => list.extend(&piece),
-                Ok(Some(ExecFrame::Exit(_))) => {
-                    return serde_json::from_slice(&list).map_err(|error| error.to_string());
-                }
-                Ok(Some(ExecFrame::Failed(body))) => return Err(body.message),
-                Ok(_nothing) => return Err(format!("{} is of an earlier release", to.name)),
-                Err(error) => return Err(error.to_string()),
-            }
-        }
+        let stream = streams.open_for(caller, to, request).await?;
+        Frames::new(stream).output(to, ANSWER).await
     };
-    let answer = tokio::time::timeout(ANSWER, asked).await;
-    answer.unwrap_or_else(|_elapsed| Err(format!("{} does not answer", to.name)))
+    let list = asked.await.map_err(|failure| failure.0.message)?;
+    serde_json::from_slice(&list).map_err(|error| error.to_string())
 }

@@ -15,8 +15,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_api::EventRecord;
-use dunlin_base::clock::wall_millis;
 use dunlin_base::events::EventLog;
 use dunlin_gossip::paths::is_private;
 use dunlin_lb::Publisher;
@@ -232,18 +230,7 @@ impl HttpProxyTask {
                 (true, text)
             }
         };
-        if warning {
-            tracing::warn!("{text}");
-        } else {
-            tracing::info!("{text}");
-        }
-        self.events.push(EventRecord {
-            at: wall_millis(),
-            warning,
-            text,
-            node: Some(self.node),
-            ..EventRecord::default()
-        });
+        self.events.note(self.node, warning, text);
     }
 }
 

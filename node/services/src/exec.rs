@@ -19,7 +19,7 @@ const FIRST: Duration = Duration::from_secs(10);
 
 pub async fn exec(context: &Services, call: Upload<op::Exec>) -> Answer<ByteStream> {
     let (caller, service, request) = (call.caller, call.target, call.body);
-    let mut input = Input::new(request);
+    let mut input = Input::from(request);
     let start = match timeout(FIRST, input.next()).await {
         Ok(Ok(Some(ExecFrame::Start(start)))) => *start,
         Ok(Ok(_)) => return Err(bad("the request does not begin with the command to run")),
@@ -84,11 +84,7 @@ fn find(
         let body = ErrorBody::new(ErrorCode::Refused, text).with_hint(hint);
         return Err(Failure(body));
     };
-    let to = Destination {
-        node: register.node,
-        name: register.report.name.clone(),
-        address: register.report.address,
-    };
+    let to = Destination::of(register);
     Ok((claim.slot.clone(), to))
 }
 

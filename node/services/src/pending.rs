@@ -138,18 +138,30 @@ impl Pending {
         }
     }
 
-    /// Waits until no service is being replaced in the namespaces of these.
-    pub(crate) async fn wait_for_turn(&self, services: &[ServiceKey]) -> Answer<()> {
+    /// Waits until no service is being replaced in the namespaces of `services`, and begins the replacement of `stops`.
+    pub(crate) async fn take_turn(
+        self: &Arc<Self>,
+        services: &[ServiceKey],
+        stops: &[ServiceKey],
+    ) -> Answer<Entry> {
+        let entry = self.begin(Kind::Replacement, &[]);
         let namespaces: BTreeSet<&str> = services.iter().map(ServiceKey::namespace).collect();
         let replaced = || {
-            let running = self.running();
+            let mut running = self.running();
             let others = running
                 .values()
                 .filter(|running| running.kind == Kind::Replacement);
             let mut others = others.flat_map(|running| &running.services);
-            others
+            let other = others
                 .find(|key| namespaces.contains(key.namespace()))
-                .cloned()
+                .cloned();
+            if other.is_none() {
+                running
+                    .get_mut(&entry.file)?
+                    .services
+                    .extend(stops.iter().cloned());
+            }
+            other
         };
         let until = Instant::now() + QUEUE_TIME;
         while let Some(service) = replaced() {
@@ -164,7 +176,7 @@ impl Pending {
             }
             sleep(POLL).await;
         }
-        Ok(())
+        Ok(entry)
     }
 }
 

@@ -18,7 +18,7 @@ use dunlin_state::model::{ServiceKey, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::pending::{Entry, Kind, POLL};
+use crate::pending::{Entry, POLL};
 use crate::teardown::{Teardown, set_running, stages, still_runs};
 use crate::{Services, changes, plan, scaling, snapshot};
 
@@ -68,7 +68,7 @@ pub(crate) async fn write(
         .iter()
         .map(|one| one.service.clone());
     let keys: Vec<ServiceKey> = all.collect();
-    context.pending.wait_for_turn(&keys).await?;
+    let entry = context.pending.take_turn(&keys, &request.stops).await?;
     let commands = units.concat();
     if !request.deploy.share_data {
         scaling::keep_apart(context, &commands).await?;
@@ -79,7 +79,7 @@ pub(crate) async fn write(
     } else {
         // A deploy that would be refused must not stop a running service.
         plan::plan_of(context, caller, commands).await?;
-        in_place_of_others(context, caller, request, units).await?
+        in_place_of_others(context, caller, request, units, entry).await?
     };
     context.pending.supersede(&running(request));
     let copied =
@@ -102,24 +102,18 @@ async fn in_place_of_others(
     caller: &Caller,
     request: &ReplaceRequest,
     units: &[Vec<Command>],
+    entry: Entry,
 ) -> Answer<bool> {
-    let entry = context.pending.begin(Kind::Replacement, &request.stops);
-    let (assumed, stops) = (Assumed::by(&request.deploy), request.stops.clone());
-    let mut copies: Vec<VolumeId> = request.copies.iter().map(|copy| copy.to.clone()).collect();
-    let pause = context.engine.ask(move |engine| {
-        if let Some(service) = assumed.broken_by(engine.desired()) {
-            return Err(Unanswered::Outdated(service));
-        }
-        // An undo must not remove data that was there before.
-        let present = engine.volumes();
-        copies.retain(|copy| present.iter().all(|known| known.held.volume != *copy));
-        Ok(Pause {
-            stops,
-            copies,
-            known: engine.desired().services.keys().cloned().collect(),
-        })
-    });
-    let pause = pause.await??;
+    let assumed = Assumed::by(&request.deploy);
+    let known = move |engine: &Engine| match assumed.broken_by(engine.desired()) {
+        Some(service) => Err(Unanswered::Outdated(service)),
+        None => Ok(engine.desired().services.keys().cloned().collect()),
+    };
+    let mut pause = Pause {
+        stops: request.stops.clone(),
+        copies: Vec::new(),
+        known: context.engine.ask(known).await??,
+    };
     entry.save(caller, &pause).await?;
     let steps = async {
         let began = Instant::now();
@@ -133,7 +127,11 @@ async fn in_place_of_others(
             }
         }
         for VolumeInheritance { from, to, node } in &request.copies {
-            volumes::copy(&context.data, caller, (from, to), node).await?;
+            pause.copies.push(to.clone());
+            entry.save(caller, &pause).await?;
+            let copied = volumes::copy(&context.data, caller, (from, to), node).await;
+            // If the copy failed, a volume of that name is not this deploy's to remove.
+            copied.inspect_err(|_| drop(pause.copies.pop()))?;
         }
         // Stopping a service does not change its revision, so the precondition still holds.
         changes::write(context, caller, units, Assumed::by(&request.deploy)).await

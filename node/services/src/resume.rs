@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use dunlin_base::authority::Authority as _;
 use dunlin_base::clock::wall_millis;
-use dunlin_base::events::record_event;
 use dunlin_core::engine::Engine;
-use dunlin_core::io::Event;
 use dunlin_state::model::ServiceKey;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -94,15 +92,7 @@ async fn finish(context: Services, entry: Entry, record: Record<Work>) {
         "a restart interrupted the {what} by {}: {result}",
         caller.author()
     );
-    record_event(
-        &context.events,
-        Event {
-            warning: true,
-            text,
-            slot: None,
-            node: None,
-        },
-    );
+    context.events.note(context.node, true, text);
 }
 
 /// Waits for the cluster's present state: another node may have deployed the same services meanwhile.

@@ -32,13 +32,7 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
 }
 
 pub async fn status(context: &Services, call: Call<op::Rollout>) -> Answer<RolloutStatus> {
-    let service = call.target;
-    let asked = service.clone();
-    let status = context
-        .engine
-        .ask(move |engine| look(engine, &asked))
-        .await?;
-    status.ok_or_else(|| Failure::no_such_service(&service))
+    context.about(call.target, look).await
 }
 
 pub async fn revisions(context: &Services, call: Call<op::Revisions>) -> Answer<RevisionList> {

@@ -39,13 +39,7 @@ pub async fn list(context: &Services, call: Call<op::Services>) -> Answer<Servic
 }
 
 pub async fn inspect(context: &Services, call: Call<op::Inspect>) -> Answer<ServiceDetail> {
-    let service = call.target;
-    let asked = service.clone();
-    let detail = context
-        .engine
-        .ask(move |engine| views::detail(engine, &asked))
-        .await?;
-    detail.ok_or_else(|| Failure::no_such_service(&service))
+    context.about(call.target, views::detail).await
 }
 
 pub async fn scale(context: &Services, call: Call<op::Scale>) -> Answer<ChangeResponse> {
@@ -157,13 +151,7 @@ pub async fn convergence(context: &Services, call: Call<op::Convergence>) -> Ans
 }
 
 pub async fn explain(context: &Services, call: Call<op::Explain>) -> Answer<Explanation> {
-    let service = call.target;
-    let asked = service.clone();
-    let explanation = context
-        .engine
-        .ask(move |engine| views::explain(engine, &asked))
-        .await?;
-    explanation.ok_or_else(|| Failure::no_such_service(&service))
+    context.about(call.target, views::explain).await
 }
 
 pub async fn history(context: &Services, call: Call<op::History>) -> Answer<History> {

@@ -156,11 +156,7 @@ pub async fn look_now(
         let spec = &engine.desired().services.get(&asked)?.spec;
         let first = poller(engine, asked.namespace(), ImageRef::shown(&spec.image))?;
         let register = engine.register(first)?;
-        Some(Destination {
-            node: first,
-            name: register.report.name.clone(),
-            address: register.report.address,
-        })
+        Some(Destination::of(register))
     });
     let to = to.await.map_err(|error| error.to_string())?;
     let to = to.ok_or("no node that answers can ask its registry and may update it")?;

@@ -37,7 +37,7 @@ pub(crate) struct Teardown {
 }
 
 pub async fn teardown(context: &Services, call: Call<op::Teardown>) -> Answer<TeardownReport> {
-    context.pending.wait_for_turn(&call.body.services).await?;
+    context.pending.take_turn(&call.body.services, &[]).await?;
     let (work, entry) = Teardown::begin(context, &call.caller, call.body).await?;
     work.run(context, &call.caller, entry).await
 }

@@ -65,12 +65,11 @@ async fn attempt(
 }
 
 async fn present(context: &Services, key: &ServiceKey) -> Answer<(String, Arc<ServiceSpec>)> {
-    let key = key.clone();
-    let find = move |engine: &Engine| match engine.desired().services.get(&key) {
-        Some(service) => Ok((service.revision.clone(), Arc::clone(&service.spec))),
-        None => Err(Failure::no_such_service(&key)),
+    let find = |engine: &Engine, key: &ServiceKey| {
+        let service = engine.desired().services.get(key)?;
+        Some((service.revision.clone(), Arc::clone(&service.spec)))
     };
-    context.engine.ask(find).await?
+    context.about(key.clone(), find).await
 }
 
 /// Changes the specification, and returns a note for the user.

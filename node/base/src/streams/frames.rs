@@ -1,13 +1,20 @@
 //! Reads and writes command frames on a stream.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use dunlin_api::{ExecFrame, FrameReader};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
+use super::{Destination, unreachable};
+use crate::{Answer, Failure};
+
 /// Bytes read at a time.
 const READ: usize = 64 * 1024;
+
+/// Enough for a list of ten thousand images.
+const MAX_OUTPUT: usize = 4 << 20;
 
 pub struct Frames<R> {
     from: R,
@@ -36,6 +43,33 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             }
             self.reader.push(&self.buffer.split());
         }
+    }
+
+    /// The next frame of a node's reply. A failure that it reports, the end of the stream and silence are errors.
+    pub async fn reply(&mut self, from: &Destination, limit: Duration) -> Answer<ExecFrame> {
+        match tokio::time::timeout(limit, self.next()).await {
+            Ok(Ok(Some(ExecFrame::Failed(body)))) => Err(Failure(body)),
+            Ok(Ok(Some(frame))) => Ok(frame),
+            Ok(Ok(None)) => Err(unreachable(from, &"it has closed the stream")),
+            Ok(Err(error)) => Err(unreachable(from, &error)),
+            Err(_elapsed) => Err(unreachable(from, &"it does not answer")),
+        }
+    }
+
+    /// The output of a reply that must end within `limit`.
+    pub async fn output(&mut self, from: &Destination, limit: Duration) -> Answer<Vec<u8>> {
+        let (began, mut output) = (tokio::time::Instant::now(), Vec::new());
+        while output.len() <= MAX_OUTPUT && began.elapsed() <= limit {
+            match self
+                .reply(from, limit.saturating_sub(began.elapsed()))
+                .await?
+            {
+                ExecFrame::Output(piece) => output.extend_from_slice(&piece),
+                ExecFrame::Exit(_) => return Ok(output),
+                _ => {}
+            }
+        }
+        Err(unreachable(from, &"its answer does not end"))
     }
 }
 

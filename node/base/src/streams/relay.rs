@@ -11,9 +11,8 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::timeout;
 
 use super::frames::{Frames, write};
-use super::{Destination, Stream, StreamRequest, unreachable};
+use super::{Destination, Stream, StreamRequest};
 use crate::caller::Caller;
-use crate::failure::Failure;
 use crate::{Answer, ByteStream, Context};
 
 /// Timeout for the replica's node to find the replica and send its first frame.
@@ -26,21 +25,15 @@ const LINGER: Duration = Duration::from_secs(5);
 pub async fn converse(
     context: &Context,
     caller: &Caller,
-    input: Input,
+    input: impl Into<Input>,
     to: Destination,
     request: StreamRequest,
 ) -> Answer<ByteStream> {
     let stream = context.streams.open_for(caller, &to, request).await?;
     let (from, into) = tokio::io::split(stream);
     let mut frames = Frames::new(from);
-    let first = match timeout(BEGIN, frames.next()).await {
-        Ok(Ok(Some(ExecFrame::Failed(body)))) => return Err(Failure(body)),
-        Ok(Ok(Some(first))) => first,
-        Ok(Ok(None)) => return Err(unreachable(&to, &"it has closed the stream")),
-        Ok(Err(error)) => return Err(unreachable(&to, &error)),
-        Err(_elapsed) => return Err(unreachable(&to, &"it does not answer")),
-    };
-    Ok(answer(input, into, frames, first, to))
+    let first = frames.reply(&to, BEGIN).await?;
+    Ok(answer(input.into(), into, frames, first, to))
 }
 
 /// The response body; polling it also forwards the client's input.
@@ -101,14 +94,16 @@ pub struct Input {
     reader: FrameReader,
 }
 
-impl Input {
-    pub fn new(body: ByteStream) -> Self {
+impl From<ByteStream> for Input {
+    fn from(body: ByteStream) -> Self {
         Self {
             body,
             reader: FrameReader::default(),
         }
     }
+}
 
+impl Input {
     pub async fn next(&mut self) -> Result<Option<ExecFrame>, String> {
         loop {
             if let Some(frame) = self.reader.take().map_err(|bad| bad.to_string())? {

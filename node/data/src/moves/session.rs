@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dunlin_api::{ErrorBody, ErrorCode, EventRecord, ExecFrame, PING_EVERY, VolumeMoved};
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY, VolumeMoved};
 use dunlin_base::Failure;
-use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::{Stream, frames};
 use dunlin_core::Together;
 use dunlin_core::data::moves::plan;
@@ -223,12 +222,5 @@ fn record_event(server: &Data, request: &Request, last: &ExecFrame) {
         "volume"
     };
     let text = format!("{author} moves {kind} {}{how}", shown(volume));
-    tracing::info!("{text}");
-    server.events.push(EventRecord {
-        at: wall_millis(),
-        warning: !how.is_empty(),
-        text,
-        node: Some(server.node),
-        ..EventRecord::default()
-    });
+    server.events.note(server.node, !how.is_empty(), text);
 }

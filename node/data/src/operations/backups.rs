@@ -10,9 +10,9 @@ use dunlin_api::{
 };
 use dunlin_backup::{Access, Address, new_passphrase};
 use dunlin_base::nodes::{self, place};
-use dunlin_base::streams::relay::{Input, converse};
+use dunlin_base::streams::relay::converse;
 use dunlin_base::streams::{BackupRequest, Destination, Restore, StreamRequest};
-use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
+use dunlin_base::{Answer, ByteStream, Call, Failure, Upload};
 use dunlin_core::data::VolumeError;
 use dunlin_core::data::create::check_unused;
 use dunlin_core::engine::Engine;
@@ -205,7 +205,8 @@ pub async fn check(context: &Data, call: Upload<op::CheckBackupTarget>) -> Answe
         target,
         all: check.all,
     };
-    pass(context, &caller, request, to, purpose).await
+    let work = StreamRequest::Backup(purpose);
+    converse(context, &caller, request, to, work).await
 }
 
 /// Recovers a lost cluster from a backup target, on this node.
@@ -215,14 +216,8 @@ pub async fn recover(context: &Data, call: Upload<op::Recover>) -> Answer<ByteSt
         .engine
         .ask(|engine| place(engine, engine.me().node, "this node"))
         .await?;
-    pass(
-        context,
-        &caller,
-        request,
-        to,
-        BackupRequest::Recover { target },
-    )
-    .await
+    let work = StreamRequest::Backup(BackupRequest::Recover { target });
+    converse(context, &caller, request, to, work).await
 }
 
 /// Saves a volume, on the node that has its data.
@@ -238,25 +233,8 @@ pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<Byte
         .engine
         .ask(move |engine| source(engine, &asked, &VolumeTarget::default()));
     let to = found.await??;
-    pass(
-        context,
-        &caller,
-        request,
-        to,
-        BackupRequest::Save { volume, target },
-    )
-    .await
-}
-
-async fn pass(
-    context: &Data,
-    caller: &Caller,
-    request: ByteStream,
-    to: Destination,
-    purpose: BackupRequest,
-) -> Answer<ByteStream> {
-    let purpose = StreamRequest::Backup(purpose);
-    converse(context, caller, Input::new(request), to, purpose).await
+    let work = StreamRequest::Backup(BackupRequest::Save { volume, target });
+    converse(context, &caller, request, to, work).await
 }
 
 /// Restores a volume, or a part of it, on the node that has it or on another one.
@@ -283,14 +261,8 @@ pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<
         backup,
         path: order.path,
     };
-    pass(
-        context,
-        &caller,
-        request,
-        found,
-        BackupRequest::Restore(Box::new(restore)),
-    )
-    .await
+    let work = StreamRequest::Backup(BackupRequest::Restore(Box::new(restore)));
+    converse(context, &caller, request, found, work).await
 }
 
 async fn choose(

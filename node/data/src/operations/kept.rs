@@ -1,6 +1,8 @@
 //! Asks the nodes about the data that they keep of removed volumes.
 
-use dunlin_api::{ExecFrame, SILENCE};
+use std::time::Duration;
+
+use dunlin_api::SILENCE;
 use dunlin_base::nodes::place;
 use dunlin_base::streams::frames::Frames;
 use dunlin_base::streams::{BackupRequest, Destination, StreamRequest, unreachable};
@@ -9,9 +11,11 @@ use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::VolumeId;
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 
 use crate::Data;
+
+/// Time to delete a volume with millions of files.
+const DELETION: Duration = Duration::from_secs(3_600);
 
 pub(super) fn alive(engine: &Engine) -> impl Iterator<Item = Destination> {
     let alive = engine.observed().filter(|register| {
@@ -48,17 +52,8 @@ pub(crate) async fn ask<T: DeserializeOwned>(
 ) -> Result<T, Failure> {
     let request = StreamRequest::Backup(request);
     let mut frames = Frames::new(context.streams.open_for(caller, to, request).await?);
-    let mut answer = Vec::new();
-    loop {
-        match timeout(SILENCE, frames.next()).await {
-            Ok(Ok(Some(ExecFrame::Output(piece)))) => answer.extend_from_slice(&piece),
-            Ok(Ok(Some(ExecFrame::Exit(_)))) => break,
-            Ok(Ok(Some(ExecFrame::Failed(body)))) => return Err(Failure(body)),
-            Ok(Ok(Some(_))) => {}
-            Ok(Ok(None)) => return Err(unreachable(to, &"it has closed the stream")),
-            Ok(Err(error)) => return Err(unreachable(to, &error)),
-            Err(_elapsed) => return Err(unreachable(to, &"it has stopped answering")),
-        }
-    }
+    // A node that does not even ping must not hold up the others.
+    frames.reply(to, SILENCE).await?;
+    let answer = frames.output(to, DELETION).await?;
     serde_json::from_slice(&answer).map_err(|error| unreachable(to, &error))
 }

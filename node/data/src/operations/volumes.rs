@@ -10,8 +10,8 @@ use dunlin_api::{
 };
 use dunlin_base::nodes::{self, place};
 use dunlin_base::streams::frames::{Frames, write};
-use dunlin_base::streams::relay::{Input, converse};
-use dunlin_base::streams::{Destination, StreamRequest, VolumeAct, unreachable};
+use dunlin_base::streams::relay::converse;
+use dunlin_base::streams::{Destination, StreamRequest, VolumeAct};
 use dunlin_base::views::standbys;
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::create::{self, Creation};
@@ -19,8 +19,7 @@ use dunlin_core::data::{VolumeError, promote};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::{NodeId, VolumeId};
-use tokio::io::AsyncRead;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::kept;
 use crate::Data;
@@ -125,21 +124,7 @@ async fn act_there(
     opening: StreamRequest,
 ) -> Result<(), Failure> {
     let stream = context.streams.open_for(caller, to, opening).await?;
-    let mut frames = Frames::new(stream);
-    let ended = timeout(REMOVE, async {
-        loop {
-            match frames.next().await {
-                Ok(Some(ExecFrame::Exit(_))) => return Ok(()),
-                Ok(Some(ExecFrame::Failed(body))) => return Err(Failure(body)),
-                Ok(Some(_)) => {}
-                Ok(None) => return Err(unreachable(to, &"it has closed the stream")),
-                Err(error) => return Err(unreachable(to, &error)),
-            }
-        }
-    });
-    ended
-        .await
-        .unwrap_or_else(|_elapsed| Err(unreachable(to, &"it does not answer")))
+    Frames::new(stream).output(to, REMOVE).await.map(drop)
 }
 
 /// Sends the data of a volume as an archive.
@@ -151,7 +136,7 @@ pub async fn export(context: &Data, call: Upload<op::ExportVolume>) -> Answer<By
         .ask(move |engine| source(engine, &asked, &target));
     let to = found.await??;
     let opening = act_on(&volume, VolumeAct::Export);
-    converse(context, &caller, Input::new(request), to, opening).await
+    converse(context, &caller, request, to, opening).await
 }
 
 /// Replaces the data of a volume with an uploaded archive.
@@ -164,7 +149,7 @@ pub async fn import(context: &Data, call: Upload<op::ImportVolume>) -> Answer<By
     let to = found.await??;
     let act = VolumeAct::Import { force };
     let opening = act_on(&volume, act);
-    converse(context, &caller, Input::new(request), to, opening).await
+    converse(context, &caller, request, to, opening).await
 }
 
 /// Copies a volume's data into an empty volume on the same node.
@@ -195,7 +180,7 @@ pub async fn copy(
     let mut archive = Frames::new(sending);
     // Signal the end only after the whole archive has arrived. Otherwise a partial archive could pass as complete.
     loop {
-        let frame = match heard(&mut archive, &here).await? {
+        let frame = match archive.reply(&here, SILENCE).await? {
             ExecFrame::Output(piece) => ExecFrame::Input(piece),
             ExecFrame::Exit(_) => ExecFrame::InputEnd,
             _ => ExecFrame::Ping,
@@ -207,22 +192,8 @@ pub async fn copy(
         }
     }
     let mut answers = Frames::new(answers);
-    while !matches!(heard(&mut answers, &there).await?, ExecFrame::Exit(_)) {}
+    while !matches!(answers.reply(&there, SILENCE).await?, ExecFrame::Exit(_)) {}
     Ok(())
-}
-
-/// Reads the next frame from a node that is working on a volume.
-async fn heard(
-    frames: &mut Frames<impl AsyncRead + Unpin>,
-    from: &Destination,
-) -> Result<ExecFrame, Failure> {
-    match timeout(SILENCE, frames.next()).await {
-        Ok(Ok(Some(ExecFrame::Failed(body)))) => Err(Failure(body)),
-        Ok(Ok(Some(frame))) => Ok(frame),
-        Ok(Ok(None)) => Err(unreachable(from, &"it has closed the stream")),
-        Ok(Err(error)) => Err(unreachable(from, &error)),
-        Err(_elapsed) => Err(unreachable(from, &"it has stopped answering")),
-    }
 }
 
 /// Promotes a standby copy to replace data on a lost node, along with the other volumes that its services need.
@@ -280,7 +251,7 @@ pub async fn relocate(context: &Data, call: Upload<op::MoveVolume>) -> Answer<By
         to,
         limit: target.limit,
     };
-    converse(context, &caller, Input::new(request), from, opening).await
+    converse(context, &caller, request, from, opening).await
 }
 
 pub fn all(engine: &Engine) -> Vec<Volume> {

@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use dunlin_api::{ErrorBody, ErrorCode, EventRecord};
-use dunlin_base::clock::wall_millis;
+use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_base::handle::EngineHandle;
 use dunlin_core::data::active_on;
 use dunlin_core::data::moves::other_user;
@@ -219,12 +218,10 @@ pub(super) async fn put(server: &Data, files: &VolumeId) -> Result<(), ErrorBody
     let put = put.await.map_err(|panic| failed(&panic))?;
     if let Some(aside) = put.map_err(|error| refusal(&error))? {
         let (name, aside) = (&server.name, aside.display());
-        server.events.push(EventRecord {
-            at: wall_millis(),
-            text: format!("outdated files from an earlier move are now in {aside} on {name}; delete them to free the space"),
-            node: Some(server.node),
-            ..EventRecord::default()
-        });
+        let text = format!(
+            "outdated files from an earlier move are now in {aside} on {name}; delete them to free the space"
+        );
+        server.events.note(server.node, false, text);
     }
     Ok(())
 }

@@ -3,7 +3,6 @@
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use dunlin_api::EventRecord;
 use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::handle::{EngineHandle, Unanswered};
 use dunlin_base::host::night::is_night;
@@ -76,13 +75,7 @@ fn record(server: &Data, volume: &VolumeId, result: &Result<(), String>) {
         Err(why) => format!("the copy of volume {volume} grows old: {why}"),
         Ok(()) => format!("the copy of volume {volume} is up to date again"),
     };
-    server.events.push(EventRecord {
-        at: wall_millis(),
-        warning: result.is_err(),
-        text,
-        node: Some(server.node),
-        ..EventRecord::default()
-    });
+    server.events.note(server.node, result.is_err(), text);
 }
 
 /// Reports this node's consistent copies to the engine.

@@ -66,12 +66,7 @@ pub(crate) struct Sender {
 }
 
 pub(crate) fn destination(engine: &Engine, node: NodeId) -> Destination {
-    let report = engine.register(node).map(|register| &register.report);
-    Destination {
-        node,
-        name: report.map_or_else(|| node.short(), |report| report.name.clone()),
-        address: report.and_then(|report| report.address),
-    }
+    dunlin_base::nodes::place(engine, node, &node.short())
 }
 
 impl Sender {

@@ -329,11 +329,7 @@ fn targets(engine: &Engine, query: &StatsQuery, caller: &Caller) -> Vec<(Destina
                 }
             })
             .collect();
-        let to = Destination {
-            node: register.node,
-            name: register.report.name.clone(),
-            address: register.report.address,
-        };
+        let to = Destination::of(register);
         targets.extend(
             asked
                 .chunks(MAX_SLOTS)

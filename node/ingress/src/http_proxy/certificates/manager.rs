@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_api::EventRecord;
-use dunlin_base::clock::wall_millis;
 use dunlin_base::events::EventLog;
 use dunlin_state::model::NodeId;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -178,17 +176,6 @@ impl CertificateManager {
     }
 
     fn report(&self, warning: bool, text: String) {
-        if warning {
-            tracing::warn!("{text}");
-        } else {
-            tracing::info!("{text}");
-        }
-        self.events.push(EventRecord {
-            at: wall_millis(),
-            warning,
-            text,
-            node: Some(self.certificates.me()),
-            ..EventRecord::default()
-        });
+        self.events.note(self.certificates.me(), warning, text);
     }
 }
