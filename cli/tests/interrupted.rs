@@ -1,6 +1,7 @@
 //! Operations of several steps finish or are undone when the command line or the daemon ends in their middle.
 
 use std::fs;
+use std::io::Read as _;
 use std::process::Stdio;
 
 use tempfile::TempDir;
@@ -95,7 +96,7 @@ fn a_rename_finishes_without_its_command() {
     project.interrupt(&["deploy", "--remove-orphans", &project.file("new")]);
     project.let_it_stop();
     project.logs("start old\nend old\nstart new\n");
-    project.ends_with(&["p/db", "p/new"]);
+    project.ends_with(&["db", "new"]);
 }
 
 #[test]
@@ -103,14 +104,22 @@ fn a_repeated_rename_does_not_overtake_the_first() {
     let project = Project::deployed();
     let file = project.file("new");
     project.interrupt(&["deploy", &file]);
-    let again = project.node.ask(&["deploy", &file]);
-    assert!(
-        again.code != Some(0) && again.text.contains("still replacing 'p/old'"),
-        "{}",
-        again.text
-    );
+    let mut again = base(&["-H", &project.node.host(), "deploy", &file]);
+    let mut again = again
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("it starts");
+    // Its first note shows that it has decided on the state in the middle of the first.
+    again
+        .stderr
+        .as_mut()
+        .expect("a pipe")
+        .read_exact(&mut [0])
+        .expect("a note");
     project.let_it_stop();
-    project.node.ask(&["deploy", &file]).expect(0, &[]);
+    let ended = again.wait_with_output().expect("it ends");
+    assert!(ended.status.success(), "{ended:?}");
     project.logs("start old\nend old\nstart new\n");
 }
 
@@ -121,7 +130,7 @@ fn the_next_daemon_undoes_a_rename() {
     project.node.restart(|_| {}, &[]);
     project.let_it_stop();
     project.logs("start old\nend old\nstart old\n");
-    project.ends_with(&["p/db", "p/old"]);
+    project.ends_with(&["db", "old"]);
     until("the event", || {
         project.node.ask(&["events"]).text.contains("it is undone")
     });
@@ -148,6 +157,25 @@ fn a_later_deploy_ends_a_removal() {
         .ask(&["deploy", "-d", &project.file("old")])
         .expect(0, &[]);
     project.let_it_stop();
-    project.ends_with(&["p/db", "p/old"]);
+    project.ends_with(&["db", "old"]);
     project.node.ask(&["volume", "ls"]).expect(0, &["p_data"]);
+}
+
+#[test]
+fn a_restart_undoes_no_deploy() {
+    let node = Daemon::start("n1", &[]);
+    let deploy = |version: u32| {
+        node.deploy(
+            &format!("services: {{web: {{image: 'x:{version}', deploy: {{replicas: 0}}}}}}"),
+            &["-d"],
+        )
+    };
+    deploy(0).expect(0, &[]);
+    for version in 1..10 {
+        std::thread::scope(|scope| {
+            scope.spawn(|| node.ask(&["restart", "-d", "web"]).expect(0, &[]));
+            deploy(version).expect(0, &[]);
+        });
+        node.ask(&["ls"]).expect(0, &[&format!("x:{version}")]);
+    }
 }

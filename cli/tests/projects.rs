@@ -389,3 +389,15 @@ fn started(replicas: &str) -> Vec<Option<u64>> {
     let replicas: Vec<Replica> = serde_json::from_str(replicas).expect("replicas");
     replicas.iter().map(|replica| replica.started_at).collect()
 }
+
+#[test]
+fn a_large_project_comes_and_goes_in_several_changes() {
+    let node = Daemon::start("n1", &[]);
+    let service = |n| format!("  s{n}: {{image: x, deploy: {{replicas: 0}}}}\n");
+    let text: String = (0..130).map(service).collect();
+    node.deploy(&format!("services:\n{text}"), &["-d"])
+        .expect(0, &["s129"]);
+    assert_eq!(node.ask(&["ls", "-q"]).text.lines().count(), 130);
+    node.ask(&["down", "p"]).expect(0, &["s129"]);
+    assert_eq!(node.ask(&["ls", "-q"]).text, "");
+}

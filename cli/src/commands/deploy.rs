@@ -142,14 +142,19 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     let deployment = decider.decide(context).await?;
     let known = (&args.takeover, &decider.snapshot);
     let docker = takeover::offer(&deployment.project, known, context).await?;
-    let is_simple = deployment.stops.is_empty() && !docker.is_any();
+    let is_takeover = docker.is_any();
     let mut deployment = decider.prepare(deployment, context).await?;
     let deployed = match replace(&deployment, docker, args, context).await {
         Err(Failure::Client(ClientError::Answered(body)))
-            if body.code == ErrorCode::Conflict && is_simple =>
+            if body.code == ErrorCode::Conflict && !is_takeover =>
         {
             // Another deploy has changed the cluster in the meantime.
+            let renames = !deployment.stops.is_empty();
             deployment = decider.renew(context).await?;
+            // If that was not the same rename, the user must see what would be stopped now.
+            if renames && !deployment.stops.is_empty() {
+                return Err(ClientError::Answered(body).into());
+            }
             let nothing = takeover::Takeover::default();
             replace(&deployment, nothing, args, context).await?
         }

@@ -6,7 +6,7 @@ use data_encoding::BASE64;
 use dunlin_api::tls::{Presented, Proof};
 use dunlin_api::{ErrorCode, ExecFrame, Right};
 use dunlin_core::engine::Engine;
-use dunlin_state::model::{NodeId, PanelSite, ServiceKey};
+use dunlin_state::model::{ItemKey, NodeId, PanelSite, ServiceKey};
 use dunlin_trust::{Chain, Credential, PublicKey, Role};
 use tokio::io::AsyncWriteExt as _;
 
@@ -62,7 +62,13 @@ async fn check(context: &Context, from: Option<NodeId>, opening: &Opening) -> An
     let right = opening.purpose.right();
     let author: String = opening.author.chars().take(MAX_AUTHOR).collect();
     if let PeerRight::Webhook(service) = right {
-        return webhook(context, service, author).await;
+        let service = service.clone();
+        let check = move |engine: &Engine| {
+            webhook(service, author, |key| {
+                engine.desired().items.secrets.contains_key(key)
+            })
+        };
+        return context.engine.ask(check).await?;
     }
     let sender = match from {
         Some(node) if right.has_role() => peer(context, node, opening).await?,
@@ -79,13 +85,15 @@ async fn check(context: &Context, from: Option<NodeId>, opening: &Opening) -> An
 }
 
 /// Every node serves webhooks, so any member can pretend that one was called, but not that a person acted.
-async fn webhook(context: &Context, service: &ServiceKey, author: String) -> Answer<Caller> {
-    let secret = PanelSite::webhook(service);
-    let exists = move |engine: &Engine| {
-        secret.is_ok_and(|secret| engine.desired().items.secrets.contains_key(&secret))
-    };
-    if author.starts_with("webhook of ") && context.engine.ask(exists).await? {
-        return Ok(Caller::image_trigger(service.clone(), author));
+fn webhook(
+    service: ServiceKey,
+    author: String,
+    has_secret: impl Fn(&ItemKey) -> bool,
+) -> Answer<Caller> {
+    if author.starts_with("webhook of ")
+        && PanelSite::webhook(&service).is_ok_and(|key| has_secret(&key))
+    {
+        return Ok(Caller::image_trigger(service, author));
     }
     let text = format!("{service} has no such webhook");
     Err(Failure::new(ErrorCode::Forbidden, text))
@@ -141,4 +149,23 @@ fn holder(credential: &Credential) -> Caller {
         verified.subject,
         verified.role().cloned().unwrap_or(Role::Node),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_triggers_only_existing_webhooks_and_names_no_person() {
+        let secret = PanelSite::webhook(&"shop/web".parse().unwrap()).unwrap();
+        let admits = |service: &str, author: &str| {
+            webhook(service.parse().unwrap(), author.to_owned(), |key| {
+                *key == secret
+            })
+            .is_ok()
+        };
+        assert!(admits("shop/web", "webhook of GitHub"));
+        assert!(!admits("shop/db", "webhook of GitHub"));
+        assert!(!admits("shop/web", "root (uid 0)"));
+    }
 }
