@@ -66,6 +66,14 @@ impl Project {
         child.wait().expect("it ends");
     }
 
+    fn other_node(&self) -> Daemon {
+        let other = Daemon::start("n2", &["--join", &self.node.ticket_for("admin")]);
+        until("the other node's state", || {
+            other.sees(2) && other.ask(&["volume", "ls"]).text.contains("p/old")
+        });
+        other
+    }
+
     fn let_it_stop(&self) {
         fs::write(self.folder.path().join("go"), "").expect("it is written");
     }
@@ -178,4 +186,57 @@ fn a_restart_undoes_no_deploy() {
         });
         node.ask(&["ls"]).expect(0, &[&format!("x:{version}")]);
     }
+}
+
+#[test]
+fn a_deploy_on_another_node_ends_a_removal() {
+    let project = Project::deployed();
+    let other = project.other_node();
+    project.interrupt(&["down", "p", "--volumes", "--yes"]);
+    until("the removal's arrival", || {
+        !other.ask(&["ls"]).text.contains("old")
+    });
+    other
+        .ask(&["deploy", "-d", &project.file("old")])
+        .expect(0, &[]);
+    project.ends_with(&["db", "old"]);
+    project.let_it_stop();
+}
+
+#[test]
+fn a_node_that_was_away_removes_no_volume() {
+    let mut project = Project::deployed();
+    let _other = project.other_node();
+    project.interrupt(&["down", "p", "--volumes", "--yes"]);
+    project.node.upgrade(&[]);
+    project.let_it_stop();
+    project.ends_with(&[]);
+    project.node.ask(&["volume", "ls"]).expect(0, &["p_data"]);
+}
+
+#[test]
+fn a_new_service_waits_for_the_removed_writer_of_its_volume() {
+    let project = Project::deployed();
+    project.node.ask(&["down", "-d", "p"]).expect(0, &[]);
+    let file = project.file("new");
+    let early = project.node.ask(&["deploy", &file]);
+    assert!(
+        early.text.contains("'p/old' still writes"),
+        "{}",
+        early.text
+    );
+    project.let_it_stop();
+    project.node.ask(&["deploy", &file]).expect(0, &[]);
+    project.logs("start old\nend old\nstart new\n");
+}
+
+#[test]
+fn a_rename_never_uses_the_copy_of_an_earlier_one() {
+    let node = Daemon::start("n1", &[]);
+    let deploy = |name: &str| {
+        node.deploy(&format!("services: {{{name}: {{command: [sleep, '1000'], volumes: ['data:/data'], x-dunlin: {{runtime: process}}}}}}\nvolumes: {{data: {{x-dunlin: {{scope: replica}}}}}}"), &["--remove-orphans"])
+    };
+    deploy("old").expect(0, &[]);
+    deploy("new").expect(0, &["copied"]);
+    deploy("old").expect(6, &["has data already", "volume rm default/p_data@old.0"]);
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_api::client::{Client, ClientError};
-use dunlin_api::{Exit, NodeState, Replica, ReplicaQuery, TeardownReport, TeardownRequest};
+use dunlin_api::{
+    ErrorCode, Exit, NodeState, Replica, ReplicaQuery, TeardownReport, TeardownRequest,
+};
 use dunlin_deploy::stop_limit;
 use dunlin_state::model::{RunId, ServiceKey, Slot};
 use tokio::time::{Instant, sleep};
@@ -24,15 +26,6 @@ pub(super) async fn stop(
     timeout: Option<Duration>,
     client: &Client,
 ) -> Result<Vec<Replica>, ClientError> {
-    // One service takes one step, which nodes of all versions have.
-    if let [key] = keys {
-        client.stop(key).await?;
-        let grace = client
-            .inspect(key)
-            .await
-            .map_or(ASK_EVERY, |service| stop_limit(&service.spec));
-        return remaining(keys, timeout.unwrap_or(grace), client).await;
-    }
     let request = TeardownRequest {
         services: keys.to_vec(),
         timeout_ms: timeout.map(operation::millis),
@@ -47,13 +40,6 @@ pub(super) async fn remove(
     wait: &WaitArgs,
     client: &Client,
 ) -> Result<Vec<Replica>, ClientError> {
-    if let [key] = keys {
-        client.remove(key).await?;
-        return match wait.detach {
-            true => Ok(Vec::new()),
-            false => remaining(keys, wait.timeout, client).await,
-        };
-    }
     Ok(tear_down(&removal(keys, wait), client).await?.1)
 }
 
@@ -72,7 +58,31 @@ pub(super) async fn tear_down(
     request: &TeardownRequest,
     client: &Client,
 ) -> Result<(TeardownReport, Vec<Replica>), ClientError> {
-    let report = operation::perform(client, async |client| client.teardown(request).await).await?;
+    let send = async |client: &Client| match (client.teardown(request).await, &request.services[..])
+    {
+        // One service takes one step, which nodes of 0.1 have too.
+        (Err(ClientError::Answered(body)), [key])
+            if body.code == ErrorCode::NoSuchRoute
+                && request.secrets.len() + request.configs.len() + request.volumes.len() == 0 =>
+        {
+            let grace = stop_limit(&client.inspect(key).await?.spec);
+            match request.remove {
+                true => client.remove(key).await?,
+                false => client.stop(key).await?,
+            };
+            if !request.at_once {
+                remaining(
+                    &request.services,
+                    request.timeout_ms.map_or(grace, Duration::from_millis),
+                    client,
+                )
+                .await?;
+            }
+            Ok(TeardownReport::default())
+        }
+        (answer, _) => answer,
+    };
+    let report = operation::perform(client, send).await?;
     match request.at_once {
         true => Ok((report, Vec::new())),
         false => Ok((report, listed(&request.services, client).await?)),

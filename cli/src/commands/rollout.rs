@@ -148,7 +148,11 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
     };
     let Some(to) = &args.to else {
         match context.client.steer(&key, RolloutStep::Rollback).await {
-            Err(error) if is_unknown(&error) => {
+            // A plain name that matches no service means `default`, which the caller may not be allowed.
+            Err(error)
+                if is_unknown(&error)
+                    || (error.exit() == Exit::Forbidden && !args.service.contains('/')) =>
+            {
                 return bring_back(args, error.into(), context).await;
             }
             steered => steered?,

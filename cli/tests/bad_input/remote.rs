@@ -112,6 +112,19 @@ fn an_operator_acts_in_exactly_their_namespace() {
         person.says(words).expect(7, &["'operator:ab'"]);
     }
     node.ask(&["ls", "-q", "-n", "a"]).expect(0, &["web"]);
+    person
+        .says(&[
+            "deploy",
+            "-d",
+            "-p",
+            "ab",
+            &person.file(&IDLE.replace("web", "api")),
+        ])
+        .expect(0, &[]);
+    person
+        .says(&["down", "ab"])
+        .expect(0, &["`dunlin rollback ab`"]);
+    person.says(&["rollback", "ab"]).expect(0, &[]);
 }
 
 #[test]

@@ -112,6 +112,9 @@ impl Streams {
         // The other node sees only this node's rights, which may exceed the caller's.
         request.right().check(caller, false)?;
         let credential = admission::credential(&self.engine, request.right()).await?;
+        if credential.is_none() && matches!(request.right(), request::PeerRight::Always(..)) {
+            return Err(self.engine.not_allowed("volume".to_owned()).await.into());
+        }
         let opening = &Opening {
             purpose: request,
             author: caller.author(),

@@ -126,7 +126,7 @@ pub fn decide(
         registries,
         outdated: binds::carry::outdated(&project.items, snapshot),
         stops: orphans.with_data(),
-        copies: orphans.copies(snapshot),
+        copies: orphans.copies(snapshot)?,
         request,
         orphans: orphans.services,
         files: is_project

@@ -38,6 +38,6 @@ pub use facts::{Built, Facts, OnDisk};
 pub use kept::Kept;
 pub use once::Once;
 pub use options::{Kind, Options, Pull};
-pub use orphans::not_replaced;
+pub use orphans::{both_write, not_replaced};
 pub use refusal::{Choice, Refusal, Setting};
 pub use stopping::{StopStage, stop_limit, stop_order};

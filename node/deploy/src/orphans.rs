@@ -74,10 +74,9 @@ pub fn not_replaced(
         });
         let mut taken = new.flat_map(|new| &new.spec.volumes);
         !taken.any(|other| {
-            old.spec
-                .volumes
-                .iter()
-                .any(|mount| both_write(mount, other))
+            old.spec.volumes.iter().any(|mount| {
+                both_write(mount, other) || (inherit::is_own(mount) && mount.source == other.source)
+            })
         })
     };
     stopped.iter().filter(is_free).cloned().collect()
@@ -148,7 +147,7 @@ fn clash(one: &PortSpec, other: &PortSpec) -> bool {
 
 /// Whether two services would write to one place while each expects exclusive access. Host sockets and the like are
 /// meant to be shared.
-fn both_write(one: &VolumeMount, other: &VolumeMount) -> bool {
+pub fn both_write(one: &VolumeMount, other: &VolumeMount) -> bool {
     let is_shared = |mount: &VolumeMount| {
         mount.read_only || mount.scope == VolumeScope::Replica || mount.source.ends_with(".sock")
     };
@@ -208,11 +207,20 @@ impl Orphans {
     }
 
     /// The per-replica volumes to copy for new services.
-    pub(crate) fn copies(&self, snapshot: &Snapshot) -> Vec<VolumeInheritance> {
+    pub(crate) fn copies(
+        &self,
+        snapshot: &Snapshot,
+    ) -> Result<Vec<VolumeInheritance>, crate::Refusal> {
         let mounts = self.leaving.iter();
         let mounts = mounts.flat_map(|l| l.handed_on.iter().map(|(m, to)| (&l.key, m, to)));
         let copies = mounts
             .flat_map(|(old, mount, new)| inherit::copies(old, mount, new, &snapshot.volumes));
-        copies.collect()
+        let checked = copies.map(|copy| { let VolumeInheritance { from, to, .. } = &copy;
+if snapshot.volumes.iter().all(|known| known.volume != *to) { return Ok(copy); }
+// Only the user knows which of the two is current.
+let text = format!("{from} would be copied to {to}, which has data already; nothing was changed");
+let hint = format!("unless another deploy is copying it now, remove the outdated one: `dunlin volume rm {to}`, or the old service with `dunlin rm`");
+Err(crate::Refusal::new(text).hint(hint)) });
+        checked.collect()
     }
 }

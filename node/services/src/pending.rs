@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 const FOLDER: &str = "operations";
 
 /// How long a deploy waits for an earlier one: less than a client waits for its answer.
-const QUEUE_TIME: Duration = Duration::from_secs(20);
+pub(crate) const QUEUE_TIME: Duration = Duration::from_secs(20);
 
 pub(crate) const POLL: Duration = Duration::from_millis(50);
 
@@ -63,6 +63,7 @@ pub(crate) struct Entry {
     pending: Arc<Pending>,
     file: PathBuf,
     pub(crate) superseded: CancellationToken,
+    pub(crate) has_waited: bool,
 }
 
 impl Pending {
@@ -105,6 +106,7 @@ impl Pending {
             pending: Arc::clone(self),
             file,
             superseded,
+            has_waited: false,
         }
     }
 
@@ -144,7 +146,7 @@ impl Pending {
         services: &[ServiceKey],
         stops: &[ServiceKey],
     ) -> Answer<Entry> {
-        let entry = self.begin(Kind::Replacement, &[]);
+        let mut entry = self.begin(Kind::Replacement, &[]);
         let namespaces: BTreeSet<&str> = services.iter().map(ServiceKey::namespace).collect();
         let replaced = || {
             let mut running = self.running();
@@ -174,6 +176,7 @@ impl Pending {
                     ErrorBody::new(ErrorCode::Busy, text).with_hint(hint),
                 ));
             }
+            entry.has_waited = true;
             sleep(POLL).await;
         }
         Ok(entry)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_api::{
-    DeployReport, DeployedService, Empty, ErrorCode, ReplaceRequest, TeardownRequest,
+    DeployReport, DeployedService, Empty, ErrorBody, ErrorCode, ReplaceRequest, TeardownRequest,
     VolumeInheritance, VolumeTarget, op,
 };
 use dunlin_base::handle::{Assumed, Unanswered};
@@ -12,18 +12,21 @@ use dunlin_base::views::{self, rollouts};
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_data::operations::{backups, volumes};
-use dunlin_deploy::not_replaced;
-use dunlin_state::desired::{Command, RolloutChange};
+use dunlin_deploy::{both_write, not_replaced};
+use dunlin_state::desired::{Command, RemovedService, RolloutChange};
 use dunlin_state::model::{ServiceKey, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::pending::{Entry, POLL};
-use crate::teardown::{Teardown, set_running, stages, still_runs};
+use crate::pending::{Entry, POLL, QUEUE_TIME};
+use crate::teardown::{Stage, Teardown, set_running, stages, still_runs};
 use crate::{Services, changes, plan, scaling, snapshot};
 
 /// How long orphans keep running while the deployed services are not yet up to date.
 const REPLACED_WITHIN: Duration = Duration::from_secs(20);
+
+/// How long a deploy whose copy has failed waits for the same deploy of another node.
+const RIVAL: Duration = Duration::from_secs(5);
 
 /// Services that stay stopped until the deploy has written their successors.
 #[derive(Debug, Serialize, Deserialize)]
@@ -69,6 +72,7 @@ pub(crate) async fn write(
         .map(|one| one.service.clone());
     let keys: Vec<ServiceKey> = all.collect();
     let entry = context.pending.take_turn(&keys, &request.stops).await?;
+    wait_for_removed_writers(context, request).await?;
     let commands = units.concat();
     if !request.deploy.share_data {
         scaling::keep_apart(context, &commands).await?;
@@ -131,7 +135,23 @@ async fn in_place_of_others(
             entry.save(caller, &pause).await?;
             let copied = volumes::copy(&context.data, caller, (from, to), node).await;
             // If the copy failed, a volume of that name is not this deploy's to remove.
-            copied.inspect_err(|_| drop(pause.copies.pop()))?;
+            if let Err(failure) = copied {
+                pause.copies.pop();
+                return Err(overtaken(context, request).await.unwrap_or(failure));
+            }
+        }
+        let stops = request.stops.clone();
+        let started = move |engine: &Engine| {
+            stops.into_iter().find(|key| {
+                engine
+                    .desired()
+                    .services
+                    .get(key)
+                    .is_some_and(|service| service.running)
+            })
+        };
+        if let Some(service) = context.engine.ask(started).await? {
+            return Err(Unanswered::Outdated(service).into());
         }
         // Stopping a service does not change its revision, so the precondition still holds.
         changes::write(context, caller, units, Assumed::by(&request.deploy)).await
@@ -277,6 +297,80 @@ async fn retry(
     let resume: Vec<Command> = resume.collect();
     if !resume.is_empty() {
         context.engine.propose(caller, resume).await?;
+    }
+    Ok(())
+}
+
+/// Another node may be making the same copies. Gives its deploy time to arrive, so that this one does not undo it.
+async fn overtaken(context: &Services, request: &ReplaceRequest) -> Option<Failure> {
+    let began = Instant::now();
+    while began.elapsed() < RIVAL {
+        let assumed = Assumed::by(&request.deploy);
+        let changed = context
+            .engine
+            .ask(move |engine| assumed.broken_by(engine.desired()));
+        if let Some(service) = changed.await.ok()? {
+            return Some(Unanswered::Outdated(service).into());
+        }
+        sleep(POLL).await;
+    }
+    None
+}
+
+/// A removed service may still be writing to a volume that a service of another name is about to use.
+async fn wait_for_removed_writers(context: &Services, request: &ReplaceRequest) -> Answer<()> {
+    let wanted = request
+        .deploy
+        .services
+        .iter()
+        .filter(|one| !one.spec.volumes.is_empty());
+    let wanted: Vec<_> = wanted
+        .map(|one| (one.service.clone(), one.spec.volumes.clone()))
+        .collect();
+    let writers = move |engine: &Engine| {
+        let known = &engine.desired().services;
+        let claims = engine
+            .observed()
+            .flat_map(|register| &register.report.claims);
+        let ending: BTreeSet<_> = claims
+            .map(|claim| &claim.slot.service)
+            .filter(|key| !known.contains_key(*key) && wanted.iter().all(|(own, _)| own != *key))
+            .collect();
+        // Reading the removed specifications takes time.
+        if wanted.is_empty() || ending.is_empty() {
+            return Vec::new();
+        }
+        let shares = |old: &RemovedService| {
+            let new = wanted.iter().filter(|(key, _)| {
+                key.namespace() == old.service.namespace() && !known.contains_key(key)
+            });
+            new.flat_map(|(_, mounts)| mounts).any(|mount| {
+                old.spec
+                    .volumes
+                    .iter()
+                    .any(|other| both_write(mount, other))
+            })
+        };
+        let removed = engine.removed().services.into_iter();
+        removed
+            .filter(|old| ending.contains(&old.service) && shares(old))
+            .map(|old| old.service)
+            .collect()
+    };
+    let stage = Stage {
+        services: context.engine.ask(writers).await?,
+        limit: QUEUE_TIME,
+    };
+    if !stage.services.is_empty()
+        && let Some(writer) = stage.wait(context, Instant::now(), None).await?
+    {
+        let text = format!(
+            "the removed service '{writer}' still writes to a volume of this deploy; no service was changed"
+        );
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Busy, text)
+                .with_hint("try again when `dunlin ps` no longer shows it"),
+        ));
     }
     Ok(())
 }

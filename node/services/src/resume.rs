@@ -69,14 +69,19 @@ async fn finish(context: Services, entry: Entry, record: Record<Work>) {
                 .await
                 .map(|()| "it is undone; deploy again"),
         ),
-        Work::Teardown(work) => {
+        Work::Teardown(mut work) => {
             let what = format!("teardown of {}", names(work.services()));
             if is_recent {
+                // Another node may have deployed the project, written to the volumes, and removed the services again.
+                let done = match !context.info.asked.is_empty() && work.keep_volumes() {
+                    true => {
+                        "it is finished, but the volumes are kept; run the command again to remove them"
+                    }
+                    false => "it is finished now",
+                };
                 (
                     what,
-                    work.run(&context, &caller, entry)
-                        .await
-                        .map(|_report| "it is finished now"),
+                    work.run(&context, &caller, entry).await.map(|_report| done),
                 )
             } else {
                 entry.close().await;

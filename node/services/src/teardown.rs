@@ -37,7 +37,21 @@ pub(crate) struct Teardown {
 }
 
 pub async fn teardown(context: &Services, call: Call<op::Teardown>) -> Answer<TeardownReport> {
-    context.pending.take_turn(&call.body.services, &[]).await?;
+    if context
+        .pending
+        .take_turn(&call.body.services, &[])
+        .await?
+        .has_waited
+    {
+        // The caller chose the services before that deploy had written its own.
+        let body = ErrorBody::new(
+            ErrorCode::Conflict,
+            "a deploy was replacing a service of this namespace; nothing was changed",
+        );
+        return Err(Failure(
+            body.with_hint("it has ended: run the command again"),
+        ));
+    }
     let (work, entry) = Teardown::begin(context, &call.caller, call.body).await?;
     work.run(context, &call.caller, entry).await
 }
@@ -155,17 +169,21 @@ impl Teardown {
             }
             // A replica that does not stop in time must not keep later services from stopping.
             if waits {
-                stage.wait(context, began, self.request.timeout_ms).await?;
+                tokio::select! {
+                    late = stage.wait(context, began, self.request.timeout_ms) => drop(late?),
+                    failure = self.until_superseded(context) => return Err(failure),
+                }
             }
         }
+        self.check(context).await?;
         let mut report = TeardownReport::default();
         self.remove_items(context, caller, &mut report).await?;
         self.remove_volumes(context, caller, &mut report).await?;
         Ok(report)
     }
 
-    /// Ends one stage, unless another node has deployed or started one of the teardown's services since it began.
-    async fn end(&self, context: &Services, caller: &Caller, stage: &Stage) -> Answer<()> {
+    /// The present revisions. Fails if another node has deployed or started one of the services since the teardown began.
+    async fn check(&self, context: &Services) -> Answer<BTreeMap<ServiceKey, Option<String>>> {
         let (meant, remove) = (self.revisions.clone(), self.request.remove);
         let ended: BTreeSet<ServiceKey> = self.ended().cloned().collect();
         let present = context.engine.ask(move |engine| {
@@ -182,7 +200,25 @@ impl Teardown {
             }
             Ok(present)
         });
-        let revisions = present.await??;
+        present.await?
+    }
+
+    async fn until_superseded(&self, context: &Services) -> Failure {
+        loop {
+            if let Err(failure) = self.check(context).await {
+                return failure;
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Returns whether there were volumes to remove.
+    pub(crate) fn keep_volumes(&mut self) -> bool {
+        !std::mem::take(&mut self.request.volumes).is_empty()
+    }
+
+    async fn end(&self, context: &Services, caller: &Caller, stage: &Stage) -> Answer<()> {
+        let (revisions, remove) = (self.check(context).await?, self.request.remove);
         let left = stage
             .services
             .iter()
@@ -324,8 +360,16 @@ impl Stage {
 
 /// One of these services that has a process, or a run with one, on a reachable node.
 async fn running(context: &Context, services: &[ServiceKey]) -> Answer<Option<ServiceKey>> {
-    let services: BTreeSet<ServiceKey> = services.iter().cloned().collect();
+    let mut services: BTreeSet<ServiceKey> = services.iter().cloned().collect();
     let find = move |engine: &Engine| {
+        // Waiting for a service that was started again would not end. The callers' next check notices it.
+        services.retain(|key| {
+            engine
+                .desired()
+                .services
+                .get(key)
+                .is_none_or(|service| !service.running)
+        });
         let states = views::states(engine);
         let reachable = engine.observed().filter(|register| {
             matches!(

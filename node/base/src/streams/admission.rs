@@ -77,11 +77,8 @@ async fn check(context: &Context, from: Option<NodeId>, opening: &Opening) -> An
             .await?
             .map_or_else(Caller::member, |own| holder(&own)),
     };
-    match (right.check(&sender, from.is_none()), from) {
-        (Ok(()), _) => Ok(sender.named(author)),
-        (Err(refusal), Some(_)) => Err(refusal),
-        (Err(_), None) => Err(context.engine.not_allowed("volume".to_owned()).await.into()),
-    }
+    right.check(&sender, from.is_none())?;
+    Ok(sender.named(author))
 }
 
 /// Every node serves webhooks, so any member can pretend that one was called, but not that a person acted.

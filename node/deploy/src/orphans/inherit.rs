@@ -3,8 +3,7 @@
 //! Per-replica volumes are named after their service, so the new service gets copies under its own name, on the same
 //! nodes. The old volumes stay until a user removes them.
 
-use dunlin_api::Volume;
-use dunlin_api::VolumeInheritance;
+use dunlin_api::{Volume, VolumeInheritance};
 use dunlin_state::model::{ServiceKey, Slot, SlotId, VolumeMount, VolumeScope};
 
 /// Whether the mount is a named per-replica volume.
@@ -12,7 +11,7 @@ pub(super) fn is_own(mount: &VolumeMount) -> bool {
     mount.scope == VolumeScope::Replica && !mount.is_bind() && !mount.is_anonymous()
 }
 
-/// The copies for one mount: each slot's data, unless the new service already has a volume for that slot.
+/// The copies for one mount: each slot's data.
 pub(super) fn copies(
     old: &ServiceKey,
     mount: &VolumeMount,
@@ -28,9 +27,9 @@ pub(super) fn copies(
     let found = volumes.iter().filter_map(|volume| {
         let (_, index) = volume.volume.replica()?;
         let to = of(new, index)?;
-        let has_some = volumes.iter().any(|other| other.volume == to);
+
         let copy = volume.copies.iter().find(|copy| copy.counts && copy.used)?;
-        (of(old, index)? == volume.volume && !has_some).then(|| VolumeInheritance {
+        (of(old, index)? == volume.volume).then(|| VolumeInheritance {
             from: volume.volume.clone(),
             to,
             node: copy.node_name.clone(),
@@ -55,7 +54,6 @@ mod tests {
         assert!(is_own(&mount) && !is_own(&VolumeMount::anonymous("/data")));
         let volumes = [
             volume("shop/shop_data@old.0", "n1"),
-            volume("shop/shop_data@old.1", "n2"),
             volume("shop/shop_data@new.1", "n2"),
             volume("shop/shop_data@other.0", "n1"),
             volume("shop/other@old.0", "n1"),
