@@ -22,6 +22,7 @@ pub(super) async fn run(
         LabError::broken("--former has to name the program of an earlier release")
     })?;
     let present = lab.hosts[0].binary().to_owned();
+    share_images(lab)?;
     for mix in MIXES {
         let is_present = |host: usize| mix[host % mix.len()];
         for (index, host) in lab.hosts.iter_mut().enumerate() {
@@ -61,24 +62,33 @@ async fn together(
         return Err(LabError::broken("no database runs"));
     }
     rows.settle("after the database was killed").await?;
-    keeps_to_those_who_know(lab, new).await?;
+    keeps_to_those_who_know(lab, new)?;
     for host in 0..lab.hosts.len() {
         let present = lab.hosts[new].binary().to_owned();
         if lab.hosts[host].binary() != present {
+            let before = containers(lab)?;
             lab.hosts[host].stop_daemon()?;
             lab.hosts[host].set_binary(&present);
             lab.hosts[host].start(None)?;
             let when = format!("after {} was upgraded", lab.hosts[host].name());
             let took = rows.settle(&when).await?;
             figures.add("upgrade: a daemon replaced, all answer with all rows", took);
-            let before = containers(lab, host).await?;
+
             shop.deploy(lab, host)?;
-            if containers(lab, host).await? != before {
+            if containers(lab)? != before {
                 return Err(LabError::broken(
-                    "after an upgrade, the same file has replaced containers",
+                    "an upgrade, or the same file after it, has replaced containers",
                 ));
             }
         }
+    }
+    // A restart reuses a container only if its label of settings still matches.
+    let before = containers(lab)?;
+    shop.dunlin(lab, old, &["restart", "--no-pull", "db", "cache"])?;
+    if containers(lab)? != before {
+        return Err(LabError::broken(
+            "a restart after the upgrade has replaced containers",
+        ));
     }
     shop.update(lab, old, "front")?;
     rows.settle("after the upgrade").await?;
@@ -86,28 +96,48 @@ async fn together(
     shop.remove(lab)
 }
 
-async fn containers(lab: &Lab, at: usize) -> Result<BTreeSet<Option<String>>, LabError> {
-    let replicas = lab.hosts[at].replicas().await?.into_iter();
-    Ok(replicas.map(|replica| replica.workload).collect())
+/// The ids of the project's running containers on all hosts.
+fn containers(lab: &Lab) -> Result<BTreeSet<String>, LabError> {
+    let mut all = BTreeSet::new();
+    for host in &lab.hosts {
+        let ids = host.docker(&["ps", "--quiet", "--filter", "name=dunlin-shop."])?;
+        all.extend(ids.lines().map(str::to_owned));
+    }
+    match all.is_empty() {
+        true => Err(LabError::broken("no container of the project runs")),
+        false => Ok(all),
+    }
+}
+
+/// Each host has built its own images, so a deploy on another host would rightly update all services.
+fn share_images(lab: &Lab) -> Result<(), LabError> {
+    let archive = lab.folder().join("images.tar").display().to_string();
+    lab.hosts[0].docker(&["save", "-o", &archive, "dunlin-lab-db", "dunlin-lab-web"])?;
+    lab.hosts[1..]
+        .iter()
+        .try_for_each(|host| host.docker(&["load", "-i", &archive]).map(drop))
 }
 
 /// A service that requests protection runs only on nodes that support it.
-async fn keeps_to_those_who_know(lab: &Lab, new: usize) -> Result<(), LabError> {
+fn keeps_to_those_who_know(lab: &Lab, new: usize) -> Result<(), LabError> {
     let guarded = Project::guarded("guarded")?;
     guarded.deploy(lab, new)?;
-    let present = lab.hosts[new].binary();
-    let knows = |name: &str| {
-        let mut hosts = lab.hosts.iter();
-        hosts.any(|host| host.name() == name && host.binary() == present)
-    };
-    let replicas = lab.hosts[new].replicas().await?;
-    let mut own = replicas.iter().filter(|r| r.service.name() == "guarded");
-    let wrong = own.find(|replica| !knows(&replica.node_name));
-    match wrong {
-        Some(replica) => Err(LabError::broken(format!(
-            "{} was given a service whose protection it does not know",
-            replica.node_name
-        ))),
-        None => guarded.dunlin(lab, new, &["down", "--yes"]),
+    for host in &lab.hosts {
+        for id in host
+            .docker(&["ps", "--quiet", "--filter", "name=dunlin-guarded."])?
+            .lines()
+        {
+            if host
+                .docker(&["inspect", "-f", "{{.HostConfig.ReadonlyRootfs}}", id])?
+                .trim()
+                != "true"
+            {
+                return Err(LabError::broken(format!(
+                    "{} runs a service without its protection",
+                    host.name()
+                )));
+            }
+        }
     }
+    guarded.dunlin(lab, new, &["down", "--yes"])
 }
