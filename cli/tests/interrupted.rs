@@ -240,3 +240,22 @@ fn a_rename_never_uses_the_copy_of_an_earlier_one() {
     deploy("new").expect(0, &["copied"]);
     deploy("old").expect(6, &["has data already", "volume rm default/p_data@old.0"]);
 }
+
+#[test]
+fn the_old_name_never_runs_beside_the_new_one() {
+    let project = Project::deployed();
+    project.let_it_stop();
+    project
+        .node
+        .ask(&["deploy", &project.file("new")])
+        .expect(0, &[]);
+    for words in [["start", "p/old"], ["restart", "p"]] {
+        project.node.ask(&words).expect(6, &["both would write"]);
+    }
+    project.logs("start old\nend old\nstart new\n");
+    project
+        .node
+        .ask(&["deploy", &project.file("old")])
+        .expect(0, &[]);
+    project.logs("start old\nend old\nstart new\nend new\nstart old\n");
+}

@@ -46,9 +46,9 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
     });
     let mut orphans = Orphans::default();
     for orphan in left {
-        let is_new = |key: &ServiceKey| snapshot.service(key).is_none();
+        let running = |key: &ServiceKey| snapshot.service(key).map(|known| known.running);
         let new = project.services.iter();
-        let new = new.map(|s| (&s.key, &s.spec, is_new(&s.key)));
+        let new = new.map(|s| (&s.key, &s.spec, running(&s.key)));
         // The replicas of a stopped service write until they have ended.
         let runs = orphan.running || !orphan.nodes.is_empty();
         let leaving = leave(&orphan.service, orphan.spec.clone(), runs, new);
@@ -59,7 +59,7 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
 }
 
 /// The stopped services that may start again after their deploy has failed. Those whose data a service has taken that
-/// was not `known` at its start stay stopped.
+/// was not `known` to run at its start stay stopped.
 pub fn not_replaced(
     stopped: &[ServiceKey],
     known: &BTreeSet<ServiceKey>,
@@ -70,7 +70,9 @@ pub fn not_replaced(
             return false;
         };
         let new = now.services.iter().filter(|new| {
-            !known.contains(&new.service) && new.service.namespace() == key.namespace()
+            new.running
+                && !known.contains(&new.service)
+                && new.service.namespace() == key.namespace()
         });
         let mut taken = new.flat_map(|new| &new.spec.volumes);
         !taken.any(|other| {
@@ -82,17 +84,19 @@ pub fn not_replaced(
     stopped.iter().filter(is_free).cloned().collect()
 }
 
-/// Determines the ports and data that an orphan gives up to the file's services. The flag marks new services.
+/// Determines the ports and data that an orphan gives up to the file's services. The flag says whether a service
+/// runs now, and is `None` for a new one.
 fn leave<'s>(
     key: &ServiceKey,
     mut spec: ServiceSpec,
     runs: bool,
-    services: impl Iterator<Item = (&'s ServiceKey, &'s ServiceSpec, bool)>,
+    services: impl Iterator<Item = (&'s ServiceKey, &'s ServiceSpec, Option<bool>)>,
 ) -> Option<Leaving> {
     let mut reasons = Vec::new();
     let mut has_data = false;
     let mut handed_on = Vec::new();
-    for (other, ours, is_new) in services {
+    for (other, ours, running) in services {
+        let is_new = running.is_none();
         for port in &mut spec.ports {
             let taken = ours.ports.iter().any(|wanted| clash(port, wanted));
             if let Some(published) = port.published.filter(|_| taken) {
@@ -106,7 +110,7 @@ fn leave<'s>(
             .iter()
             .filter(|mount| ours.volumes.iter().any(|wanted| both_write(mount, wanted)));
         if runs
-            && is_new
+            && running != Some(true)
             && let Some(mount) = shared.next()
         {
             has_data = true;

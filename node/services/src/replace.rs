@@ -34,7 +34,7 @@ pub(crate) struct Pause {
     pub(crate) stops: Vec<ServiceKey>,
     /// Copies that this deploy makes. They would be outdated once the stopped services run again.
     copies: Vec<VolumeId>,
-    /// The services that existed before.
+    /// The services that ran before.
     known: BTreeSet<ServiceKey>,
 }
 
@@ -111,7 +111,13 @@ async fn in_place_of_others(
     let assumed = Assumed::by(&request.deploy);
     let known = move |engine: &Engine| match assumed.broken_by(engine.desired()) {
         Some(service) => Err(Unanswered::Outdated(service)),
-        None => Ok(engine.desired().services.keys().cloned().collect()),
+        None => {
+            let all = engine.desired().services.iter();
+            Ok(all
+                .filter(|(_, known)| known.running)
+                .map(|(key, _)| key.clone())
+                .collect())
+        }
     };
     let mut pause = Pause {
         stops: request.stops.clone(),

@@ -65,6 +65,7 @@ pub async fn stop(context: &Services, call: Call<op::Stop>) -> Answer<ChangeResp
 
 pub async fn start(context: &Services, call: Call<op::Start>) -> Answer<ChangeResponse> {
     let (caller, service) = (call.caller, call.target);
+    scaling::check_start(context, &service).await?;
     context.pending.supersede(std::slice::from_ref(&service));
     let command = Command::SetRunning {
         service,

@@ -14,7 +14,7 @@ use dunlin_deploy::pin;
 use dunlin_images::operations::look_up_all;
 use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
-use crate::{Services, changes, replace, rollouts};
+use crate::{Services, changes, replace, rollouts, scaling};
 
 /// How often the change is derived anew when other deploys come first.
 const ATTEMPTS: usize = 3;
@@ -22,6 +22,7 @@ const ATTEMPTS: usize = 3;
 pub async fn update(context: &Services, call: Call<op::Update>) -> Answer<DeployReport> {
     for service in &call.body.services {
         call.caller.may_write(service.namespace())?;
+        scaling::check_start(context, service).await?;
     }
     for _ in 1..ATTEMPTS {
         match attempt(context, &call.caller, &call.body).await {

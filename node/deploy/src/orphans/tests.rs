@@ -26,7 +26,12 @@ fn spec(ports: &[u16], volumes: &[&str]) -> ServiceSpec {
 
 fn gives(old: ServiceSpec, runs: bool, new: &ServiceSpec, is_new: bool) -> Option<Leaving> {
     let (one, other) = ("shop/old".parse().unwrap(), "shop/new".parse().unwrap());
-    leave(&one, old, runs, std::iter::once((&other, new, is_new)))
+    leave(
+        &one,
+        old,
+        runs,
+        std::iter::once((&other, new, (!is_new).then_some(true))),
+    )
 }
 
 #[test]
