@@ -369,7 +369,8 @@ pub(crate) fn can_set_apart() -> bool {
 fn set_apart(command: &mut Command, own: &Path, shared: &Path) {
     let mut apart = program("unshare");
     if !rustix::process::geteuid().is_root() {
-        apart.arg("--map-root-user");
+        // As root of a user namespace, the daemon would give files an owner that does not exist there.
+        apart.args(["--map-current-user", "--keep-caps"]);
     }
     let script = r#"mount --bind "$0" "$1" && shift && exec "$@""#;
     apart

@@ -93,7 +93,10 @@ fn commands_run_beside_replicas_of_either_node() {
         .ask(&["events"])
         .expect(0, &["' in default/web", "exit code 7"]);
     assert!(
-        events.text.contains("root (uid 0) runs 'sh -c"),
+        events
+            .text
+            .contains(&format!("uid {}", rustix::process::geteuid().as_raw()))
+            && events.text.contains(" runs 'sh -c"),
         "{}",
         events.text
     );

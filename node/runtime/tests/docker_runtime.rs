@@ -74,7 +74,7 @@ async fn lab() -> Option<Lab> {
     // An engine that is busy with other tests may take longer than a daemon waits at its start.
     let mut offers = lab.handle.watch();
     let there = offers.wait_for(|offer| offer.engine.is_some());
-    let answers = match std::path::Path::new(&engine_socket()).exists() {
+    let answers = match std::os::unix::net::UnixStream::connect(engine_socket()).is_ok() {
         true => tokio::time::timeout(Duration::from_secs(60), there)
             .await
             .is_ok(),

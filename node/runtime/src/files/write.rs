@@ -108,8 +108,11 @@ pub(super) fn put(
         return Ok(false);
     }
     if !whole && path.exists() {
-        let mut file = OpenOptions::new().write(true).truncate(true).open(path)?;
-        file.write_all(bytes)?;
+        // A daemon without root cannot open its own read-only file for writing.
+        fs::set_permissions(path, fs::Permissions::from_mode(mode | 0o200))?;
+        let file = OpenOptions::new().write(true).truncate(true).open(path);
+        fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+        file?.write_all(bytes)?;
         return Ok(true);
     }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
