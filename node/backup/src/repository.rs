@@ -13,7 +13,7 @@ use rustic_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::fault::{Fault, Faults, brief};
-use crate::source::{Source, Text};
+use crate::source::{Source, Text, time_of};
 use crate::store::{self, Backend};
 use crate::{Access, Address, Network};
 
@@ -37,8 +37,10 @@ pub struct Repository {
 pub struct Subject {
     /// An absolute path in the repository.
     pub name: String,
-    /// A tag that is stored with the backup.
-    pub tag: Option<String>,
+    /// Stored with the backup. restic splits a tag at commas.
+    pub tags: Vec<String>,
+    /// The backup's time in milliseconds since the Unix epoch; `None` is now.
+    pub at: Option<u64>,
     /// In milliseconds since the Unix epoch. The timestamps of a file modified before this time reveal any later
     /// change, so the next backup need not read it again. With `None`, all files are read.
     pub settled: Option<u64>,
@@ -47,11 +49,14 @@ pub struct Subject {
 /// A backup in a repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backup {
+    /// The first 8 digits of `full_id`.
     pub id: String,
+    pub full_id: String,
     pub name: String,
     /// In milliseconds since the Unix epoch.
     pub at: u64,
-    pub tag: Option<String>,
+    /// In alphabetical order.
+    pub tags: Vec<String>,
     pub files: u64,
     pub bytes: u64,
     /// Bytes that the backup added to the repository.
@@ -206,6 +211,22 @@ impl Repository {
         })
     }
 
+    /// Forgets these backups, given by short or full ids, and frees unused data.
+    ///
+    /// # Errors
+    /// When the repository cannot be read or written.
+    pub fn remove(&self, ids: &[String]) -> Result<(), Fault> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        ids.iter().try_for_each(|id| self.forget(id))?;
+        self.faults.run(|| {
+            let options = PruneOptions::default();
+            let plan = self.open.prune_plan(&options)?;
+            self.open.prune(&options, plan)
+        })
+    }
+
     /// Checks the repository's indexes and trees, and with `all` every byte of data. Returns the errors found.
     ///
     /// # Errors
@@ -237,16 +258,8 @@ impl Repository {
             .faults
             .run(|| options.apply(own.collect(), &Zoned::now()))?;
         let old = judged.iter().filter(|judged| !judged.keep);
-        let old: Vec<_> = old.map(|judged| judged.snapshot.id).collect();
-        if old.is_empty() {
-            return Ok(0);
-        }
-        self.faults.run(|| {
-            self.open.delete_snapshots(&old)?;
-            let options = PruneOptions::default();
-            let plan = self.open.prune_plan(&options)?;
-            self.open.prune(&options, plan)
-        })?;
+        let old: Vec<_> = old.map(|judged| judged.snapshot.id.to_string()).collect();
+        self.remove(&old)?;
         Ok(old.len())
     }
 }
@@ -270,7 +283,10 @@ where
         summary: Some(SnapshotSummary::default()),
         ..SnapshotFile::default()
     };
-    if let Some(tag) = &subject.tag {
+    if let Some(at) = subject.at.and_then(time_of) {
+        snapshot.time = at.to_zoned(snapshot.time.time_zone().clone());
+    }
+    for tag in &subject.tags {
         snapshot.tags.add(tag.clone());
     }
     let paths = [PathBuf::from(&subject.name)];
@@ -351,9 +367,10 @@ impl Backup {
         let summary = snapshot.summary.as_ref();
         Some(Self {
             id: snapshot.id.to_string(),
+            full_id: snapshot.id.to_hex().as_str().to_owned(),
             name,
             at: u64::try_from(snapshot.time.timestamp().as_millisecond()).unwrap_or(0),
-            tag: snapshot.tags.iter().next().cloned(),
+            tags: snapshot.tags.iter().cloned().collect(),
             files: summary.map_or(0, |s| s.total_files_processed),
             bytes: summary.map_or(0, |s| s.total_bytes_processed),
             added: summary.map_or(0, |s| s.data_added_packed),

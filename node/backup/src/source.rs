@@ -118,7 +118,7 @@ pub(crate) struct Walk {
     faults: Faults,
 }
 
-fn time_of(millis: u64) -> Option<Timestamp> {
+pub(crate) fn time_of(millis: u64) -> Option<Timestamp> {
     Timestamp::from_millisecond(i64::try_from(millis).ok()?).ok()
 }
 

@@ -52,9 +52,14 @@ fn data() -> TempDir {
 
 fn subject(tag: Option<&str>) -> Subject {
     let name = "/shop/data".to_owned();
-    let tag = tag.map(str::to_owned);
+    let tags = Vec::from_iter(tag.map(str::to_owned));
     let settled = Some(0);
-    Subject { name, tag, settled }
+    Subject {
+        name,
+        tags,
+        at: None,
+        settled,
+    }
 }
 
 fn restic(repository: &Path, arguments: &[&str]) -> Option<Output> {
@@ -125,7 +130,7 @@ fn data_goes_into_a_repository_and_comes_back() {
             .save(data.path(), &subject(Some("due=7")))
             .unwrap();
         assert_eq!(
-            (first.files, first.tag.as_deref()),
+            (first.files, first.tags.first().map(String::as_str)),
             (4, Some("due=7")),
             "{first:?}"
         );
@@ -160,11 +165,7 @@ fn data_goes_into_a_repository_and_comes_back() {
             );
         }
 
-        let keep = Keep {
-            last: Some(1),
-            ..Keep::default()
-        };
-        assert_eq!(open().unwrap().tidy("/shop/data", &keep).unwrap(), 1);
+        open().unwrap().remove(&[first.full_id]).unwrap();
         assert_eq!(open().unwrap().backups().unwrap(), [second]);
         assert!(open().unwrap().check(true).unwrap().is_empty());
     }

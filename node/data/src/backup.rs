@@ -205,7 +205,15 @@ async fn save(
         let (name, tag, path) = (name_of(volume), tag(due), path.clone());
         let work = server.backups.with(&opened, move |open| {
             let folder = copy.as_ref().map_or(&*path, |copy| copy.directory());
-            open.save(folder, &Subject { name, tag, settled })
+            open.save(
+                folder,
+                &Subject {
+                    name,
+                    tags: Vec::from_iter(tag),
+                    at: None,
+                    settled,
+                },
+            )
         });
         let saved = patiently(to, work).await?;
         // A volume that was read in place may have been changed by a replica that started in the meantime.
@@ -269,7 +277,7 @@ async fn made_elsewhere(
     let name = name_of(volume);
     let work = server.backups.list(target);
     let mut found = work.await?.into_iter();
-    let found = found.find(|backup| backup.name == name && due_of(&backup.tag) >= due);
+    let found = found.find(|backup| backup.name == name && due_of(&backup.tags) >= due);
     Ok(found.and_then(|found| shown(found, &target.name)))
 }
 

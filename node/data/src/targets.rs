@@ -83,8 +83,9 @@ pub(crate) fn tag(due: Option<u64>) -> Option<String> {
     due.map(|due| format!("{DUE}{due}"))
 }
 
-pub(crate) fn due_of(tag: &Option<String>) -> Option<u64> {
-    tag.as_ref()?.strip_prefix(DUE)?.parse().ok()
+pub(crate) fn due_of(tags: &[String]) -> Option<u64> {
+    tags.iter()
+        .find_map(|tag| tag.strip_prefix(DUE)?.parse().ok())
 }
 
 /// Converts a backup to its API form; `None` if it is not a backup of a volume.
@@ -94,7 +95,7 @@ pub(crate) fn shown(found: Saved, target: &str) -> Option<Backup> {
         id: found.id,
         target: target.to_owned(),
         at: found.at,
-        due: due_of(&found.tag),
+        due: due_of(&found.tags),
         files: found.files,
         bytes: found.bytes,
         added: found.added,

@@ -98,14 +98,15 @@ async fn save(server: &Data, target: &str, text: &[u8], digest: &str) -> Result<
     let tag = format!("state={digest}");
     let known = server.backups.list(&opened).await?;
     let newest = known.iter().rev().find(|backup| backup.name == NAME);
-    if newest.is_some_and(|newest| newest.tag.as_ref() == Some(&tag)) {
+    if newest.is_some_and(|newest| newest.tags.contains(&tag)) {
         return Ok(());
     }
     let text = text.to_vec();
     let done = server.backups.with(&opened, move |open| {
         let subject = Subject {
             name: NAME.to_owned(),
-            tag: Some(tag),
+            tags: vec![tag],
+            at: None,
             settled: None,
         };
         open.save_text(text, &subject).map(drop)
