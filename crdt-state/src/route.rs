@@ -14,25 +14,29 @@ pub use self::lasting::{LastingPorts, SavedPorts, saved_ports};
 pub use self::numbers::ReplicaNumbers;
 use crate::desired::Desired;
 use crate::model::{
-    Claim, HttpRoute, Mode, NodeId, NodeRegister, PanelSite, Phase, ServiceKey, Slot,
-    TrafficPolicy, Vip, VipRange, networks_of,
+    Claim, HttpRoute, Mode, NodeId, NodeRegister, Phase, ServiceKey, Slot, TrafficPolicy, Vip,
+    VipRange, networks_of,
 };
 use crate::observed::ObservedTable;
 
 /// A table of all services, without replicas.
 pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
+    let own = desired.cluster_hosts();
     let lasting = desired
         .services
         .iter()
         .filter(|(_, s)| s.spec.job.is_none());
     let services = lasting.map(|(key, service)| {
         let vip = desired.vips.get(key).map(|assigned| assigned.index);
+        // An older node, or one beyond a partition, may have accepted such a route.
+        let mut traffic = service.spec.traffic.clone();
+        traffic.http.retain(|route| !own.contains_key(&route.host));
         let route = ServiceRoute {
             ports: service.spec.ports.clone(),
             learned: 0,
             vip: vip.map(|index| range.of(index)).unwrap_or_default(),
             networks: networks_of(key, &service.spec.networks),
-            traffic: service.spec.traffic.clone(),
+            traffic,
             wakes: service.wakes(),
             coming: false,
             replicas: BTreeMap::new(),
@@ -41,19 +45,18 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         (key.clone(), route)
     });
     RouteTable {
-        services: services.chain(panel(desired)).collect(),
+        services: services
+            .chain(own.clone().into_iter().map(own_route))
+            .collect(),
         nodes: BTreeMap::new(),
         range,
     }
 }
 
-/// The panel's route, if the panel is published. Each node serves the panel itself.
-fn panel(desired: &Desired) -> Option<(ServiceKey, ServiceRoute)> {
-    let config = desired.items.configs.get(&PanelSite::config().ok()?)?;
-    let site: PanelSite = serde_json::from_slice(&config.stored).ok()?;
-    let key = PanelSite::service()?;
+/// The route of a host name that each node serves itself.
+fn own_route((host, key): (String, ServiceKey)) -> (ServiceKey, ServiceRoute) {
     let http = HttpRoute {
-        host: site.host,
+        host,
         ..HttpRoute::default()
     };
     let traffic = TrafficPolicy {
@@ -71,7 +74,7 @@ fn panel(desired: &Desired) -> Option<(ServiceKey, ServiceRoute)> {
         replicas: BTreeMap::new(),
         backends: Vec::new(),
     };
-    Some((key, route))
+    (key, route)
 }
 
 /// Adds a member and, if it may get traffic, its ready replicas.

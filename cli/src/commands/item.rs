@@ -158,7 +158,7 @@ async fn list(kind: ItemKind, quiet: bool, context: &mut Context) -> Result<(), 
     let mut items = context.client.items(kind, &query).await?;
     // Hide internal items: `dunlin login --list`, `dunlin alert ls` and the panel show them.
     items.retain(|item| !item.labels.contains_key(RegistryLogin::LABEL));
-    items.retain(|item| Receiver::name(&item.name).is_none());
+    items.retain(|item| !Receiver::is(&item.name, &item.labels));
     items.retain(|item| ProjectFiles::project(&item.name).is_none());
     if context.json {
         return Ok(context.out.json(&items)?);

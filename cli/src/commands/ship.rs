@@ -77,7 +77,7 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
         namespace: context.namespace.clone(),
     };
     let mut targets = context.client.items(ItemKind::Secret, &query).await?;
-    targets.retain(|target| LogTarget::name(&target.name).is_some());
+    targets.retain(|target| LogTarget::is(&target.name, &target.labels));
     if context.json {
         return Ok(context.out.json(&targets)?);
     }

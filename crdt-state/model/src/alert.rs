@@ -1,5 +1,7 @@
 //! Alerts about problems in the cluster, and the record of notifications sent for them.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::ItemKey;
@@ -9,6 +11,9 @@ pub const MAX_NOTICES: usize = 200;
 
 /// Maximum number of problems that a node reports about itself.
 pub const MAX_PROBLEMS: usize = 32;
+
+/// Name prefix of the configs that hold alert rules.
+pub const ALERT_RULE_PREFIX: &str = "alert-rule.";
 
 /// Longest text of a notice or problem, in bytes.
 pub const MAX_ALERT_TEXT: usize = 320;
@@ -34,9 +39,17 @@ impl Receiver {
     /// The label with the receiver's address, without credentials.
     pub const SHOWN: &str = "address";
 
-    /// The receiver's name as the user gave it; `None` if the secret is not a receiver.
+    /// The receiver's name as the user gave it; `None` if the secret's name lacks the prefix.
     pub fn name(secret: &ItemKey) -> Option<&str> {
         secret.name().strip_prefix(Self::PREFIX)
+    }
+
+    /// Whether the secret is a receiver, which every member may open. Among an application's secrets, a name does not
+    /// make one: its writer has to declare it with the label [`Self::SHOWN`], as `dunlin alert add` does.
+    pub fn is(secret: &ItemKey, labels: &BTreeMap<String, String>) -> bool {
+        let is_declared =
+            secret.namespace() == Self::EVERYTHING || labels.contains_key(Self::SHOWN);
+        is_declared && Self::name(secret).is_some()
     }
 
     /// Whether the receiver gets alerts for `namespace`. `None` stands for alerts that belong to no namespace.

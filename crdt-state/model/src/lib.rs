@@ -43,8 +43,8 @@ mod volume;
 mod window;
 
 pub use alert::{
-    MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_NOTICES, MAX_PROBLEMS, Notice, NoticeStage, Problem,
-    Receiver, alert_text,
+    ALERT_RULE_PREFIX, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_NOTICES, MAX_PROBLEMS, Notice,
+    NoticeStage, Problem, Receiver, alert_text,
 };
 pub use autoscale::{Aim, Autoscale, Load, MAX_SCALED, Metric, ScaleDecision, ScaleStamp, Season};
 pub use backup::{BACKUP_TARGETS, BackupMark, BackupPolicy, KeepBackups};
@@ -84,7 +84,7 @@ pub use project::ProjectFiles;
 pub use published::{
     ClosedPort, FailedStart, MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES, PortFault,
 };
-pub use quota::{Excess, Quota, QuotaOf, Usage};
+pub use quota::{Excess, Quota, QuotaOf, Usage, share};
 pub use rebalancing::Rebalancing;
 pub use report::{
     Claim, Endpoint, ExitReport, Facts, FailedUpdate, Health, MAX_HISTORY, MAX_LAST_WORDS,

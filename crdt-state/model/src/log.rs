@@ -1,5 +1,7 @@
 //! Log search patterns and log forwarding targets.
 
+use std::collections::BTreeMap;
+
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::ItemKey;
@@ -19,9 +21,17 @@ impl LogTarget {
     /// The label with the target's address, without credentials.
     pub const SHOWN: &str = "address";
 
-    /// The target's name as the user gave it; `None` if the secret is not a log target.
+    /// The target's name as the user gave it; `None` if the secret's name lacks the prefix.
     pub fn name(secret: &ItemKey) -> Option<&str> {
         secret.name().strip_prefix(Self::PREFIX)
+    }
+
+    /// Whether the secret is a target, which every member may open. Among an application's secrets, a name does not
+    /// make one: its writer has to declare it with the label [`Self::SHOWN`], as `dunlin ship add` does.
+    pub fn is(secret: &ItemKey, labels: &BTreeMap<String, String>) -> bool {
+        let is_declared =
+            secret.namespace() == Self::EVERYTHING || labels.contains_key(Self::SHOWN);
+        is_declared && Self::name(secret).is_some()
     }
 
     /// Whether the target gets the logs of services in `namespace`.

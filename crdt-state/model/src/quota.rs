@@ -57,6 +57,12 @@ pub enum QuotaOf {
     Replicas,
 }
 
+/// How much of a cluster-wide limit one namespace may take: half of what the `others` leave, so that room remains
+/// however many namespaces there are.
+pub fn share(limit: usize, others: usize) -> usize {
+    limit.saturating_sub(others) / 2
+}
+
 impl Quota {
     pub fn is_none(&self) -> bool {
         *self == Self::default()

@@ -6,7 +6,9 @@
 //! commands executed alongside replicas, to which an admin may have given more privileges.
 
 mod container;
+mod proxy_ports;
 mod pushes;
+mod shares;
 
 use std::collections::BTreeSet;
 
@@ -42,6 +44,10 @@ pub enum Escape {
         "it shares the network, processes or memory of '{0}', to which an admin gave more rights; have an admin deploy the service"
     )]
     Joins(String),
+    #[error(
+        "it publishes port {0}, on which the panel or other namespaces have host names; give it a host name with 'x-dunlin.http', or another port"
+    )]
+    ProxyPort(u16),
 }
 
 /// Checks that a specification cannot escape its namespace.
@@ -171,6 +177,7 @@ fn check_joined<'a>(
 /// # Errors
 /// The escape and its service.
 pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rejection> {
+    shares::check(current, commands)?;
     let deployed = commands.iter().filter_map(|command| match command {
         Command::Deploy { service, .. } => Some(service),
         _ => None,
@@ -185,6 +192,7 @@ pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rej
     let check = |service: &ServiceKey, spec: &ServiceSpec| {
         let checked = check_confined(spec)
             .and_then(|()| check_policy(&spec.policy))
+            .and_then(|()| proxy_ports::check(current, service, spec))
             .and_then(|()| check_joined(service, spec, known));
         checked.map_err(|escape| Rejection::Escapes {
             service: service.clone(),

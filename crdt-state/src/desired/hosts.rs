@@ -1,15 +1,29 @@
-//! Host names belong to the namespace that had them first.
+//! Each host name has one owner: the cluster if it serves the name itself, or else the namespace that had it first.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
 use super::snapshot::Desired;
-use crate::model::{HttpRoute, ServiceKey, ServiceSpec};
+use crate::model::{HttpRoute, PanelSite, ServiceKey, ServiceSpec};
+
+impl Desired {
+    /// The host names that the cluster serves itself, each with the service that stands for it in routes. Deploys and the
+    /// route table both give way to them. A service's wildcard may cover one, because the proxy prefers exact names.
+    pub(crate) fn cluster_hosts(&self) -> BTreeMap<String, ServiceKey> {
+        let panel = || {
+            let config = self.items.configs.get(&PanelSite::config().ok()?)?;
+            let site: PanelSite = serde_json::from_slice(&config.stored).ok()?;
+            Some((site.host, PanelSite::service()?))
+        };
+        panel().into_iter().collect()
+    }
+}
 
 /// The services that name each host, so that a large deploy does not compare its routes with all others.
 #[derive(Debug, Default)]
 pub(super) struct HostIndex {
+    cluster: BTreeMap<String, ServiceKey>,
     named: BTreeMap<String, BTreeSet<ServiceKey>>,
     /// Indexed by the part after the first label, which a wildcard such as `*.example.org` covers.
     below: BTreeMap<String, BTreeSet<ServiceKey>>,
@@ -17,7 +31,10 @@ pub(super) struct HostIndex {
 
 impl HostIndex {
     fn of(desired: &Desired) -> Self {
-        let mut index = Self::default();
+        let mut index = Self {
+            cluster: desired.cluster_hosts(),
+            ..Self::default()
+        };
         for (service, known) in &desired.services {
             index.add(service, &known.spec);
         }
@@ -87,6 +104,9 @@ impl Draft {
 
     fn host_holder(&self, service: &ServiceKey, host: &str) -> Option<&ServiceKey> {
         let hosts = self.hosts.get_or_init(|| HostIndex::of(&self.desired));
+        if let Some(own) = hosts.cluster.get(host) {
+            return Some(own);
+        }
         hosts.candidates(host).find(|other| {
             // An earlier command may have removed the name from that service.
             let known = self.desired.services.get(*other).into_iter();

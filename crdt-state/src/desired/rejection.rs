@@ -33,6 +33,15 @@ pub enum Rejection {
         /// The current use, in the unit of the excess.
         used: u64,
     },
+    /// An operator limited to namespaces would take too much of a limit of the whole cluster.
+    #[error(
+        "namespace '{namespace}' would have more than its share of {max} {what}; remove some first, or have an admin add them"
+    )]
+    OverShare {
+        namespace: String,
+        what: &'static str,
+        max: usize,
+    },
     /// The voters of a running service cannot be changed.
     #[error(
         "the voters of '{0}' cannot be changed while it runs, since the old ones and the new ones could each allow a replica to run: 'dunlin stop {0}', wait until 'dunlin ps' shows no replica of it, deploy it with the new voters, then 'dunlin start {0}'"

@@ -67,7 +67,7 @@ pub enum BadAlertRule {
 
 impl AlertRule {
     /// Name prefix of the configs that hold rules.
-    const PREFIX: &str = "alert-rule.";
+    const PREFIX: &str = dunlin_model::ALERT_RULE_PREFIX;
 
     /// The rule's name, if this config is a rule.
     pub fn name(config: &ItemKey) -> Option<&str> {

@@ -91,7 +91,7 @@ impl Url {
     }
 
     /// Whether the host is `name` or a subdomain of it.
-    pub(crate) fn is_at(&self, name: &str) -> bool {
+    pub fn is_at(&self, name: &str) -> bool {
         let host = self.host.to_ascii_lowercase();
         host == name || host.strip_suffix(name).is_some_and(|h| h.ends_with('.'))
     }

@@ -88,6 +88,7 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::TooManyRuns { .. } => ErrorCode::Refused,
         Rejection::PortTaken { .. } | Rejection::ItemExists { .. } => ErrorCode::Conflict,
         Rejection::OverQuota { .. } | Rejection::VotersInUse(_) => ErrorCode::Refused,
+        Rejection::OverShare { .. } => ErrorCode::Refused,
         Rejection::BadNamespace(_) | Rejection::BadWindow { .. } => ErrorCode::BadRequest,
         Rejection::ItemInUse { .. } | Rejection::TooManyItems { .. } => ErrorCode::Refused,
         Rejection::TooManyServices { .. } | Rejection::GlobalHasNoScale(_) => ErrorCode::Refused,

@@ -146,6 +146,8 @@ pub enum Unanswered {
 #[derive(Debug, Clone)]
 pub struct EngineHandle {
     requests: mpsc::Sender<Request>,
+    /// Held from the check of a confined caller's change to its write. Concurrent changes could together exceed a share.
+    confined: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
 
 impl MemberAddresses for EngineHandle {
@@ -157,7 +159,8 @@ impl MemberAddresses for EngineHandle {
 impl EngineHandle {
     pub fn new() -> (Self, mpsc::Receiver<Request>) {
         let (requests, queue) = mpsc::channel(QUEUE);
-        (Self { requests }, queue)
+        let confined = Default::default();
+        (Self { requests, confined }, queue)
     }
 
     /// Changes the desired state. Returns once the change is durable on this node, with whether anything changed.
@@ -181,7 +184,9 @@ impl EngineHandle {
             .iter()
             .try_for_each(|command| caller.may_propose(command));
         allowed.map_err(|refusal| Unanswered::Forbidden(refusal.0))?;
+        let _alone;
         if caller.confined().is_some() {
+            _alone = self.confined.lock().await;
             let asked = commands.clone();
             self.ask(move |engine| check_commands(engine.desired(), &asked))
                 .await??;

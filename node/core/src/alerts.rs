@@ -19,7 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::Now;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{
-    ItemKey, MAX_NOTICES, NodeId, Notice, NoticeStage, Receiver, alert_text,
+    ItemKey, MAX_NOTICES, MAX_PROBLEMS, NodeId, Notice, NoticeStage, Problem, Receiver, alert_text,
+    share,
 };
 
 use crate::cluster::ClusterView;
@@ -452,7 +453,16 @@ impl Alerts {
 
     fn send(&mut self, receiver: &ItemKey, open: &[(Topic, Next)], now: Now, out: &mut Outbox) {
         let mut alerts = Vec::new();
-        for (topic, next) in open.iter().take(MAX_IN_MESSAGE) {
+        let mut taken = self.open_by_namespace();
+        for (topic, next) in open {
+            if alerts.len() == MAX_IN_MESSAGE {
+                break;
+            }
+            let is_open = self.notices.get(topic).is_some_and(|known| !known.solved);
+            if !is_open && !next.solved && !self.take_share(&topic.1, &mut taken) {
+                self.complain(out);
+                continue;
+            }
             if self.notices.len() >= MAX_NOTICES
                 && !self.notices.contains_key(topic)
                 && !self.make_room()
@@ -505,6 +515,28 @@ impl Alerts {
         })));
     }
 
+    fn namespace_of(&self, alert: &str) -> Option<String> {
+        self.firing.get(alert)?.condition.namespace.clone()
+    }
+
+    fn open_by_namespace(&self) -> BTreeMap<Option<String>, usize> {
+        let mut taken = BTreeMap::new();
+        for notice in self.notices.values().filter(|notice| !notice.solved) {
+            *taken.entry(self.namespace_of(&notice.alert)).or_default() += 1;
+        }
+        taken
+    }
+
+    /// Counts one more open alert, unless its namespace has used its share. Alerts about nodes have no namespace.
+    fn take_share(&self, alert: &str, taken: &mut BTreeMap<Option<String>, usize>) -> bool {
+        let (namespace, total) = (self.namespace_of(alert), taken.values().sum::<usize>());
+        let is_limited = namespace.is_some();
+        let own = taken.entry(namespace).or_default();
+        let fits = !is_limited || *own < share(MAX_NOTICES, total - *own);
+        *own += usize::from(fits);
+        fits
+    }
+
     /// Drops the oldest resolved notice. Returns whether there was one.
     fn make_room(&mut self) -> bool {
         let solved = self.notices.iter().filter(|(_, n)| n.solved);
@@ -516,9 +548,8 @@ impl Alerts {
 
     fn complain(&mut self, out: &mut Outbox) {
         if !std::mem::replace(&mut self.is_full, true) {
-            let text = format!(
-                "{MAX_NOTICES} alerts are open, and no more are sent: see `dunlin alert ls`"
-            );
+            let text =
+                "too many alerts are open, and some are not sent: see `dunlin alert ls`".to_owned();
             out.effect(Effect::Event(Event::general(true, text)));
         }
     }
@@ -529,7 +560,7 @@ impl Alerts {
         if self.notices.is_empty() {
             return;
         }
-        self.is_full &= self.notices.len() >= MAX_NOTICES;
+        self.is_full &= !self.pending.is_empty();
         let others = view.cluster.registers().filter(|r| r.node != self.me);
         let others = others.flat_map(|r| &r.report.notices).filter(|n| n.solved);
         let solved: BTreeMap<Topic, u32> = others.map(|n| (topic(n), n.episode)).collect();
@@ -552,8 +583,26 @@ impl Alerts {
     }
 }
 
+/// The problems that fit into a node's report. Namespaces take turns, so that none hides the problems of others.
+pub(crate) fn reported(mut problems: Vec<Problem>) -> Vec<Problem> {
+    if problems.len() > MAX_PROBLEMS {
+        let mut turns: BTreeMap<Option<String>, usize> = BTreeMap::new();
+        let ranked = problems.into_iter().map(|problem| {
+            let turn = turns.entry(problem.namespace.clone()).or_default();
+            *turn += 1;
+            (*turn, problem.namespace.is_some(), problem)
+        });
+        let ranked = ranked.collect::<BTreeSet<_>>().into_iter();
+        problems = ranked
+            .take(MAX_PROBLEMS)
+            .map(|(.., problem)| problem)
+            .collect();
+    }
+    problems
+}
+
 /// The receivers in desired state.
 pub(crate) fn receivers(desired: &Desired) -> impl Iterator<Item = &ItemKey> {
-    let secrets = desired.items.secrets.keys();
-    secrets.filter(|key| Receiver::name(key).is_some())
+    let secrets = desired.items.secrets.iter();
+    secrets.filter_map(|(key, item)| Receiver::is(key, &item.labels).then_some(key))
 }

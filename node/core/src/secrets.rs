@@ -145,7 +145,7 @@ impl SecretKeys {
         let is_used = |key: &ItemKey| {
             view.used.contains(key)
                 || shown.contains(key)
-                || leads_outside(key)
+                || leads_outside(key, view.desired)
                 || opens_backups(key)
         };
         let needed: BTreeMap<&ItemKey, &Arc<Item>> = secrets

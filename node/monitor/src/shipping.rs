@@ -97,7 +97,7 @@ pub(crate) async fn run(context: Monitor, stop: CancellationToken) {
 
 fn targets(engine: &Engine) -> BTreeMap<ItemKey, ContentId> {
     let secrets = engine.desired().items.secrets.iter();
-    let targets = secrets.filter(|(key, _)| LogTarget::name(key).is_some());
+    let targets = secrets.filter(|(key, item)| LogTarget::is(key, &item.labels));
     targets
         .map(|(key, item)| (key.clone(), item.content))
         .collect()

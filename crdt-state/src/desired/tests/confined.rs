@@ -76,3 +76,42 @@ fn a_push_reaches_no_service_that_has_a_path_of_the_host() {
         );
     }
 }
+
+// docs/operate/security.md: one namespace takes all
+#[test]
+fn a_namespace_gets_half_of_what_the_others_leave() {
+    for (kind, prefix, bytes, most, what) in [
+        (ItemKind::Config, "c", 1, 500, "500 configs"),
+        (ItemKind::Secret, "s", 1, 500, "500 secrets"),
+        (ItemKind::Config, "c", 32 << 10, 128, "4194304 bytes"),
+        (ItemKind::Config, "alert-rule.", 1, 100, "100 alert rules"),
+        (ItemKind::Secret, "logs.", 1, 50, "50 alert receivers"),
+    ] {
+        let put = |namespace: &str, count: usize| -> Vec<Command> {
+            let one = |n| Command::PutItem {
+                kind,
+                item: format!("{namespace}/{prefix}{n}").parse().unwrap(),
+                new: NewItem {
+                    stored: vec![0; bytes].into(),
+                    boxes: [].into(),
+                    labels: None,
+                    existing: None,
+                },
+            };
+            (0..count).map(one).collect()
+        };
+        let empty = Desired::default();
+        assert_eq!(check_commands(&empty, &put("blog", most)), Ok(()));
+        let full = preview(&empty, &put("blog", most)).unwrap();
+        let refused = check_commands(&full, &put("blog", most + 1)).unwrap_err();
+        assert!(refused.to_string().contains(what), "{refused}");
+        assert_eq!(check_commands(&full, &put("shop", most / 2)), Ok(()));
+        assert!(check_commands(&full, &put("shop", most / 2 + 1)).is_err());
+        // The share of `blog` has shrunk, and it can still update its items.
+        let both = preview(&full, &put("shop", 4)).unwrap();
+        assert_eq!(check_commands(&both, &put("blog", most)), Ok(()));
+    }
+    let services = (0..=5_000).map(|n| deploy(&format!("blog/s{n}"), spec("web:1")));
+    let refused = check_commands(&Desired::default(), &services.collect::<Vec<_>>());
+    assert!(refused.unwrap_err().to_string().contains("5000 services"));
+}

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::desired::check_spec;
-use crate::model::{HttpRoute, HttpStep};
+use crate::model::{HttpRoute, HttpStep, ItemKind, PanelSite, PortSpec, VipRange};
 
 fn at_host(host: &str, yields: bool) -> ServiceSpec {
     let mut spec = spec("nginx");
@@ -116,4 +116,81 @@ fn only_a_deploy_is_refused_for_a_costly_password() {
     assert_eq!(check_spec(&spec), Ok(()));
     let refused = rejected(&mut Document::new(actor(1)), &[deploy("web", spec)]);
     assert!(refused.to_string().contains("at most 14"), "{refused}");
+}
+
+fn publish_panel() -> Command {
+    Command::PutItem {
+        kind: ItemKind::Config,
+        item: PanelSite::config().unwrap(),
+        new: NewItem {
+            stored: Bytes::from(r#"{"host":"panel.a.org"}"#),
+            boxes: [].into(),
+            labels: None,
+            existing: None,
+        },
+    }
+}
+
+// docs/operate/security.md: a host name of another
+#[test]
+fn the_panel_keeps_its_host_name() {
+    let mut document = Document::new(actor(1));
+    write(
+        &mut document,
+        deploy("app/early", at_host("panel.a.org", false)),
+        1,
+    );
+    write(&mut document, publish_panel(), 2);
+    let refused = rejected(
+        &mut document,
+        &[deploy("app/web", at_host("panel.a.org", false))],
+    );
+    assert!(
+        refused
+            .to_string()
+            .contains("belongs to 'dunlin-panel/panel'"),
+        "{refused}"
+    );
+    write(
+        &mut document,
+        deploy("app/all", at_host("*.a.org", false)),
+        3,
+    );
+
+    let table = crate::route::of_services(&document.snapshot(), VipRange::new(None, None));
+    let routes = table.services.iter().flat_map(|(key, service)| {
+        service
+            .traffic
+            .http
+            .iter()
+            .map(move |route| format!("{} {key}", route.host))
+    });
+    assert_eq!(
+        routes.collect::<Vec<_>>(),
+        ["*.a.org app/all", "panel.a.org dunlin-panel/panel"]
+    );
+}
+
+// docs/operate/security.md: a host name of another
+#[test]
+fn a_namespace_cannot_take_the_port_of_other_host_names() {
+    let mut proxy = spec("traefik");
+    proxy.ports = vec![PortSpec {
+        target: 8443,
+        published: Some(443),
+        ..PortSpec::default()
+    }];
+    let take = [deploy("blog/proxy", proxy)];
+    for other in [publish_panel(), deploy("shop/web", at_host("a.org", false))] {
+        let mut document = Document::new(actor(1));
+        assert_eq!(check_commands(&document.snapshot(), &take), Ok(()));
+        write(&mut document, other, 1);
+        let refused = check_commands(&document.snapshot(), &take).unwrap_err();
+        assert!(
+            refused.to_string().contains("publishes port 443"),
+            "{refused}"
+        );
+        write(&mut document, take[0].clone(), 2);
+        assert_eq!(check_commands(&document.snapshot(), &take), Ok(()));
+    }
 }

@@ -1,6 +1,6 @@
 //! Decides, from this node's knowledge, which nodes are entitled to the key of a secret.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
 use dunlin_state::desired::{Desired, Service, items_of};
@@ -32,7 +32,7 @@ impl SecretKeys {
         {
             return false;
         }
-        leads_outside(secret)
+        leads_outside(secret, view.desired)
             || opens_backups(secret)
             || is_certificate(secret, view.desired)
             || proof.is_some_and(|proof| self.proves(node, secret, proof, view.desired, now))
@@ -73,8 +73,13 @@ pub(super) fn certificates(desired: &Desired) -> BTreeSet<ItemKey> {
 }
 
 /// Whether the secret is the address of a receiver of alerts or logs, to which every node may have to send.
-pub(super) fn leads_outside(secret: &ItemKey) -> bool {
-    Receiver::name(secret).is_some() || LogTarget::name(secret).is_some()
+pub(super) fn leads_outside(secret: &ItemKey, desired: &Desired) -> bool {
+    let item = desired.items.secrets.get(secret);
+    item.is_some_and(|item| is_address(secret, &item.labels))
+}
+
+fn is_address(secret: &ItemKey, labels: &BTreeMap<String, String>) -> bool {
+    Receiver::is(secret, labels) || LogTarget::is(secret, labels)
 }
 
 /// Whether every member may have the secret: the credentials of a backup target, or the panel's credentials for its
@@ -108,13 +113,14 @@ pub(super) fn register_key(secret: &ItemKey) -> String {
 }
 
 /// The nodes that a new version of a secret is sealed to at once: those that hold a slot of a
-/// service that uses it, and all nodes for the address of a receiver of alerts or logs.
+/// service that uses it, and all nodes for the cluster's receivers of alerts or logs.
 pub(crate) fn recipients(
     secret: &ItemKey,
     cluster: &Cluster,
     desired: &Desired,
 ) -> BTreeSet<NodeId> {
-    if leads_outside(secret) {
+    // The new version may have other labels than the stored one. Nodes ask for the key of a namespace's receiver.
+    if is_address(secret, &BTreeMap::new()) {
         return cluster.alive().collect();
     }
     let used = &BTreeSet::new();

@@ -153,18 +153,23 @@ pub(super) fn body(address: &AlertAddress, letter: &Letter) -> Value {
             "priority": if letter.is_solved() { 3 } else { 4 },
             "tags": [if letter.is_solved() { "white_check_mark" } else { "warning" }],
         }),
+        // Mattermost ignores `mrkdwn`, and converts Slack's `<…>` even in a code block.
+        AlertService::Slack if !address.url.is_at("hooks.slack.com") => json!({
+            "text": format!("```\n{}\n```", inert(&letter.text()).replace('`', "'").replace('<', "‹")),
+        }),
         // An unescaped `<!channel>` would notify the whole channel.
         AlertService::Slack => json!({
-            "text": letter.text().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
+            "text": inert(&letter.text()).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
             "mrkdwn": false,
+            "unfurl_links": false,
         }),
         AlertService::Discord => json!({
-            "content": cut(&without_markup(&letter.text())),
+            "content": cut(&without_markup(&inert(&letter.text()))),
             "allowed_mentions": { "parse": [] },
         }),
         AlertService::Telegram => json!({
             "chat_id": address.url.query("chat_id"),
-            "text": letter.text(),
+            "text": inert(&letter.text()),
             "link_preview_options": { "is_disabled": true },
         }),
         AlertService::Gotify => json!({
@@ -192,6 +197,11 @@ fn topic(address: &AlertAddress) -> (&str, &str) {
         Some((base, topic)) => (base, topic),
         None => ("/", path),
     }
+}
+
+/// Chat services find mentions and URLs in plain text too. A zero-width space hides both from them.
+fn inert(text: &str) -> String {
+    text.replace('@', "@\u{200b}").replace("://", ":\u{200b}//")
 }
 
 fn without_markup(text: &str) -> String {

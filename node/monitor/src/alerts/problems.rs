@@ -14,7 +14,7 @@ use dunlin_state::timetable::Timetable;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::rules::{self, Rules};
+use super::rules::Rules;
 use crate::Monitor;
 
 /// Interval between checks. A disk that fills faster than this could not be saved anyway.
@@ -86,20 +86,25 @@ pub(super) fn as_before(mut found: Vec<Problem>, before: &[Problem]) -> Vec<Prob
 
 async fn look(context: &Monitor, before: &[Problem], rules: &mut Rules) -> Vec<Problem> {
     let asked = context.engine.ask(|engine| {
-        let mut secrets = engine.desired().items.secrets.keys();
+        let mut secrets = engine.desired().items.secrets.iter();
         let volumes = engine.report().volumes.into_iter().map(|held| held.volume);
-        let heard = secrets.any(|key| Receiver::name(key).is_some());
+        let heard = secrets.any(|(key, item)| Receiver::is(key, &item.labels));
         heard.then(|| {
             let volumes: Vec<_> = volumes.collect();
             let late = late_backups(engine, wall_millis());
-            (engine.report().name, volumes, late, rules::rules(engine))
+            (
+                engine.report().name,
+                volumes,
+                late,
+                engine.desired().items.clone(),
+            )
         })
     });
-    let Ok(Some((node, volumes, late, wanted))) = asked.await else {
+    let Ok(Some((node, volumes, late, items))) = asked.await else {
         rules.set(String::new(), Vec::new());
         return Vec::new();
     };
-    rules.set(node.clone(), wanted);
+    rules.update(node.clone(), items).await;
     rules.look_at_figures(context).await;
     let data_dir = context.info.data_dir.clone();
     let was_full: Vec<String> = before.iter().map(|problem| problem.alert.clone()).collect();

@@ -4,12 +4,13 @@
 //! counters are compared as rates per second.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::{AlertRule, Comparison, Sample, Trigger, Unit, parse_metrics};
 use dunlin_base::Caller;
-use dunlin_core::engine::Engine;
 use dunlin_runtime::LogLine;
+use dunlin_state::desired::Items;
 use dunlin_state::model::{LogPattern, Problem, Receiver, ServiceKey, SlotId, alert_text};
 use tokio::time::Instant;
 
@@ -20,9 +21,6 @@ use crate::metrics::metrics_text;
 
 /// How long a matching log line keeps its alert firing, so that repeated lines cause only one message.
 const LASTS: Duration = Duration::from_secs(600);
-
-/// Maximum number of rules evaluated. Each rule costs a scan of all metrics.
-const MAX_RULES: usize = 100;
 
 /// The file that stores the search position in each log.
 const PLACES: &str = "alerts.json";
@@ -96,26 +94,35 @@ pub(super) struct Rules {
     follower: Option<Follower>,
 }
 
-/// Reads the rules in desired state.
-pub(super) fn rules(engine: &Engine) -> Vec<Rule> {
-    let configs = engine.desired().items.configs.iter();
-    let rules = configs.filter_map(|(key, item)| {
+/// Reads all rules. Their number is limited when they are written. Unchanged ones keep their compiled expression.
+fn rules(items: &Items, known: &[Rule]) -> Vec<Rule> {
+    let rules = items.configs.iter().filter_map(|(key, item)| {
+        let name = AlertRule::name(key)?.to_owned();
         let rule: AlertRule = serde_json::from_slice(&item.stored).ok()?;
+        let same = known.iter().find(|known| known.rule == rule);
+        let compiled = same.and_then(|known| known.pattern.clone());
         let pattern = match &rule.trigger {
-            Trigger::Log(pattern) => Some(LogPattern::new(pattern)?),
+            Trigger::Log(pattern) => Some(compiled.or_else(|| LogPattern::new(pattern))?),
             Trigger::Figure(_) => None,
         };
         Some(Rule {
-            name: AlertRule::name(key)?.to_owned(),
+            name,
             namespace: key.namespace().to_owned(),
             rule,
             pattern,
         })
     });
-    rules.take(MAX_RULES).collect()
+    rules.collect()
 }
 
 impl Rules {
+    /// Compiles on a thread of its own, because many large expressions take seconds.
+    pub(super) async fn update(&mut self, node: String, items: Arc<Items>) {
+        let known = std::mem::take(&mut self.all);
+        let all = tokio::task::spawn_blocking(move || rules(&items, &known)).await;
+        self.set(node, all.unwrap_or_default());
+    }
+
     pub(super) fn set(&mut self, node: String, rules: Vec<Rule>) {
         (self.node, self.all) = (node, rules);
     }
@@ -232,12 +239,12 @@ impl Rules {
     }
 
     fn match_line(&mut self, slot: &SlotId, line: &LogLine, now: Instant) {
-        for rule in &self.all {
+        for rule in self.all.iter().filter(|rule| rule.is_about(&slot.service)) {
             let found = rule
                 .pattern
                 .as_ref()
                 .is_some_and(|p| p.is_match(&line.text));
-            if !found || !rule.is_about(&slot.service) {
+            if !found {
                 continue;
             }
             let name = format!("{}.{}", slot.service, slot.slot);

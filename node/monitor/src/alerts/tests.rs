@@ -210,3 +210,34 @@ async fn a_closed_port_is_a_transient_fault() {
     .await;
     assert!(sent.is_err_and(|error| !error.permanent));
 }
+
+// docs/operate/security.md: markup in alerts
+#[test]
+fn a_log_line_brings_no_mention_or_link_into_a_chat() {
+    let letter = letter(&["\n```\n@channel <!here> [x](http://a.test) <http://a.test|x>"]);
+    let body = |url: &str| formats::body(&address(url), &letter);
+    let mattermost = "slack+https://chat.example.org/hooks/x";
+    for url in [
+        mattermost,
+        "https://hooks.slack.com/services/x",
+        "https://discord.com/api/webhooks/1/x",
+        "https://api.telegram.org/bot1:x/sendMessage?chat_id=-5",
+    ] {
+        let text = body(url).to_string();
+        assert!(
+            !text.contains("@channel") && !text.contains("http://"),
+            "{text}"
+        );
+    }
+    let body = body(mattermost);
+    let code = body["text"]
+        .as_str()
+        .unwrap()
+        .strip_prefix("```\n")
+        .unwrap();
+    let code = code.strip_suffix("\n```").unwrap();
+    assert!(
+        code.contains("channel") && !code.contains(['`', '<']),
+        "{code}"
+    );
+}

@@ -42,7 +42,7 @@ fn show(engine: &Engine, seen: impl Fn(&ItemKey) -> bool) -> AlertList {
     }
     let secrets = engine.desired().items.secrets.iter();
     let receivers = secrets
-        .filter(|(key, _)| seen(key))
+        .filter(|(key, item)| seen(key) && Receiver::is(key, &item.labels))
         .filter_map(|(key, item)| {
             let own = last.values().filter(|notice| notice.receiver == *key);
             let newest = own.max_by_key(|notice| notice.at);

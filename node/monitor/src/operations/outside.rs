@@ -31,7 +31,10 @@ impl Purpose {
         let key = key.map_err(|bad| Failure::new(ErrorCode::BadRequest, bad.to_string()))?;
         let asked = key.clone();
         let find = move |engine: &Engine| engine.desired().items.secrets.get(&asked).cloned();
-        match context.engine.ask(find).await? {
+        let found = context.engine.ask(find).await?;
+        match found
+            .filter(|item| Receiver::is(&key, &item.labels) || LogTarget::is(&key, &item.labels))
+        {
             Some(item) => Ok((name, key, Item::clone(&item))),
             None => {
                 let text = format!("no {what} is named '{name}'");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dunlin_state::Now;
-use dunlin_state::model::{MAX_PROBLEMS, NodeRegister, Problem};
+use dunlin_state::model::{NodeRegister, Problem};
 
 use super::Controller;
 use crate::io::{Outbox, Request, Write};
@@ -34,9 +34,9 @@ impl Controller {
     }
 
     /// Sets the problems that this node has detected locally.
-    pub fn problems_found(&mut self, mut problems: Vec<Problem>, now: Now) -> Outbox {
+    pub fn problems_found(&mut self, problems: Vec<Problem>, now: Now) -> Outbox {
         let mut out = self.outbox();
-        problems.truncate(MAX_PROBLEMS);
+        let problems = crate::alerts::reported(problems);
         if self.view.host.problems != problems {
             self.view.host.problems = problems;
             self.publish_own(now);

@@ -18,7 +18,7 @@ fn add(cluster: &mut TestCluster, receiver: &ItemKey) {
         content: ContentId::of(b"x"),
         stored: Default::default(),
         boxes: Default::default(),
-        labels: Default::default(),
+        labels: [(Receiver::SHOWN.to_owned(), "webhook".to_owned())].into(),
         updated: 0,
     };
     cluster.edit(|desired| {
@@ -169,4 +169,52 @@ fn each_side_of_a_split_cluster_sends_its_own() {
         sent(&cluster).iter().filter(|(_, solved)| *solved).count(),
         4
     );
+}
+
+// docs/operate/security.md: one namespace takes all
+#[test]
+fn the_alerts_of_one_namespace_hide_no_others() {
+    let mut cluster = cluster(7);
+    let problem = |alert: String, namespace: Option<&str>| Problem {
+        alert,
+        namespace: namespace.map(str::to_owned),
+        text: "it is wrong".to_owned(),
+    };
+    let flood = |node| (0..50).map(move |n| problem(format!("rule.a{n}/{node}"), Some("blog")));
+    for node in 0..7 {
+        cluster.report_problems(node_id(node), flood(node).collect());
+    }
+    cluster.run(120_000);
+    let later = [
+        problem("rule.z/node".to_owned(), None),
+        problem("rule.z/shop".to_owned(), Some("shop")),
+    ];
+    cluster.report_problems(node_id(0), flood(0).chain(later.clone()).collect());
+    cluster.run(60_000);
+    for problem in later {
+        assert!(sent(&cluster).contains(&(problem.alert, false)));
+    }
+}
+
+// docs/operate/security.md: one namespace takes all
+#[test]
+fn the_receivers_of_one_namespace_leave_room_for_other_alerts() {
+    let mut cluster = cluster(1);
+    for number in 0..10 {
+        add(
+            &mut cluster,
+            &ItemKey::new("blog", &format!("alert.r{number}")).unwrap(),
+        );
+    }
+    let problem = |number| Problem {
+        alert: format!("rule.a{number}/n0"),
+        namespace: (number < 30).then(|| "blog".to_owned()),
+        text: "it is wrong".to_owned(),
+    };
+    cluster.report_problems(node_id(0), (0..30).map(problem).collect());
+    cluster.run(60_000);
+    assert_eq!(sent(&cluster).len(), 100);
+    cluster.report_problems(node_id(0), (0..31).map(problem).collect());
+    cluster.run(60_000);
+    assert_eq!(sent(&cluster).last(), Some(&(problem(30).alert, false)));
 }
