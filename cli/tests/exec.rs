@@ -314,3 +314,34 @@ fn the_daemons_end_ends_commands() {
     assert!(err.contains("hung up"), "{err}");
     one.restart(|_| {}, &[]);
 }
+
+// docs/operate/security.md: commands leave their networks
+#[test]
+fn a_command_reaches_only_the_networks_of_its_replica() {
+    let node = Daemon::start("n1", &[]);
+    let program = env!("CARGO_BIN_EXE_dunlin");
+    let text = format!(
+        "
+x-process: &process {{command: ['{program}', whoami], expose: [8080], x-dunlin: {{runtime: process}}}}
+services:
+  db: {{<<: *process, networks: [back]}}
+  api: {{<<: *process, networks: [back]}}
+  web: {{<<: *process, networks: [front]}}
+networks: {{back: {{}}, front: {{}}}}
+"
+    );
+    node.deploy(&text, &[]).expect(0, &[]);
+    let routes = node.ask(&["--json", "routes", "db"]).expect(0, &[]).text;
+    let routes: serde_json::Value = serde_json::from_str(&routes).expect("routes");
+    let address = routes["services"][0]["addresses"][0].as_str();
+    let address = address.unwrap_or_else(|| panic!("{routes}"));
+    let curl = format!(
+        "curl --noproxy '*' -s -m 10 -o /dev/null -w '%{{http_code}}' http://{address}:8080/"
+    );
+    // The second one has lost its parent.
+    for script in [curl.clone(), format!("({curl} &) | cat")] {
+        let call = |from| node.ask(&["exec", from, "sh", "-c", &script]).text;
+        until("an answer within the network", || call("api") == "200");
+        assert_eq!(call("web"), "000");
+    }
+}

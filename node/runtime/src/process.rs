@@ -292,7 +292,9 @@ impl Inner {
         };
         // In the cgroup, the command ends with the workload and counts against its limits, as in a container. If it
         // cannot join the cgroup, it still runs.
-        let enter = move |pid: u32| {
+        let source = self.sources.command(self.paths(id).directory());
+        let enter = |pid: u32| {
+            source.started(pid);
             for mut procs in cgroup.iter().flat_map(CgroupPlan::open_procs) {
                 let _ = procs.write_all(pid.to_string().as_bytes());
             }

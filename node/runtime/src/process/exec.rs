@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::exec::{CUT, ExecInput, ExecOrder, ExecOutput, ExecStdio, PIECE};
 use super::super::execute::code;
+use super::sources::CommandSource;
 use super::{Inner, blocking, is_held, sys};
 use crate::supervisor::cgroup::CgroupPlan;
 use crate::supervisor::{Beside, Difference, ProcessStamp, beside, proc, session};
@@ -55,9 +56,10 @@ impl Inner {
             Ok(beside) => beside,
             Err(reason) => return Some(not_found(&reason, stdio).await),
         };
+        let source = self.sources.command(self.paths(id).directory());
         let ended = match order.terminal {
-            Some(size) => on_terminal(beside, size, stdio).await,
-            None => on_pipes(beside, order.stdin, stdio).await,
+            Some(size) => on_terminal(beside, source, size, stdio).await,
+            None => on_pipes(beside, source, order.stdin, stdio).await,
         };
         match ended {
             Err(Stopped::NoStart(reason)) => Some(not_found(&reason, stdio).await),
@@ -83,7 +85,12 @@ async fn not_found(reason: &str, stdio: &ExecStdio) -> Result<i32, String> {
     Ok(NOT_FOUND)
 }
 
-async fn on_pipes(beside: Beside, stdin: bool, stdio: &mut ExecStdio) -> Result<i32, Stopped> {
+async fn on_pipes(
+    beside: Beside,
+    source: CommandSource<'_>,
+    stdin: bool,
+    stdio: &mut ExecStdio,
+) -> Result<i32, Stopped> {
     let Beside {
         mut command,
         cgroup,
@@ -95,6 +102,7 @@ async fn on_pipes(beside: Beside, stdin: bool, stdio: &mut ExecStdio) -> Result<
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let (mut child, session) = spawn(command, cgroup.as_ref(), false)?;
+    source.started(child.id().unwrap_or_default());
     let ended = CancellationToken::new();
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let stdin = child.stdin.take();
@@ -111,6 +119,7 @@ async fn on_pipes(beside: Beside, stdin: bool, stdio: &mut ExecStdio) -> Result<
 
 async fn on_terminal(
     beside: Beside,
+    source: CommandSource<'_>,
     size: (u16, u16),
     stdio: &mut ExecStdio,
 ) -> Result<i32, Stopped> {
@@ -122,6 +131,7 @@ async fn on_terminal(
     let (terminal, command) = terminal(command, size, user)
         .map_err(|error| Stopped::Other(format!("cannot make a terminal: {error}")))?;
     let (child, session) = spawn(command, cgroup.as_ref(), true)?;
+    source.started(child.id().unwrap_or_default());
     let ended = CancellationToken::new();
     let output = stdio.output.clone();
     let printing = print(Some(&terminal), &output, ExecOutput::Out, &ended);

@@ -3,12 +3,13 @@
 //! Processes share the host's addresses, so the runtime asks the kernel for the client's socket (`sock_diag(7)`) and
 //! searches `/proc` for the process that has it open. That requires a walk over the replicas' processes, so it is only
 //! done if some replica of this node may not connect to the target. A supervisor adopts its workload's orphans, so its
-//! descendants make up the whole replica.
+//! descendants make up the whole replica. Commands beside it are children of the daemon, and are recorded separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub(super) struct Sources {
     all: Mutex<BTreeMap<PathBuf, Source>>,
     /// Notified when an announced attempt has got a supervisor, or will not get one.
     settled: Condvar,
+    /// Numbers the commands.
+    commands: AtomicU64,
 }
 
 #[derive(Debug, Clone)]
@@ -52,7 +55,42 @@ impl Source {
     }
 }
 
+/// Gives a command the networks of its replica until this is dropped.
+pub(super) struct CommandSource<'a> {
+    sources: &'a Sources,
+    key: PathBuf,
+    networks: Arc<Networks>,
+}
+
+impl CommandSource<'_> {
+    pub(super) fn started(&self, pid: u32) {
+        match i32::try_from(pid).ok().and_then(proc::stamp) {
+            Some(process) => self.sources.note(&self.key, process, &self.networks),
+            None => self.sources.forget(&self.key),
+        }
+    }
+}
+
+impl Drop for CommandSource<'_> {
+    fn drop(&mut self) {
+        self.sources.forget(&self.key);
+    }
+}
+
 impl Sources {
+    /// Announces a command beside an attempt, before it is executed. If the attempt has ended, it has no network.
+    pub(super) fn command(&self, directory: &Path) -> CommandSource<'_> {
+        let known = self.lock().get(directory).cloned();
+        let networks = known.map(|source| source.networks).unwrap_or_default();
+        let key = directory.join(self.commands.fetch_add(1, Ordering::Relaxed).to_string());
+        self.announce(&key, &networks);
+        CommandSource {
+            sources: self,
+            key,
+            networks,
+        }
+    }
+
     /// Announces an attempt before its supervisor is executed, because the workload may connect before the supervisor
     /// is recorded.
     pub(super) fn announce(&self, directory: &Path, networks: &Networks) {
@@ -113,7 +151,7 @@ impl Sources {
             return None;
         }
         let name = format!("socket:[{}]", inode(protocol, from, to)?);
-        let children = proc::children();
+        let children = proc::offspring();
         let mut others = others.into_iter();
         let found = others.find(|(supervisor, _)| {
             let mut family = family(supervisor.pid, &children).into_iter();

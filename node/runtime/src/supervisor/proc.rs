@@ -90,6 +90,17 @@ pub(crate) fn children() -> BTreeMap<i32, Vec<i32>> {
     children
 }
 
+/// The children of each process, and the members of the session that it leads, which include its orphans.
+pub(crate) fn offspring() -> BTreeMap<i32, Vec<i32>> {
+    let mut offspring: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for (pid, stat) in all() {
+        for elder in [stat.parent, stat.session] {
+            offspring.entry(elder).or_default().push(pid);
+        }
+    }
+    offspring
+}
+
 /// The living processes of the host by session, without the leaders.
 pub(crate) fn sessions() -> BTreeMap<i32, Vec<i32>> {
     let mut sessions: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
