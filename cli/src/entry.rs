@@ -38,6 +38,12 @@ pub fn main() -> ExitCode {
     {
         return dunlin_node::handover::main(Path::new(directory));
     }
+    #[cfg(feature = "daemon")]
+    if let [_, first] = words.as_slice()
+        && first == dunlin_node::planner::SUBCOMMAND
+    {
+        return dunlin_node::planner::main();
+    }
     if let [_, first, line @ ..] = words.as_slice()
         && first == complete::SUBCOMMAND
     {

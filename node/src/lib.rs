@@ -18,3 +18,4 @@ pub use dunlin_ingress::http_proxy::{AccountBinding, AcmeConfig, HttpProxyConfig
 pub use dunlin_ingress::vips::VipError;
 pub use dunlin_members::cluster::{ClusterError, ROOT_FILE, cluster_of, read_root, write_root};
 pub use dunlin_runtime::{self as runtime, SecretVault, supervisor};
+pub use dunlin_services::projects::planner;

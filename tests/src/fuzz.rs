@@ -1,6 +1,7 @@
 //! Fuzzes every decoder that reads bytes from another host.
 //!
-//! Each [`Target`] accepts arbitrary bytes and must neither panic nor run long. Its corpus, under `fuzz/corpus/`, holds
+//! Each [`Target`] accepts arbitrary bytes and must not panic, run long or exceed [`MAX_MEMORY`].
+//! Its corpus, under `fuzz/corpus/`, holds
 //! real encodings ([`seeds`]) and the inputs that once caused failures. A test replays the corpora and mutates them
 //! deterministically ([`mutate`]); the binary `fuzz` does so for a given time; and `fuzz/` has one cargo-fuzz target
 //! for each, which runs the same functions guided by coverage.
@@ -8,10 +9,15 @@
 pub mod mutate;
 pub mod seeds;
 mod targets;
+mod uploads;
 
 use std::path::{Path, PathBuf};
 
 pub use targets::{TARGETS, Target};
+
+/// Bytes of heap that a target may hold at a time. Each runner measures it, because that replaces the allocator of its
+/// program, and labs and benchmarks link this library too.
+pub const MAX_MEMORY: u64 = 64 << 20;
 
 pub fn target(name: &str) -> Option<&'static Target> {
     TARGETS.iter().find(|target| target.name == name)

@@ -72,6 +72,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dunlin-api",
             // Their decoders are fed with hostile input.
             "dunlin-dns",
+            "dunlin-files",
             "dunlin-lb",
         ],
     ),

@@ -12,12 +12,14 @@ pub mod handle;
 pub mod host;
 pub mod identity;
 pub mod journal;
+pub mod json;
 pub mod nodes;
 pub mod questions;
 pub mod rights;
 pub mod sources;
 pub mod streams;
 pub mod tasks;
+pub mod turns;
 pub mod views;
 
 pub use caller::{ByteStream, Call, Caller, SavedCaller, Upload};

@@ -4,9 +4,14 @@
 //! means the same as `NAME=value`. A variable reference is looked up in the outer environment first, and then in the
 //! preceding lines.
 
+use std::cell::LazyCell;
+
 use super::fault::Position;
-use super::interpolate::{Finding, Variables, interpolate};
+use super::interpolate::{Finding, Variables, interpolate_among};
 use super::report::Report;
+
+/// Maximum bytes of all values that a file assigns, with those that earlier files have set.
+const MAX_VALUES: usize = 2 * 1024 * 1024;
 
 /// Reads a file; later values override earlier ones.
 pub(super) fn read_env_file(
@@ -21,38 +26,61 @@ pub(super) fn read_env_file(
         read_raw(report, text, outside, into);
         return;
     }
+    let mut bytes: usize = into.values().map(String::len).sum();
     let mut parser = Parser {
-        text,
         rest: text,
         outside,
         into,
         unset: Vec::new(),
     };
-    while parser.skip_to_statement() {
-        let place = parser.place();
+    while parser.skip_to_statement() && !report.is_full() {
+        let rest = parser.rest;
+        let place = LazyCell::new(|| place(text, rest));
         let statement = parser.statement();
         let unset = std::mem::take(&mut parser.unset);
         match statement {
             Ok(name) => {
-                for Finding { text, .. } in unset {
-                    let text = format!("{text}; single quotes keep a dollar sign");
-                    report.warn(place, &name, text);
-                }
                 let value = parser.into.get(&name);
+                bytes += value.map_or(0, String::len);
+                if bytes > MAX_VALUES {
+                    let text = format!("the values grow beyond {} MiB", MAX_VALUES >> 20);
+                    return report.error(*place, &name, text);
+                }
+                if report.room_for_warnings() == 0 {
+                    continue;
+                }
+                for Finding { text, .. } in unset.into_iter().take(report.room_for_warnings()) {
+                    let text = format!("{text}; single quotes keep a dollar sign");
+                    report.warn(*place, &name, text);
+                }
                 if value.is_some_and(|value| value.contains('\u{fffd}')) {
                     let text =
                         "has letters that are not UTF-8 and get lost; save the file as UTF-8";
-                    report.warn(place, &name, text);
+                    report.warn(*place, &name, text);
                 }
             }
             Err(Fault { name, text, hint }) => {
                 match hint {
-                    Some(hint) => report.error_hint(place, &name, text, hint),
-                    None => report.error(place, &name, text),
+                    Some(hint) => report.error_hint(*place, &name, text, hint),
+                    None => report.error(*place, &name, text),
                 }
                 parser.skip_line();
             }
         }
+    }
+}
+
+/// Position of the unread text, to the end of its line.
+fn place(text: &str, rest: &str) -> Position {
+    let before = &text[..text.len() - rest.len()];
+    let start = before.rfind('\n').map_or(0, |at| at + 1);
+    let line = rest.lines().next().unwrap_or_default();
+    let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    Position {
+        line: number(before.matches('\n').count() + 1),
+        column: number(before[start..].chars().count() + 1),
+        width: number(line.trim_end().chars().count().max(1)),
+        ..Position::default()
     }
 }
 
@@ -64,7 +92,6 @@ struct Fault {
 }
 
 struct Parser<'a> {
-    text: &'a str,
     rest: &'a str,
     outside: &'a Variables,
     into: &'a mut Variables,
@@ -86,20 +113,6 @@ impl Parser<'_> {
 
     fn skip_line(&mut self) {
         self.rest = self.rest.split_once('\n').map_or("", |(_, rest)| rest);
-    }
-
-    /// Position of the unread text, to the end of its line.
-    fn place(&self) -> Position {
-        let before = &self.text[..self.text.len() - self.rest.len()];
-        let start = before.rfind('\n').map_or(0, |at| at + 1);
-        let line = self.rest.lines().next().unwrap_or_default();
-        let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        Position {
-            line: number(before.matches('\n').count() + 1),
-            column: number(before[start..].chars().count() + 1),
-            width: number(line.trim_end().chars().count().max(1)),
-            ..Position::default()
-        }
     }
 
     /// Reads `NAME=value`, or `NAME`, which takes its value from the outer environment. Returns the name.
@@ -180,9 +193,8 @@ impl Parser<'_> {
         if !text.contains('$') {
             return Ok(text.to_owned());
         }
-        let mut known = self.into.clone();
-        known.extend(self.outside.clone());
-        interpolate(text, &known, &mut self.unset).map_err(|finding| finding.text)
+        interpolate_among(text, &[self.outside, self.into], &mut self.unset)
+            .map_err(|finding| finding.text)
     }
 }
 

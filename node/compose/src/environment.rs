@@ -29,8 +29,7 @@ pub(super) fn environment(
         }
         let value = value.or_else(|| scope.variables.get(&name).cloned());
         if value.is_none() {
-            let text = format!("{name} has no value and is not set here, so it was left out");
-            report.warn_key(&item, text);
+            report.warn_key(&item, left_out(&name));
         }
         // If a name appears twice, the later value wins.
         values.insert(name, value);
@@ -52,6 +51,10 @@ pub(super) fn environment(
         }
     }
     variables
+}
+
+pub(super) fn left_out(name: &str) -> String {
+    format!("{name} has no value and is not set here, so it was left out")
 }
 
 pub(super) fn label_files(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Variables {

@@ -18,6 +18,21 @@ pub trait Files {
         decoded_variables(self.read_bytes(path)?)
     }
 
+    /// Reads an environment file of the project itself, whose variables reach a service only by name.
+    fn read_project_variables(&self, path: &Path) -> std::io::Result<String> {
+        decoded_variables(self.read_confidential(path)?)
+    }
+
+    /// Like [`Self::read_bytes`], for a reader that never quotes the content.
+    fn read_confidential(&self, path: &Path) -> std::io::Result<Vec<u8>> {
+        self.read_bytes(path)
+    }
+
+    /// The value of a variable that only secrets may use.
+    fn confidential_variable(&self, _name: &str) -> Option<&str> {
+        None
+    }
+
     /// Whether there is anything at this path.
     fn exists(&self, path: &Path) -> bool;
 

@@ -25,6 +25,20 @@ pub(super) fn interpolate(
     variables: &Variables,
     unset: &mut Vec<Finding>,
 ) -> Result<String, Finding> {
+    interpolate_among(text, &[variables], unset)
+}
+
+/// The warning about a variable that has no value.
+pub(super) fn unset_warning(name: &str) -> String {
+    format!("the variable {name} is not set and was replaced by nothing")
+}
+
+/// Like [`interpolate`], with the value from the first set of variables that has the name.
+pub(super) fn interpolate_among(
+    text: &str,
+    variables: &[&Variables],
+    unset: &mut Vec<Finding>,
+) -> Result<String, Finding> {
     let mut run = Run {
         variables,
         unset,
@@ -37,7 +51,7 @@ pub(super) fn interpolate(
 }
 
 struct Run<'a> {
-    variables: &'a Variables,
+    variables: &'a [&'a Variables],
     unset: &'a mut Vec<Finding>,
     text: &'a str,
     at: usize,
@@ -146,7 +160,7 @@ impl<'a> Run<'a> {
         let known = self.unset.len();
         let rest = self.until_end(depth + 1, true)?;
         self.at += 1;
-        let value = self.variables.get(name);
+        let value = self.get(name);
         let set = |also_empty: bool| value.is_some_and(|v| !(also_empty && v.is_empty()));
         let (used, answer) = match operator {
             Operator::Default { also_empty } if set(also_empty) => (false, value.cloned()),
@@ -186,13 +200,19 @@ impl<'a> Run<'a> {
         Some(operator)
     }
 
+    fn get(&self, name: &str) -> Option<&'a String> {
+        self.variables
+            .iter()
+            .find_map(|variables| variables.get(name))
+    }
+
     fn value_of(&mut self, name: &str) -> String {
-        if let Some(value) = self.variables.get(name) {
+        if let Some(value) = self.get(name) {
             return value.clone();
         }
         self.unset.push(Finding {
             dollar: self.dollars - 1,
-            text: format!("the variable {name} is not set and was replaced by nothing"),
+            text: unset_warning(name),
             hint: None,
         });
         String::new()

@@ -111,11 +111,11 @@ fn one(
             "labels" => read.labels = super::deploy::labels(report, &field),
             "file" => {
                 sources += 1;
-                read.value = file(report, context, &field);
+                read.value = file(report, context, kind, &field);
             }
             "environment" => {
                 sources += 1;
-                read.value = variable(report, context, &field);
+                read.value = variable(report, context, kind, &field);
             }
             "content" => {
                 sources += 1;
@@ -149,7 +149,12 @@ fn one(
     read
 }
 
-fn file(report: &mut Report, context: &Context<'_>, view: &View<'_>) -> Option<Vec<u8>> {
+fn file(
+    report: &mut Report,
+    context: &Context<'_>,
+    kind: ItemKind,
+    view: &View<'_>,
+) -> Option<Vec<u8>> {
     let text = report.line(view)?;
     let path = match context.directory {
         _ if Path::new(text).is_absolute() => PathBuf::from(text),
@@ -162,7 +167,11 @@ fn file(report: &mut Report, context: &Context<'_>, view: &View<'_>) -> Option<V
             return None;
         }
     };
-    match context.files.read_bytes(&path) {
+    let read = match kind {
+        ItemKind::Secret => context.files.read_confidential(&path),
+        ItemKind::Config => context.files.read_bytes(&path),
+    };
+    match read {
         Ok(bytes) => Some(bytes),
         Err(error) => {
             let text = format!("cannot read {}: {error}", path.display());
@@ -171,9 +180,16 @@ fn file(report: &mut Report, context: &Context<'_>, view: &View<'_>) -> Option<V
     }
 }
 
-fn variable(report: &mut Report, context: &Context<'_>, view: &View<'_>) -> Option<Vec<u8>> {
+fn variable(
+    report: &mut Report,
+    context: &Context<'_>,
+    kind: ItemKind,
+    view: &View<'_>,
+) -> Option<Vec<u8>> {
     let name = report.line(view)?;
-    match context.variables.get(name) {
+    let confidential = context.files.confidential_variable(name);
+    let confidential = confidential.filter(|_| kind == ItemKind::Secret);
+    match confidential.or(context.variables.get(name).map(String::as_str)) {
         Some(value) => Some(value.as_bytes().to_vec()),
         None => {
             let text = format!("the variable {name} is not set here");

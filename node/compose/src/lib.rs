@@ -61,6 +61,7 @@ mod traffic;
 mod tree;
 pub mod units;
 mod volumes;
+mod withheld;
 mod words;
 
 #[cfg(test)]
@@ -85,6 +86,7 @@ pub use project::{Origin, parse};
 pub use sources::Sources;
 pub use suggest::closest;
 pub use volumes::BoundVolume;
+pub use withheld::Withheld;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -128,7 +130,7 @@ pub struct Project {
 }
 
 /// A secret or config of a [`Project`]. Its content is never printed.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ProjectItem {
     pub kind: ItemKind,
     pub key: ItemKey,

@@ -151,6 +151,7 @@ fn read(
     let full = files.absolute(path).map_err(whole)?;
     let directory = full.parent().filter(|_| !stdin).map(Path::to_path_buf);
     let mut variables = all_variables(files, directory.as_deref(), asked.env_files, environment)?;
+    variables.retain(|name, _| files.confidential_variable(name).is_none());
     let read = |variables: &BTreeMap<String, String>| {
         let context = Context {
             file,
@@ -173,7 +174,7 @@ fn read(
 }
 
 /// The variables from `env_files`, or else from the directory's `.env`, overridden by those of the environment.
-fn all_variables(
+pub(super) fn all_variables(
     files: &dyn Files,
     directory: Option<&Path>,
     env_files: &[PathBuf],
@@ -200,7 +201,7 @@ fn add_variables(
     into: &mut BTreeMap<String, String>,
 ) -> Result<(), Vec<ComposeError>> {
     let name = path.display().to_string();
-    let text = files.read_variables(path).map_err(|error| {
+    let text = files.read_project_variables(path).map_err(|error| {
         let text = format!("cannot read {name}: {error}");
         vec![Source::new(&name, "").error(Position::default(), "", text)]
     })?;

@@ -30,6 +30,13 @@ pub struct RegularFile {
     pub gid: u32,
 }
 
+impl RegularFile {
+    /// Whether the mode or the content says that others must not read it.
+    pub fn is_private(&self) -> bool {
+        self.mode & 0o004 == 0 || self.bytes.windows(11).any(|part| part == b"PRIVATE KEY")
+    }
+}
+
 impl fmt::Debug for RegularFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "RegularFile({} bytes)", self.bytes.len())

@@ -111,6 +111,16 @@ impl<'s> Report<'s> {
         }
     }
 
+    /// Finding the position of a warning can take a scan of the file, which is wasted on one that is not kept.
+    pub(super) fn room_for_warnings(&self) -> usize {
+        MAX_KEPT - self.warnings.len()
+    }
+
+    /// Whether further faults would only be counted.
+    pub(super) fn is_full(&self) -> bool {
+        self.errors.len() == MAX_KEPT
+    }
+
     pub(super) fn faults(&self) -> usize {
         self.errors.len() + self.dropped
     }

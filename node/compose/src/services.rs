@@ -8,10 +8,13 @@ use super::names::{self, Names};
 use super::ports::{PlacedPort, collide};
 use super::read::View;
 use super::report::Report;
-use super::service::service;
+use super::service::{Read, service};
 use super::{ProjectService, Scope, depend, http, job, pre_start, together};
 
 const MAX_SERVICES: usize = 1_000;
+
+/// Maximum memory for the variables and labels of all services, each of which may name the same large file.
+const MAX_VARIABLE_BYTES: usize = 16 * 1024 * 1024;
 
 /// Reads all services. Returns the services that are deployed, and the profiles of the others, none of which is active.
 pub(super) fn services(
@@ -22,7 +25,7 @@ pub(super) fn services(
 ) -> (Vec<ProjectService>, BTreeMap<ServiceKey, Vec<String>>) {
     let all = Names::of(Some(view));
     let mut keys: BTreeMap<ServiceKey, &str> = BTreeMap::new();
-    let mut found = Vec::new();
+    let (mut found, mut bytes) = (Vec::new(), 0);
     let mut left_out = BTreeMap::new();
     let mut published: Vec<(String, PlacedPort)> = Vec::new();
     let entries = report.mapping(view);
@@ -60,6 +63,13 @@ pub(super) fn services(
         }
         match service(report, (scope, &all), &key, &entry) {
             Some(mut read) => {
+                bytes += variable_bytes(&read.service);
+                if bytes > MAX_VARIABLE_BYTES {
+                    let limit = MAX_VARIABLE_BYTES >> 20;
+                    let text = format!("the variables of all services take more than {limit} MiB");
+                    report.error(entry.key_at, "", text);
+                    return Default::default();
+                }
                 name.clone_into(&mut read.service.written.name);
                 names::add(
                     report,
@@ -76,7 +86,16 @@ pub(super) fn services(
         }
     }
     let keys: Vec<ServiceKey> = left_out.keys().cloned().collect();
-    depend::check(report, &mut found, &keys);
+    (linked(report, found, &keys), left_out)
+}
+
+/// Resolves what the services say about each other.
+fn linked(
+    report: &mut Report,
+    mut found: Vec<Read>,
+    left_out: &[ServiceKey],
+) -> Vec<ProjectService> {
+    depend::check(report, &mut found, left_out);
     job::by_dependents(report, &mut found);
     together::link(report, &mut found);
     together::share_volumes(&mut found);
@@ -86,7 +105,17 @@ pub(super) fn services(
     let keys = found.iter().map(|read| read.service.key.clone()).collect();
     let found = found.into_iter();
     let found = found.flat_map(|read| pre_start::with_steps(report, read, &keys));
-    (found.collect(), left_out)
+    found.collect()
+}
+
+fn variable_bytes(service: &ProjectService) -> usize {
+    const OVERHEAD: usize = 64;
+    let all = service.spec.environment.iter().chain(&service.spec.labels);
+    let bytes: usize = all
+        .map(|(name, value)| name.len() + value.len() + OVERHEAD)
+        .sum();
+    // Each step gets a copy.
+    bytes * (1 + service.written.pre_start.len())
 }
 
 fn profiles(service: &View<'_>) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Records the inputs of a project, so that another machine can read it again with the same result.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,9 @@ use super::{Asked, Files, Project};
 
 /// Variables that take effect even if no file refers to them.
 const ALWAYS: [&str; 2] = ["COMPOSE_PROFILES", "COMPOSE_PROJECT_NAME"];
+
+/// Maximum bytes that loading a project reads. A file counts each time it is read.
+const MAX_READ: usize = 32 * 1024 * 1024;
 
 /// The files and variables behind a project, by absolute path. `Debug` leaves out their content.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -37,6 +40,7 @@ impl fmt::Debug for Sources {
 pub(super) struct Recorder<'f> {
     files: &'f dyn Files,
     read: RefCell<BTreeMap<PathBuf, Vec<u8>>>,
+    bytes: Cell<usize>,
 }
 
 impl<'f> Recorder<'f> {
@@ -44,7 +48,27 @@ impl<'f> Recorder<'f> {
         Self {
             files,
             read: RefCell::default(),
+            bytes: Cell::new(0),
         }
+    }
+
+    fn record(
+        &self,
+        path: &Path,
+        read: impl FnOnce() -> std::io::Result<Vec<u8>>,
+    ) -> std::io::Result<Vec<u8>> {
+        if self.bytes.get() > MAX_READ {
+            let text = format!(
+                "the project reads more than {} MiB of files",
+                MAX_READ >> 20
+            );
+            return Err(std::io::Error::other(text));
+        }
+        let bytes = read()?;
+        self.bytes.set(self.bytes.get() + bytes.len());
+        let path = place(self.files, path);
+        self.read.borrow_mut().insert(path, bytes.clone());
+        Ok(bytes)
     }
 
     pub(super) fn sources(
@@ -77,10 +101,15 @@ impl<'f> Recorder<'f> {
 
 impl Files for Recorder<'_> {
     fn read_bytes(&self, path: &Path) -> std::io::Result<Vec<u8>> {
-        let bytes = self.files.read_bytes(path)?;
-        let path = place(self.files, path);
-        self.read.borrow_mut().insert(path, bytes.clone());
-        Ok(bytes)
+        self.record(path, || self.files.read_bytes(path))
+    }
+
+    fn read_confidential(&self, path: &Path) -> std::io::Result<Vec<u8>> {
+        self.record(path, || self.files.read_confidential(path))
+    }
+
+    fn confidential_variable(&self, name: &str) -> Option<&str> {
+        self.files.confidential_variable(name)
     }
 
     fn exists(&self, path: &Path) -> bool {

@@ -23,6 +23,9 @@ const MAX_DEPTH: usize = 64;
 /// Maximum number of nodes after aliases and merge keys are expanded: 100 times a large real file.
 const MAX_NODES: usize = 200_000;
 
+/// Maximum bytes of keys and values after aliases and `extends` are expanded. Readers copy each of them.
+const MAX_TEXT_BYTES: usize = 8 * 1024 * 1024;
+
 /// Maximum number of bytes that interpolation may produce in one file.
 const MAX_INTERPOLATED_BYTES: usize = 8 * 1024 * 1024;
 
@@ -36,6 +39,8 @@ pub(super) struct Node {
     pub(super) tag: MergeTag,
     /// Number of nodes in this subtree, with aliases expanded.
     size: usize,
+    /// Bytes of text in this subtree, with aliases expanded.
+    bytes: usize,
     /// Height of this subtree, with aliases expanded.
     height: usize,
 }
@@ -62,6 +67,14 @@ impl Node {
         let size = children
             .iter()
             .fold(1_usize, |sum, c| sum.saturating_add(c.size + 1));
+        let own = match &value {
+            Value::Text(text) => text.len(),
+            Value::Map(pairs) => pairs.iter().map(|pair| pair.key.len()).sum(),
+            Value::Null | Value::Faulty | Value::List(_) => 0,
+        };
+        let bytes = children
+            .iter()
+            .fold(own, |sum, c| sum.saturating_add(c.bytes));
         let height = children.iter().map(|c| c.height).max().unwrap_or(0) + 1;
         Self {
             at,
@@ -69,6 +82,7 @@ impl Node {
             plain: false,
             tag: MergeTag::None,
             size,
+            bytes,
             height,
         }
     }
@@ -79,7 +93,7 @@ impl Node {
 
     /// Whether the subtree is small enough to traverse.
     pub(super) fn is_bounded(&self) -> bool {
-        self.size <= MAX_NODES && self.height <= MAX_DEPTH
+        self.size <= MAX_NODES && self.bytes <= MAX_TEXT_BYTES && self.height <= MAX_DEPTH
     }
 }
 
@@ -137,6 +151,26 @@ pub(super) struct Budget {
     nodes: usize,
     /// Bytes produced by interpolation.
     interpolated: usize,
+    /// Bytes of text that aliases repeat.
+    repeated: usize,
+    /// Nodes and bytes of the services that `extends` has made.
+    extended: (usize, usize),
+}
+
+impl Budget {
+    /// Counts a service that `extends` has made.
+    pub(super) fn extend(&mut self, service: &Node) -> Result<(), String> {
+        let (nodes, bytes) = &mut self.extended;
+        *nodes = nodes.saturating_add(service.size);
+        *bytes = bytes.saturating_add(service.bytes);
+        match *nodes <= MAX_NODES && *bytes <= MAX_TEXT_BYTES {
+            true => Ok(()),
+            false => Err(format!(
+                "with 'extends' resolved the file has more than {MAX_NODES} values or {} MiB",
+                MAX_TEXT_BYTES >> 20
+            )),
+        }
+    }
 }
 
 /// Reading cannot go on; the fault has been reported.
@@ -307,7 +341,7 @@ impl Loader<'_, '_> {
         let mut unset = Vec::new();
         let result = interpolate(&text, self.variables, &mut unset);
         let path = self.path();
-        for finding in unset {
+        for finding in unset.into_iter().take(self.report.room_for_warnings()) {
             let place = dollar_place(self.source, at, &text, finding.dollar);
             self.report.warn(place, &path, finding.text);
         }
@@ -319,7 +353,11 @@ impl Loader<'_, '_> {
                     Some(hint) => self.report.error_hint(place, &path, finding.text, hint),
                     None => self.report.error(place, &path, finding.text),
                 }
-                return Ok(None);
+                return if self.report.is_full() {
+                    Err(Fatal)
+                } else {
+                    Ok(None)
+                };
             }
         };
         self.budget.interpolated += value.len();
@@ -340,6 +378,13 @@ impl Loader<'_, '_> {
             return Err(Fatal);
         };
         self.spend(at, node.size)?;
+        self.budget.repeated = self.budget.repeated.saturating_add(node.bytes);
+        if self.budget.repeated > MAX_TEXT_BYTES {
+            let (path, limit) = (self.path(), MAX_TEXT_BYTES >> 20);
+            let text = format!("with its aliases expanded the file has more than {limit} MiB");
+            self.report.error(at, &path, text);
+            return Err(Fatal);
+        }
         if self.stack.len() + node.height > MAX_DEPTH {
             return Err(self.too_deep(at));
         }

@@ -3,28 +3,31 @@
 //! An archive may name tags, and the engine would apply them: an `nginx:1` from elsewhere would replace the local one.
 //! So tags are stripped from incoming archives, and their images are found by content.
 
+mod digest;
 mod lacking;
+mod lists;
+mod part;
 mod piles;
 mod sent;
 
 use std::collections::BTreeSet;
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use serde_json::Value;
-use tar::{Archive, Builder, EntryType, Header};
+use tar::{Builder, Entry, EntryType, Header};
 use tokio::sync::oneshot;
 
-use crate::archive::{PIECE, PieceReader, PieceWriter, build, finish, open, pieces};
+use crate::archive::{HeaderLimit, PIECE, PieceReader, PieceWriter, build, finish, open, pieces};
 use lacking::{Described, MAX_PART};
+use lists::{Index, Listed};
 pub use piles::{MAX_PILES, Pile, Piles, piles};
 pub use sent::{SentImage, spared_files};
 
 /// Size limit in bytes for the entries that name tags. They have one line per image.
-const MAX_LIST: u64 = 4 * 1024 * 1024;
+const MAX_LIST: u64 = 1024 * 1024;
 
 /// Maximum number of entries in an archive. There are a few for each layer of each image.
 const MAX_ENTRIES: usize = 65_536;
@@ -34,11 +37,7 @@ const MANIFEST: &str = "manifest.json";
 const INDEX: &str = "index.json";
 const REPOSITORIES: &str = "repositories";
 
-/// Annotations that hold image tags in `index.json`.
-const NAMES: [&str; 2] = [
-    "io.containerd.image.name",
-    "org.opencontainers.image.ref.name",
-];
+const BLOCK: u64 = 512;
 
 /// The entries to remove from an archive, in addition to its tags.
 #[derive(Debug, Clone)]
@@ -106,7 +105,7 @@ pub fn rewritten(
     let cleaning = tokio::task::spawn_blocking(move || {
         let end = to.clone();
         let out = BufWriter::with_capacity(PIECE, PieceWriter(to));
-        match clean(PieceReader::new(from), out, (&omitted, here.as_ref())) {
+        match rewrite(PieceReader::new(from), out, (&omitted, here.as_ref())) {
             Ok(all) => drop(seen.send(all)),
             Err(error) => drop(end.blocking_send(Err(error))),
         }
@@ -124,37 +123,46 @@ pub fn rewritten(
     stream::select(cleaned, fed)
 }
 
-fn clean(
+/// The blocking form of [`rewritten`].
+///
+/// # Errors
+/// When the archive is damaged or refused. The output then has no lists of images, so an engine loads nothing.
+pub fn rewrite(
     from: impl Read,
     to: impl Write,
     (omitted, here): (&Omitted, Option<&Piles>),
 ) -> io::Result<Seen> {
-    let mut archive = open(from)?;
+    let limit = HeaderLimit::default();
+    let mut archive = open(limit.reader(from))?;
     build(to, |out| {
-        let (described, names) = pass(&mut archive, out, omitted)?;
+        let entries = limit.entries(archive.entries()?);
+        let (described, lists) = pass(entries, out, omitted, here.is_some())?;
         finish(archive)?;
-        let mut lacks = false;
-        if let Some(here) = here {
-            let lacking = described.lacking(&names.all)?;
-            lacking.iter().try_for_each(|image| image.check(here))?;
-            lacks = !lacking.is_empty();
+        let lacks = here.map_or(Ok(false), |here| described.check(here))?;
+        for (mut header, name, list) in lists {
+            header.set_size(list.len() as u64);
+            out.append_data(&mut header, name, &list[..])?;
         }
         Ok(Seen {
+            images: described.images().cloned().collect(),
             paths: described.listed,
-            images: described.configs.into_values().collect(),
             lacks,
         })
     })
 }
 
-fn pass(
-    archive: &mut Archive<impl Read>,
+/// The lists of images as the engine will get them.
+type Lists = Vec<(Header, PathBuf, Vec<u8>)>;
+
+fn pass<'a, R: Read + 'a>(
+    entries: impl Iterator<Item = io::Result<Entry<'a, R>>>,
     out: &mut Builder<impl Write>,
     omitted: &Omitted,
-) -> io::Result<(Described, Names)> {
-    let mut names = Names::default();
+    verifies: bool,
+) -> io::Result<(Described, Lists)> {
+    let (mut names, mut lists) = (Names::default(), Lists::new());
     let mut described = Described::default();
-    for entry in archive.entries()? {
+    for entry in entries {
         let mut entry = entry?;
         if entry.path_bytes() != entry.header().path_bytes() {
             return Err(io::Error::other("a name in it is too long for an image"));
@@ -175,35 +183,60 @@ fn pass(
             out.append_link(&mut header, &name, target)?;
             continue;
         }
-        let strip: fn(&mut Value) = match name.to_str() {
-            Some(MANIFEST) => strip_manifest,
-            Some(INDEX) => strip_index,
-            Some(REPOSITORIES) => continue,
-            Some(_) | None if omitted.has(&name) => continue,
-            Some(_) | None => {
-                header.set_size(entry.size());
+        let size = entry.size();
+        match name.to_str() {
+            Some(MANIFEST | INDEX) if size > MAX_LIST => {
+                return Err(io::Error::other("its list of images has more than 1 MiB"));
+            }
+            Some(MANIFEST) => {
+                let list: Vec<Listed> = serde_json::from_reader(BufReader::new(entry))?;
+                described.take_list(&list)?;
+                lists.push((header, name, serde_json::to_vec(&list)?));
+            }
+            Some(INDEX) => {
+                let index: Index = serde_json::from_reader(BufReader::new(entry))?;
+                described.take_index(&index);
+                lists.push((header, name, serde_json::to_vec(&index)?));
+            }
+            text if text == Some(REPOSITORIES) || omitted.has(&name) => {
+                io::copy(&mut entry, &mut io::sink())?;
+            }
+            // Engines ignore the size of a folder, and would read its content as further entries.
+            _ if kind.is_dir() => out.append_data(&mut header, &name, io::empty())?,
+            _ => {
+                header.set_size(size);
                 let mut start = Vec::new();
-                if entry.size() <= MAX_PART {
+                if size <= MAX_PART {
                     entry.read_to_end(&mut start)?;
                     described.take_part(&name, &start)?;
                 }
-                out.append_data(&mut header, &name, start.as_slice().chain(&mut entry))?;
-                continue;
+                let content = start.as_slice().chain(&mut entry);
+                match verifies {
+                    true => drop(
+                        described
+                            .present
+                            .insert(append_hashed(out, header, &name, content)?),
+                    ),
+                    false => out.append_data(&mut header, &name, content)?,
+                }
             }
-        };
-        if entry.size() > MAX_LIST {
-            return Err(io::Error::other("its list of images is too long"));
         }
-        let mut list: Value = serde_json::from_reader(&mut entry)?;
-        if name == Path::new(MANIFEST) {
-            described.take_list(&list)?;
-        }
-        strip(&mut list);
-        let list = serde_json::to_vec(&list)?;
-        header.set_size(list.len() as u64);
-        out.append_data(&mut header, &name, &list[..])?;
     }
-    Ok((described, names))
+    Ok((described, lists))
+}
+
+/// Appends a file and returns its digest. A decompressor pulls the content, so the builder writes only the header.
+fn append_hashed(
+    out: &mut Builder<impl Write>,
+    mut header: Header,
+    name: &Path,
+    content: impl Read,
+) -> io::Result<String> {
+    out.append_data(&mut header, name, io::empty())?;
+    let digest = digest::copy(content, out.get_mut())?;
+    let padding = header.size()?.wrapping_neg() % BLOCK;
+    io::copy(&mut io::repeat(0).take(padding), out.get_mut())?;
+    Ok(digest)
 }
 
 /// The name under which an engine unpacks an entry: `./a//b` is `a/b`.
@@ -261,28 +294,11 @@ impl Names {
     }
 }
 
-fn strip_manifest(list: &mut Value) {
-    for image in list.as_array_mut().into_iter().flatten() {
-        if let Some(image) = image.as_object_mut() {
-            image.insert("RepoTags".to_owned(), Value::Null);
-        }
-    }
-}
-
-fn strip_index(list: &mut Value) {
-    let images = list.get_mut("manifests").and_then(Value::as_array_mut);
-    for image in images.into_iter().flatten() {
-        let notes = image.get_mut("annotations").and_then(Value::as_object_mut);
-        if let Some(notes) = notes {
-            notes.retain(|name, _| !NAMES.contains(&name.as_str()));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::TryStreamExt as _;
     use serde_json::json;
+    use tar::Archive;
 
     use super::*;
 
@@ -313,10 +329,13 @@ mod tests {
     #[tokio::test]
     async fn an_image_from_elsewhere_brings_no_tags_and_all_its_layers() {
         let layer = vec![7; 300_000];
-        let manifest = json!([{ "Config": "a.json", "RepoTags": ["nginx:1"], "Layers": ["l"] }]);
-        let index = json!({ "manifests": [{
+        let manifest = json!([{ "Config": "a.json", "RepoTags": ["nginx:1"], "repotags": ["nginx:2"], "Layers": ["l"] }]);
+        let index = json!({ "schemaVersion": 2, "Manifests": ["nginx"], "manifests": [{
+            "mediaType": "stays",
+            "size": 1,
             "digest": "sha256:0",
-            "annotations": { "io.containerd.image.name": "nginx:1", "other": "stays" },
+            "annotations": { "io.containerd.image.name": "nginx:1" },
+            "ANNOTATIONS": { "io.containerd.image.name": "nginx:2" },
         }] });
         let whole = archive(&[
             ("l", &layer),
@@ -411,5 +430,91 @@ mod tests {
         assert!(cleaned(&whole[..50_000]).await.is_err(), "cut");
         let list = archive(&[("manifest.json", b"no list")]);
         assert!(cleaned(&list).await.is_err(), "damaged");
+    }
+
+    /// Uploads an image in Docker's layout and in OCI's, and returns for each whether it lacks layers.
+    fn upload(config: &str, layers: [&[u8]; 2], here: &Piles) -> [Option<bool>; 2] {
+        let hash = |text: &str| digest::of(text.as_bytes()).unwrap();
+        let manifest = json!({ "config": { "digest": hash(config) } }).to_string();
+        let image = json!({ "mediaType": "m", "size": 1, "digest": hash(&manifest) });
+        let index = json!({ "schemaVersion": 2, "manifests": [image] });
+        let list = json!([{ "Config": "c", "Layers": ["1", "2"] }]);
+        [(MANIFEST, list, ""), (INDEX, index, &manifest)].map(|(name, list, manifest)| {
+            let whole = archive(&[
+                (name, list.to_string().as_bytes()),
+                ("c", config.as_bytes()),
+                ("m", manifest.as_bytes()),
+                ("1", layers[0]),
+                ("2", layers[1]),
+            ]);
+            let (mut checked, mut plain) = (Vec::new(), Vec::new());
+            let seen = rewrite(&whole[..], &mut checked, (&Omitted::nothing(), Some(here)));
+            rewrite(&whole[..], &mut plain, (&Omitted::nothing(), None)).unwrap();
+            match seen {
+                Ok(_) => assert_eq!(checked, plain),
+                Err(_) => assert!(!String::from_utf8_lossy(&checked).contains(name)),
+            }
+            seen.ok().map(|seen| seen.lacks)
+        })
+    }
+
+    // docs/operate/security.md: layers of private images by their digests
+    #[test]
+    fn an_archive_may_lack_only_layers_that_are_here() {
+        let layers = [b"a", b"b"].map(|layer| digest::of(&layer[..]).unwrap());
+        let rootfs = json!({ "diff_ids": layers });
+        let config = json!({ "rootfs": rootfs }).to_string();
+        let (nothing, mut lower) = (Piles::default(), Piles::default());
+        lower.add(&layers[..1]);
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        gzip.write_all(b"a").unwrap();
+        let (gzip, zstd) = (
+            gzip.finish().unwrap(),
+            zstd::encode_all(&b"b"[..], 1).unwrap(),
+        );
+        assert_eq!(upload(&config, [b"a", b"b"], &nothing), [Some(false); 2]);
+        assert_eq!(upload(&config, [&gzip, &zstd], &nothing), [Some(false); 2]);
+        assert_eq!(upload(&config, [b"", b"b"], &lower), [Some(true); 2]);
+        assert_eq!(upload(&config, [b"", b"b"], &nothing), [None; 2]);
+        assert_eq!(upload(&config, [b"a", b""], &lower), [None; 2]);
+        for hidden in [
+            format!(" {config}"),
+            config.replace("rootfs", "RootFS"),
+            config.replace("diff_ids", "diff_id\u{17f}"),
+            format!(r#"{{"rootfs":{rootfs},"rootfs":{{}}}}"#),
+            format!("{config}{}", " ".repeat(1 << 20)),
+        ] {
+            assert_eq!(
+                upload(&hidden, [b"", b""], &nothing),
+                [None; 2],
+                "{hidden:.200}"
+            );
+        }
+    }
+
+    // docs/operate/security.md: an image under another's name
+    #[tokio::test]
+    async fn a_folder_hides_no_entries() {
+        let hidden = odd(&[(MANIFEST, EntryType::Regular)], "");
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::Directory);
+        header.set_mode(0o755);
+        header.set_size(hidden.len() as u64);
+        let mut out = Builder::new(Vec::new());
+        out.append_data(&mut header, "a", &hidden[..]).unwrap();
+        let cleaned = cleaned(&out.into_inner().unwrap()).await.unwrap();
+        assert!(!String::from_utf8_lossy(&cleaned).contains("nginx"));
+    }
+
+    // docs/operate/security.md: small input, much work
+    #[test]
+    fn an_endless_name_is_refused() {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::GNULongName);
+        header.set_size(1 << 28);
+        header.set_cksum();
+        let from = header.as_bytes().chain(io::repeat(b'a'));
+        let error = rewrite(from, io::sink(), (&Omitted::nothing(), None)).unwrap_err();
+        assert!(error.to_string().contains("8 MiB of headers"), "{error}");
     }
 }

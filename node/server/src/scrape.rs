@@ -3,14 +3,15 @@
 //! Any client that reaches it can read the names of all services and hosts, so it is off unless the user configures an
 //! address.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_base::Caller;
 use dunlin_base::host::listen;
+use dunlin_state::model::limit::network;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -43,16 +44,19 @@ impl Scrapes {
     pub(crate) async fn serve(self, subjects: Arc<Subjects>, stop: CancellationToken) {
         let router = crate::v1::metrics(subjects);
         let mut connections = JoinSet::new();
+        let mut open = Vec::new();
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
                 Some(_ended) = connections.join_next() => {}
-                accepted = self.listener.accept(), if connections.len() < MAX_CONNECTIONS => {
+                accepted = self.listener.accept() => {
                     match accepted {
-                        Ok((stream, _)) => {
+                        Ok((stream, from)) => {
+                            make_room(&mut open);
                             let caller = Caller::viewer("prometheus");
                             let served = converse(stream, router.clone(), caller, stop.clone());
-                            connections.spawn(timeout(LIFETIME, served));
+                            let task = connections.spawn(timeout(LIFETIME, served));
+                            open.push((network(from.ip()), task));
                         }
                         Err(error) => {
                             tracing::warn!(%error, "cannot accept a connection for metrics");
@@ -66,5 +70,17 @@ impl Scrapes {
         if timeout(DRAIN, drained).await.is_err() {
             connections.shutdown().await;
         }
+    }
+}
+
+/// Closes the oldest connection of the client that has most, so that idle connections never make a scrape wait.
+fn make_room(open: &mut Vec<(IpAddr, AbortHandle)>) {
+    open.retain(|(_, task)| !task.is_finished());
+    if open.len() < MAX_CONNECTIONS {
+        return;
+    }
+    let count = |at: &usize| open.iter().filter(|(from, _)| *from == open[*at].0).count();
+    if let Some(oldest) = (0..open.len()).rev().max_by_key(count) {
+        open.remove(oldest).1.abort();
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{DefaultBodyLimit, Query, RawPathParams, Request, State};
+use axum::extract::{Query, RawPathParams, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, get, on};
@@ -42,10 +42,13 @@ macro_rules! route_all {
             let mut router = Router::new();
             $(
                 let endpoint: Endpoint = |subjects, head, _request| Box::pin(async move {
-                    let body = read!(head _request $transport $($body)?);
+                    let (body, turn) = read!(head _request $transport $($body)?);
                     let call = head.call::<op::$name, _>(body)?;
                     let shared = Arc::clone(&subjects);
-                    let work = async move { $handler((*shared).as_ref(), call).await };
+                    let work = async move {
+                        let _turn = turn;
+                        $handler((*shared).as_ref(), call).await
+                    };
                     respond!(subjects work $name $method $transport)
                 });
                 router = router.route($path, route(MethodFilter::$method, Right::$right, endpoint));
@@ -57,21 +60,19 @@ macro_rules! route_all {
 
 macro_rules! read {
     ($head:ident $request:ident frames $($first:ident)?) => {
-        upload($request)
+        (upload($request), ())
     };
     ($head:ident $request:ident tar) => {
-        check_type(&$request, &$head.caller).map(|()| upload($request))?
+        check_type(&$request, &$head.caller).map(|()| (upload($request), ()))?
     };
-    ($head:ident $request:ident json ReplaceRequest) => {{
-        let mut request = $request;
-        DefaultBodyLimit::max(MAX_REPLACEMENT).apply(&mut request);
-        body::read(request).await?
-    }};
+    ($head:ident $request:ident json ReplaceRequest) => {
+        body::read($request, &$head.caller, MAX_REPLACEMENT).await?
+    };
     ($head:ident $request:ident json $body:ident) => {
-        body::read($request).await?
+        body::read($request, &$head.caller, MAX_BODY).await?
     };
     ($head:ident $request:ident $transport:ident) => {
-        Empty {}
+        (Empty {}, ())
     };
 }
 
@@ -84,6 +85,10 @@ macro_rules! respond {
     };
     ($subjects:ident $work:ident $name:ident $method:ident text) => {
         Ok(typed(METRICS_TYPE, $work.await?.into()))
+    };
+    // Reading a project ends with its caller. The operation itself protects the part that writes.
+    ($subjects:ident $work:ident $name:ident $method:ident tar) => {
+        $work.await.map(json::<op::$name>)
     };
     ($subjects:ident $work:ident $name:ident GET json) => {
         $work.await.map(json::<op::$name>)
@@ -120,7 +125,6 @@ fn complete(router: Router<Arc<Subjects>>, subjects: Arc<Subjects>) -> Router {
         .method_not_allowed_fallback(async |Extension(caller), request: Request| {
             no_route(&caller, &request, Some(request.method()))
         })
-        .layer(DefaultBodyLimit::max(MAX_BODY))
         .with_state(subjects)
 }
 

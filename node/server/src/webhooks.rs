@@ -4,9 +4,11 @@
 //! the caller either signs the request with or includes in it. A call only makes the cluster query the registry at
 //! once, so a replayed call finds nothing newer. A job runs once per event of a forge or registry.
 
+use std::time::Duration;
+
 use axum::Router;
-use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Path, Query, State};
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -14,6 +16,7 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use dunlin_services::Services;
 use dunlin_services::tags::{CALL, Looked, look_now};
 use dunlin_state::model::{PanelSite, ServiceKey};
+use futures::TryStreamExt as _;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::Deserialize;
 use serde_json::Value;
@@ -22,12 +25,17 @@ use sha2::Sha256;
 /// Maximum body size. Forges describe every commit of a push.
 const MAX_BODY: usize = 4 * 1024 * 1024;
 
+/// Bytes of a body that are kept to recognise a registry, once the caller has shown the secret.
+const MAX_KEPT: usize = 256 * 1024;
+
+/// Time for the body to arrive. Forges give up sooner.
+const TRANSFER: Duration = Duration::from_secs(30);
+
 const SCRIPT: &str = "a script";
 
 pub(crate) fn router<S: Clone + Send + Sync + 'static>(context: Services) -> Router<S> {
     Router::new()
         .route("/webhooks/{namespace}/{name}", post(call))
-        .layer(DefaultBodyLimit::max(MAX_BODY))
         .with_state(context)
 }
 
@@ -43,16 +51,25 @@ async fn call(
     Path((namespace, name)): Path<(String, String)>,
     Query(InAddress { secret: given }): Query<InAddress>,
     headers: HeaderMap,
-    body: Bytes,
+    body: Body,
 ) -> Response {
     let service = ServiceKey::new(&namespace, &name).ok();
-    let known = service.and_then(|service| {
-        let key = PanelSite::webhook(&service).ok()?;
-        let secret = context.vault.value(&key)?;
-        Some((caller((&headers, &given), &body, &secret)?, service))
-    });
-    // A caller without the secret must not learn whether the service exists.
-    let Some((caller, service)) = known else {
+    let key = service
+        .as_ref()
+        .and_then(|service| PanelSite::webhook(service).ok());
+    let secret = key.and_then(|key| context.vault.value(&key));
+    let mut verifier = Verifier::new((&headers, &given), secret.as_deref());
+    // A caller without the secret must not learn whether the service exists, so every body is read.
+    let read = tokio::time::timeout(TRANSFER, verifier.read(body)).await;
+    let late = (
+        StatusCode::REQUEST_TIMEOUT,
+        "the body has not come within 30 s\n",
+    );
+    if let Err(refusal) = read.unwrap_or(Err(late)) {
+        return refusal.into_response();
+    }
+    let hash = verifier.hash.finalize();
+    let Some((caller, service)) = verifier.caller().zip(service) else {
         let text = "no webhook matches this secret\n";
         return (StatusCode::UNAUTHORIZED, text).into_response();
     };
@@ -62,7 +79,7 @@ async fn call(
     {
         return format!("{service} has this webhook\n").into_response();
     }
-    match look_now(&context, &service, &author(caller, &body)).await {
+    match look_now(&context, &service, &author(caller, hash)).await {
         Ok(Looked::Updated) => {
             (StatusCode::ACCEPTED, format!("{service} is updated\n")).into_response()
         }
@@ -78,30 +95,88 @@ async fn call(
     }
 }
 
-/// Authenticates a call and returns the kind of caller.
-fn caller(
-    (headers, given): (&HeaderMap, &str),
-    body: &[u8],
-    secret: &[u8],
-) -> Option<&'static str> {
+/// Authenticates a call while its body passes. It keeps no byte of a caller that has not shown the secret.
+struct Verifier {
+    proof: Option<Proof>,
+    hash: blake3::Hasher,
+}
+
+enum Proof {
+    /// A forge's signature, still to be checked.
+    Signature(&'static str, Vec<u8>, Box<Hmac<Sha256>>),
+    GitLab,
+    /// The right token, and the beginning of the body.
+    Token(Vec<u8>),
+}
+
+impl Verifier {
+    fn new(request: (&HeaderMap, &str), secret: Option<&[u8]>) -> Self {
+        Self {
+            proof: secret.and_then(|secret| proof(request, secret)),
+            hash: blake3::Hasher::new(),
+        }
+    }
+
+    async fn read(&mut self, body: Body) -> Result<(), (StatusCode, &'static str)> {
+        let cut = |_error| (StatusCode::BAD_REQUEST, "the body is cut\n");
+        let (mut pieces, mut length) = (body.into_data_stream(), 0);
+        while let Some(piece) = pieces.try_next().await.map_err(cut)? {
+            length += piece.len();
+            if length > MAX_BODY {
+                return Err((
+                    StatusCode::PAYLOAD_TOO_LARGE,
+                    "the body has more than 4 MiB\n",
+                ));
+            }
+            self.update(&piece);
+        }
+        Ok(())
+    }
+
+    fn update(&mut self, piece: &[u8]) {
+        self.hash.update(piece);
+        match &mut self.proof {
+            Some(Proof::Signature(_, _, mac)) => mac.update(piece),
+            Some(Proof::Token(kept)) => kept.extend(piece.iter().take(MAX_KEPT - kept.len())),
+            Some(Proof::GitLab) | None => {}
+        }
+    }
+
+    /// The kind of caller, if it has the secret.
+    fn caller(self) -> Option<&'static str> {
+        match self.proof? {
+            Proof::Signature(forge, signature, mac) => {
+                mac.verify_slice(&signature).is_ok().then_some(forge)
+            }
+            Proof::GitLab => Some("GitLab"),
+            Proof::Token(kept) => Some(registry(&kept).unwrap_or(SCRIPT)),
+        }
+    }
+}
+
+fn proof((headers, given): (&HeaderMap, &str), secret: &[u8]) -> Option<Proof> {
     let text = |name: &str| headers.get(name)?.to_str().ok();
+    let signed = |forge, signature: &str| {
+        let signature = HEXLOWER_PERMISSIVE.decode(signature.as_bytes()).ok()?;
+        let mac = Hmac::new_from_slice(secret).ok()?;
+        Some(Proof::Signature(forge, signature, Box::new(mac)))
+    };
     // Gitea also sends GitHub's signature header, so check its own first.
     if let Some(signature) = text("x-gitea-signature") {
-        return is_signed(signature, body, secret).then_some("Gitea");
+        return signed("Gitea", signature);
     }
     if let Some(signature) = text("x-hub-signature-256") {
-        let signature = signature.strip_prefix("sha256=")?;
-        return is_signed(signature, body, secret).then_some("GitHub");
+        return signed("GitHub", signature.strip_prefix("sha256=")?);
     }
     if let Some(token) = text("x-gitlab-token") {
-        return is_same(token, secret).then_some("GitLab");
+        return is_same(token, secret).then_some(Proof::GitLab);
     }
     // Harbor sends the header as the user configured it, with or without a scheme.
     let token = text(header::AUTHORIZATION.as_str());
     let token = token.map_or(given, |token| {
         token.strip_prefix("Bearer ").unwrap_or(token)
     });
-    is_same(token, secret).then(|| registry(body).unwrap_or(SCRIPT))
+    is_same(token, secret).then(|| Proof::Token(Vec::new()))
 }
 
 /// Recognises a registry by the shape of the body.
@@ -117,22 +192,13 @@ fn registry(body: &[u8]) -> Option<&'static str> {
 
 /// The author that is recorded for a call. Forges and registries timestamp each event and may redeliver it, so the same
 /// event gets the same author. Scripts may call as often as they like.
-fn author(caller: &str, body: &[u8]) -> String {
+fn author(caller: &str, body: blake3::Hash) -> String {
     match caller {
         SCRIPT => format!("webhook of {caller}"),
         _ => {
-            let call = blake3::hash(body).to_hex();
+            let call = body.to_hex();
             format!("webhook of {caller}{CALL}{}", &call[..16])
         }
-    }
-}
-
-fn is_signed(signature: &str, body: &[u8], secret: &[u8]) -> bool {
-    let signature = HEXLOWER_PERMISSIVE.decode(signature.as_bytes());
-    let signed = Hmac::<Sha256>::new_from_slice(secret).map(|mac| mac.chain_update(body));
-    match (signature, signed) {
-        (Ok(signature), Ok(signed)) => signed.verify_slice(&signature).is_ok(),
-        (Err(_), _) | (_, Err(_)) => false,
     }
 }
 
@@ -149,6 +215,12 @@ mod tests {
     const SECRET: &[u8] = b"It's a Secret to Everybody";
     const BODY: &[u8] = b"Hello, World!";
     const SIGNATURE: &str = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
+
+    fn caller(request: (&HeaderMap, &str), body: &[u8], secret: &[u8]) -> Option<&'static str> {
+        let mut verifier = Verifier::new(request, Some(secret));
+        body.chunks(5).for_each(|piece| verifier.update(piece));
+        verifier.caller()
+    }
 
     #[test]
     fn callers_are_known_by_the_secret_of_the_service() {
@@ -202,6 +274,7 @@ mod tests {
 
     #[test]
     fn a_call_that_is_repeated_has_the_same_author() {
+        let author = |caller, body: &[u8]| author(caller, blake3::hash(body));
         let [first, again] = [author("GitHub", BODY), author("GitHub", BODY)];
         assert_eq!(first, again);
         assert_ne!(first, author("GitHub", b"other"));

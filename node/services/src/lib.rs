@@ -22,6 +22,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use dunlin_base::Context;
+use dunlin_base::turns::Turns;
 use dunlin_data::Data;
 use dunlin_images::Images;
 
@@ -30,7 +31,7 @@ pub struct Services {
     context: Context,
     pub data: Data,
     pub images: Images,
-    deploys: projects::Deploys,
+    deploys: Arc<Turns>,
     pending: Arc<pending::Pending>,
 }
 
@@ -47,7 +48,7 @@ impl Services {
         Self {
             data: Data::new(context.clone()),
             images: Images::new(context.clone()),
-            deploys: projects::Deploys::default(),
+            deploys: Arc::new(Turns::new(projects::AT_ONCE)),
             pending: pending::Pending::new(
                 &context.info.data_dir,
                 context.info.cluster.to_string(),

@@ -5,7 +5,8 @@
 //! its changes are written only if that snapshot is still current ([`write`]).
 
 mod decide;
-
+pub mod planner;
+mod process;
 mod sent;
 #[cfg(test)]
 mod tests;
@@ -15,14 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::{DeployedProject, ErrorBody, ErrorCode, ProjectQuery, op};
+use dunlin_base::turns::Turn;
 use dunlin_base::{Answer, ByteStream, Caller, Failure, Upload};
 use dunlin_deploy::Kept;
 use futures::StreamExt as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use self::sent::Sent;
+use self::planner::{Files, Job};
 use crate::Services;
 
 pub use sent::NOWHERE;
@@ -33,85 +33,63 @@ const MAX_ARCHIVE: usize = 8 << 20;
 /// Timeout for the upload of an archive.
 const TRANSFER: Duration = Duration::from_secs(60);
 
-/// Maximum concurrent deploys. Each holds an archive in memory, and parsing it is CPU-bound.
-const AT_ONCE: usize = 4;
+/// Maximum concurrent deploys. Each holds an archive in memory, and a [`planner`].
+pub(crate) const AT_ONCE: usize = 3;
 
 /// Maximum attempts to decide a deploy while the cluster's state keeps changing.
 const ATTEMPTS: usize = 3;
 
-/// Limits the number of concurrent deploys.
-#[derive(Debug, Clone)]
-pub(crate) struct Deploys(Arc<Semaphore>);
-
-/// A deploy permit, released on drop. The semaphore is never closed, so this is never `None`.
-type Turn = Option<OwnedSemaphorePermit>;
-
-impl Deploys {
-    async fn turn(&self) -> Turn {
-        Arc::clone(&self.0).acquire_owned().await.ok()
-    }
-}
-
-impl Default for Deploys {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(AT_ONCE)))
-    }
-}
-
 pub async fn take(context: &Services, call: Upload<op::DeployProject>) -> Answer<DeployedProject> {
     let (caller, query, request) = (call.caller, call.query, call.body);
 
-    let turn = context.deploys.turn().await;
+    let turn = context.deploys.take(&caller).await;
     let archive = timeout(TRANSFER, collect(request)).await;
     let archive = archive.map_err(|_elapsed| {
         let text = format!("the archive has not come within {} s", TRANSFER.as_secs());
         Failure::new(ErrorCode::BadRequest, text)
     })??;
-    let is_local = caller.is_local();
-    let sent = blocking(move || Sent::unpack(&archive, &query, is_local)).await??;
-    hand_in(context.clone(), caller, sent, turn).await
+    let files = Files::Archive {
+        length: archive.len(),
+        is_local: caller.is_local(),
+    };
+    settle(context, &caller, (&Job { files, query }, &archive), turn).await
 }
 
-/// Deploys stored project files, including the user's edits.
+/// Deploys the stored files of a project as a user has edited them.
 pub async fn deploy(
     context: Services,
     caller: Caller,
-    files: Kept,
+    (stored, edited): (Kept, Kept),
     asked: &ProjectQuery,
 ) -> Result<DeployedProject, Failure> {
-    let turn = context.deploys.turn().await;
-    hand_in(context, caller, Sent::kept(files, asked), turn).await
-}
-
-async fn hand_in(
-    context: Services,
-    caller: Caller,
-    sent: Sent,
-    turn: Turn,
-) -> Result<DeployedProject, Failure> {
-    // The deploy continues if the caller disconnects, because services that it has stopped must be started again.
-    let tasks = context.tasks.clone();
-    let deployed = Box::pin(async move {
-        let _turn = turn;
-        settle(&context, &caller, sent).await
-    });
-    tasks.finish(deployed).await
+    let turn = context.deploys.take(&caller).await;
+    let (files, query) = (Files::Kept(Box::new([stored, edited])), asked.clone());
+    settle(&context, &caller, (&Job { files, query }, &[]), turn).await
 }
 
 /// Deploys a project on behalf of a caller and returns the result.
 async fn settle(
     context: &Services,
     caller: &Caller,
-    sent: Sent,
+    (job, archive): (&Job, &[u8]),
+    turn: Turn,
 ) -> Result<DeployedProject, Failure> {
-    let sent = Arc::new(sent);
-    let asked = sent.asked();
+    let turn = Arc::new(turn);
     let mut attempts = 1;
     loop {
-        let decided = decide::decide(context, caller, &sent).await?;
-        let written = match asked.dry_run {
+        let decided = decide::decide(context, caller, job, archive).await?;
+        let written = match job.query.dry_run {
             true => write::plan(context, caller, decided).await,
-            false => write::write(context, caller, decided, asked.remove_orphans).await,
+            false => {
+                // Writing continues if the caller disconnects, because services that it has stopped must start again.
+                let (shared, caller, turn) = (context.clone(), caller.clone(), Arc::clone(&turn));
+                let removes = job.query.remove_orphans;
+                let writing = Box::pin(async move {
+                    let _turn = turn;
+                    write::write(&shared, &caller, decided, removes).await
+                });
+                context.tasks.finish(writing).await
+            }
         };
         match written {
             Err(Failure(body)) if body.code == ErrorCode::Conflict && attempts < ATTEMPTS => {
@@ -141,16 +119,4 @@ async fn collect(mut upload: ByteStream) -> Result<Vec<u8>, Failure> {
         }
     }
     Ok(archive)
-}
-
-/// Runs CPU-bound work on a blocking thread.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Failure> {
-    outcome(tokio::task::spawn_blocking(work)).await
-}
-
-async fn outcome<T>(task: JoinHandle<T>) -> Result<T, Failure> {
-    let done = task.await;
-    done.map_err(|error| Failure::new(ErrorCode::Internal, format!("the deploy failed: {error}")))
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use dunlin_tests::fuzz::mutate::Mutator;
-use dunlin_tests::fuzz::{TARGETS, Target, corpus, corpus_directory};
+use dunlin_tests::fuzz::{MAX_MEMORY, TARGETS, Target, corpus, corpus_directory};
 
 /// Time limit per input. A decoder that needs longer for a few kilobytes counts as a finding.
 const SLOW: Duration = Duration::from_secs(2);
@@ -44,12 +44,20 @@ fn run(target: &'static Target, words: &Words) -> Result<(), String> {
     let (start, end) = (Instant::now(), Duration::from_secs(words.seconds));
     let (mut runs, mut slowest) = (0_u64, Duration::ZERO);
     while start.elapsed() < end {
-        let input = mutator.next(&corpus);
+        let input = match runs % 1_000 {
+            0 => mutator.inflated(&corpus),
+            _ => mutator.next(&corpus),
+        };
         let begun = Instant::now();
-        let result = std::panic::catch_unwind(|| (target.run)(&input));
+        let result =
+            std::panic::catch_unwind(|| allocation_counter::measure(|| (target.run)(&input)));
         let took = begun.elapsed();
-        if result.is_err() || took > SLOW {
-            let what = if result.is_err() { "panic" } else { "slow" };
+        let finding = match result {
+            Err(_) => Some("panic"),
+            Ok(heap) if heap.bytes_max > MAX_MEMORY => Some("memory"),
+            Ok(_) => (took > SLOW).then_some("slow"),
+        };
+        if let Some(what) = finding {
             let hash = blake3::hash(&input).to_hex();
             let path = corpus_directory(target).join(format!("{what}-{}", &hash[..16]));
             std::fs::write(&path, &input).map_err(|error| error.to_string())?;

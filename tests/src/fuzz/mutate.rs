@@ -31,6 +31,17 @@ impl Mutator {
         bytes
     }
 
+    /// One of the corpus, [inflated](inflate) at random lines.
+    pub fn inflated(&mut self, corpus: &[(String, Vec<u8>)]) -> Vec<u8> {
+        let seed = self.pick(corpus);
+        let lines = seed.split(|byte| *byte == b'\n').count();
+        inflate(
+            seed,
+            self.rng.random_range(0..lines),
+            self.rng.random_range(0..lines),
+        )
+    }
+
     fn pick<'a>(&mut self, corpus: &'a [(String, Vec<u8>)]) -> &'a [u8] {
         if corpus.is_empty() {
             return &[];
@@ -75,4 +86,28 @@ impl Mutator {
             }
         }
     }
+}
+
+/// Makes one line long and repeats another, with a counter in place of `1`. Memory that grows with the product of the
+/// two shows only on such input.
+pub fn inflate(seed: &[u8], long: usize, repeated: usize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (number, line) in seed.split(|byte| *byte == b'\n').enumerate() {
+        let parts: Vec<_> = line.split(|byte| *byte == b'1').collect();
+        let copies = if number == repeated {
+            MAX_BYTES / 8 / (line.len() + 1)
+        } else {
+            0
+        };
+        for copy in 0..copies {
+            bytes.extend(parts.join((copy + 2).to_string().as_bytes()));
+            bytes.push(b'\n');
+        }
+        bytes.extend(line);
+        if number == long {
+            bytes.resize(bytes.len() + MAX_BYTES / 4, b'x');
+        }
+        bytes.push(b'\n');
+    }
+    bytes
 }

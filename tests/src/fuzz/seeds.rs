@@ -194,6 +194,8 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "hop" => of_node_link(),
         "secret" => of_secret(),
         "compose" => of_compose(),
+        "dotenv" => super::uploads::dotenv_seeds(),
+        "image" => super::uploads::image_seeds(),
         other => panic!("no seeds for {other}"),
     }
 }
@@ -425,6 +427,7 @@ fn of_compose() -> Vec<Vec<u8>> {
         "name: shop\nservices:\n  web:\n    image: nginx:1\n    ports: ['8080:80/tcp', {target: 53, published: 53, protocol: udp, mode: host}]\n    environment: {A: '1', B: \"${C:-x}\"}\n    deploy: {replicas: 3, update_config: {parallelism: 1, delay: 2s}, resources: {limits: {cpus: '0.5', memory: 64m}}}\n    healthcheck: {test: [CMD, curl, localhost], interval: 5s}\n    volumes: ['data:/data:ro', {type: bind, source: /a, target: /b}]\n    secrets: [pw, {source: pw, target: other, mode: 0440}]\nvolumes: {data: {}}\nsecrets: {pw: {external: true}}\n",
         "x-a: &a {user: root}\nservices:\n  one: {<<: *a, command: \"sh -c 'echo hi'\", x-dunlin: {runtime: process, anti_affinity: [two]}}\n  two: {<<: [*a], image: b, entrypoint: [a, b], labels: [x=y]}\nconfigs: {c: {content: \"a\"}}\n",
         "services:\n  web: {image: a, profiles: [p]}\n  big: {image: b, mem_limit: 1g, cpus: 1.5, stop_grace_period: 1m30s, restart: 'on-failure:3'}\n",
+        "x-a: &a text\nservices:\n  a:\n    image: a\n    command:\n    - *a\n  b1: {extends: a}\n",
     ];
     files.map(|text| text.as_bytes().to_vec()).to_vec()
 }

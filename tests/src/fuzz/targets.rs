@@ -17,7 +17,7 @@ use dunlin_state::observed::{Envelope, Proof, Register, Seal};
 use dunlin_state::route::RouteTable;
 use dunlin_trust::{Chain, ContentKey, Keyring, SealedKey, Signed, Ticket};
 
-use super::seeds;
+use super::{seeds, uploads};
 
 /// A decoder that reads untrusted bytes.
 #[derive(Debug)]
@@ -46,6 +46,8 @@ pub const TARGETS: &[Target] = &[
     target("hop", hop),
     target("secret", secret),
     target("compose", compose_file),
+    target("dotenv", uploads::dotenv),
+    target("image", uploads::image),
 ];
 
 const fn target(name: &'static str, run: fn(&[u8])) -> Target {

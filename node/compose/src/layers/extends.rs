@@ -53,6 +53,12 @@ impl Loading<'_> {
         for pair in pairs {
             let mut chain = Vec::new();
             let value = self.service(pair, &siblings, place, &mut chain, report)?;
+            if !Rc::ptr_eq(&value, &pair.value)
+                && let Err(text) = self.budget.extend(&value)
+            {
+                report.error(pair.at, "", text);
+                return None;
+            }
             whole.push(Pair {
                 value,
                 ..pair.clone()

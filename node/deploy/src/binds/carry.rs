@@ -58,8 +58,7 @@ pub(super) fn replace(
     file: &RegularFile,
 ) -> Result<ProjectItem, Refusal> {
     let bytes = &file.bytes;
-    let is_key = bytes.windows(11).any(|part| part == b"PRIVATE KEY");
-    let is_closed = file.mode & 0o004 == 0 || is_key;
+    let is_closed = file.is_private();
     let (kind, owner, mode) = match (is_closed, is_named_like_secret(&mount.source)) {
         (true, _) => {
             let owner = (file.uid, file.gid);

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Component, Path};
 
+use dunlin_files::archive::HeaderLimit;
 use rustix::fs::Timespec;
 use tar::{Archive, Entry, EntryType};
 use thiserror::Error;
@@ -35,9 +36,10 @@ const MAX_DIRECTORIES: usize = 100_000;
 /// When the archive is damaged or truncated, or contains entries that do not belong in a volume: absolute paths, `..`,
 /// hard links that point outside, or devices.
 pub fn unpack(from: impl Read, root: &Path) -> Result<(), BadArchive> {
-    let mut archive = open(from)?;
+    let limit = HeaderLimit::default();
+    let mut archive = open(limit.reader(from))?;
     let tree = Tree::open(root)?;
-    match unpack_entries(&mut archive, &tree) {
+    match unpack_entries(&mut archive, &limit, &tree) {
         Err(BadArchive::Io(error)) => Err(explain(archive, &error).into()),
         Err(error) => Err(error),
         Ok(directories) => {
@@ -54,10 +56,11 @@ pub fn unpack(from: impl Read, root: &Path) -> Result<(), BadArchive> {
 /// first.
 fn unpack_entries(
     archive: &mut Archive<impl Read>,
+    limit: &HeaderLimit,
     tree: &Tree,
 ) -> Result<BTreeMap<Vec<OsString>, Attributes>, BadArchive> {
     let mut directories = BTreeMap::from([(Vec::new(), ROOT)]);
-    for entry in archive.entries()? {
+    for entry in limit.entries(archive.entries()?) {
         let mut entry = entry?;
         let path = entry.path()?.into_owned();
         let shown: String = path.display().to_string().chars().take(200).collect();

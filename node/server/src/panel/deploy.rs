@@ -177,7 +177,10 @@ pub(super) async fn deploy(
     .map_err(|error| reader.trouble(error))?;
     let answer = match found.content == typed.basis {
         true => {
-            let files = written(&found.files, typed.file, &compose);
+            let files = (
+                found.files.clone(),
+                written(&found.files, typed.file, &compose),
+            );
             send(&panel, &reader, files, &answers, !is_done).await
         }
         false => Err(ErrorBody::new(
@@ -221,7 +224,7 @@ fn written(files: &Kept, file: usize, text: &str) -> Kept {
 async fn send(
     panel: &Panel,
     reader: &Reader,
-    files: Kept,
+    files: (Kept, Kept),
     answers: &str,
     dry_run: bool,
 ) -> Result<DeployedProject, ErrorBody> {

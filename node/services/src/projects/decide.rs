@@ -1,29 +1,20 @@
 //! Gathers the information that a deploy needs until it can be decided.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use dunlin_api::{AnswerChoice, ErrorBody, ErrorCode, PullWhen};
+use dunlin_api::Snapshot;
 use dunlin_base::{Caller, Failure};
-use dunlin_compose::Project;
-use dunlin_deploy::{
-    Deployment, Facts, Options, Pull, Refusal, Setting, Undecided, decide as decide_on,
-};
 use dunlin_images::operations as images;
 use dunlin_state::desired::{Command, NewItem};
 use dunlin_state::model::{ContentId, ItemKey, ItemKind};
 
-use super::blocking;
-use super::sent::Sent;
+use super::planner::{Job, Message, Outcome};
+use super::process::Planner;
 use crate::{Services, items, snapshot};
-
-/// Maximum lookup rounds. The namespace, the images and the contents of secrets each need one; images need another if
-/// their service's namespace was not yet known.
-const MAX_ROUNDS: usize = 8;
 
 /// A decided deploy, with its secrets and configs as they will be stored.
 pub(super) struct Decided {
-    pub(super) deployment: Deployment,
+    pub(super) deployment: Outcome,
     pub(super) items: Vec<(ItemKind, ItemKey, NewItem)>,
     /// For each item, whether it is new or gets new content.
     pub(super) is_changed: BTreeMap<(ItemKind, ItemKey), bool>,
@@ -34,72 +25,46 @@ pub(super) struct Decided {
 pub(super) async fn decide(
     context: &Services,
     caller: &Caller,
-    sent: &Arc<Sent>,
+    job: &Job,
+    archive: &[u8],
 ) -> Result<Decided, Failure> {
-    let mut options = options(sent);
-    let mut project = read(sent, sent.asked().namespace.clone()).await?;
-    let mut facts = sent.facts(&project);
-    let mut sealed = BTreeMap::new();
-    for _ in 0..MAX_ROUNDS {
-        let namespace = project.namespace.clone();
-        let snapshot = snapshot::take(context, caller, Some(namespace)).await?;
-        match decide_on(&project, &options, &facts, &snapshot) {
-            Ok(deployment) => {
-                let unsealed = deployment.project.items.iter();
-                let unsealed: Vec<_> = unsealed
-                    .filter(|item| item.kind == ItemKind::Secret && !sealed.contains_key(&item.key))
-                    .collect();
-                if unsealed.is_empty() {
-                    sent.check_paths(&deployment.request)?;
-                    let files = kept(context, caller, &deployment).await?;
-                    return Ok(Decided {
-                        files,
-                        ..decided(deployment, sealed, &snapshot)
-                    });
-                }
-                for item in unsealed {
-                    caller.may_write(item.key.namespace())?;
-                    let new = items::sealed(context, &item.key, &item.value).await?;
-                    let content = ContentId::of(&new.stored);
-                    facts.sealed.insert(item.key.clone(), content);
-                    sealed.insert(item.key.clone(), new);
-                }
+    let mut planner = Planner::start(job, archive).await?;
+    let (mut snapshot, mut sealed) = (Snapshot::default(), BTreeMap::new());
+    loop {
+        match planner.receive().await? {
+            Message::Snapshot(namespace) => {
+                snapshot = snapshot::take(context, caller, Some(namespace)).await?;
+                planner.send(&snapshot).await?;
             }
-            Err(Undecided::Elsewhere(place)) => {
-                options.is_moved = true;
-                project = read(sent, Some(place)).await?;
-                facts.paths = sent.facts(&project).paths;
-            }
-            Err(Undecided::Images(lookup)) => {
+            Message::Images(namespace, questions) => {
                 // The lookup uses the namespace's registry credentials.
-                caller.may_write(&lookup.namespace)?;
-                let asked = lookup.questions.clone();
-                let answers =
-                    images::look_up_all(&context.images, &lookup.namespace, asked).await?;
-                let answers = lookup
-                    .questions
-                    .into_iter()
-                    .zip(answers.into_iter().map(Some));
-                facts.images.extend(answers);
+                caller.may_write(&namespace)?;
+                let answers = images::look_up_all(&context.images, &namespace, questions).await?;
+                planner.send(&answers).await?;
             }
-            Err(Undecided::Builds(project)) => return Err(not_built(&project, &facts)),
-            Err(Undecided::Refused(refusal)) => return Err(refused(&refusal)),
+            Message::Seal(key, value) => {
+                caller.may_write(key.namespace())?;
+                let new = items::sealed(context, &key, &value).await?;
+                planner.send(&ContentId::of(&new.stored)).await?;
+                sealed.insert(key, new);
+            }
+            Message::Decided(deployment) => {
+                let files = kept(context, caller, &deployment).await?;
+                return Ok(Decided {
+                    files,
+                    ..decided(*deployment, sealed, &snapshot)
+                });
+            }
+            Message::Failed(error) => return Err(Failure(error)),
         }
     }
-    let text = "the cluster kept changing while the deploy was planned";
-    Err(Failure::new(ErrorCode::Busy, text))
-}
-
-async fn read(sent: &Arc<Sent>, namespace: Option<String>) -> Result<Project, Failure> {
-    let sent = Arc::clone(sent);
-    blocking(move || sent.read(namespace.as_deref())).await?
 }
 
 /// The command that stores the project's files as a secret.
 async fn kept(
     context: &Services,
     caller: &Caller,
-    deployment: &Deployment,
+    deployment: &Outcome,
 ) -> Result<Option<Command>, Failure> {
     let Some(files) = &deployment.files else {
         return Ok(None);
@@ -116,28 +81,10 @@ async fn kept(
     }))
 }
 
-fn options(sent: &Sent) -> Options {
-    let query = sent.asked();
-    Options {
-        is_named: query.project_name.is_some(),
-        choice: sent.choice(),
-        remove_orphans: query.remove_orphans,
-        canary: query.canary,
-        share_data: query.yes,
-        pull: query.pull.map(|pull| match pull {
-            PullWhen::Always => Pull::Always,
-            PullWhen::Missing => Pull::Missing,
-            PullWhen::Never => Pull::Never,
-        }),
-        is_look: query.dry_run,
-        ..Options::default()
-    }
-}
-
 fn decided(
-    deployment: Deployment,
+    deployment: Outcome,
     mut sealed: BTreeMap<ItemKey, NewItem>,
-    snapshot: &dunlin_api::Snapshot,
+    snapshot: &Snapshot,
 ) -> Decided {
     let secrets = snapshot.secrets.iter().map(|item| (ItemKind::Secret, item));
     let configs = snapshot.configs.iter().map(|item| (ItemKind::Config, item));
@@ -147,7 +94,7 @@ fn decided(
         .collect();
     let mut items = Vec::new();
     let mut is_changed = BTreeMap::new();
-    for item in &deployment.project.items {
+    for item in &deployment.items {
         let new = match item.kind {
             ItemKind::Config => NewItem {
                 stored: item.value.clone().into(),
@@ -173,36 +120,4 @@ fn decided(
         deployment,
         files: None,
     }
-}
-
-fn not_built(project: &Project, facts: &Facts) -> Failure {
-    let services = project.services.iter();
-    let open = services.filter(|s| s.build.is_some() && !facts.built.contains_key(&s.key));
-    let names: Vec<&str> = open.map(|service| service.written.name.as_str()).collect();
-    let text = format!(
-        "{} has to be built first, which a node does not do; nothing was changed",
-        names.join(", ")
-    );
-    let hint =
-        "`dunlin deploy` builds; or push the image, and name it with `image:` instead of `build:`";
-    Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
-}
-
-/// Converts a refusal to an API error. Its choices become parameters for a repeat of the request.
-fn refused(refusal: &Refusal) -> Failure {
-    let choices = refusal.choices.iter().map(|choice| {
-        let (parameter, value) = match &choice.setting {
-            Setting::Project(name) => ("project_name", name),
-            Setting::Namespace(name) => ("namespace", name),
-        };
-        AnswerChoice {
-            parameter: parameter.to_owned(),
-            value: value.clone(),
-            meaning: choice.meaning.clone(),
-        }
-    });
-    Failure(ErrorBody {
-        choices: choices.collect(),
-        ..refusal.body()
-    })
 }

@@ -6,7 +6,9 @@ use std::path::{Component, Path, PathBuf};
 use dunlin_api::{DeployRequest, ErrorBody, ErrorCode, FileFault, ProjectQuery};
 use dunlin_base::Failure;
 use dunlin_compose as compose;
-use dunlin_compose::{Asked, Choice, ComposeError, Packed, PackedFiles, Project, RegularFile};
+use dunlin_compose::{
+    Asked, Choice, ComposeError, Packed, PackedFiles, Project, RegularFile, Withheld,
+};
 use dunlin_deploy::{Facts, Kept, OnDisk};
 use dunlin_runtime::archive::{explain, finish, open};
 use dunlin_state::model::MAX_ITEM_BYTES;
@@ -22,6 +24,7 @@ const MAX_ENTRIES: usize = 10_000;
 /// A project's files and the request's options.
 pub(super) struct Sent {
     files: PackedFiles,
+    withheld: Withheld,
     /// The Compose files and env files, if the request names them.
     compose: Vec<PathBuf>,
     env_files: Vec<PathBuf>,
@@ -56,16 +59,25 @@ impl Sent {
                 ..Facts::default()
             },
             files,
+            withheld: Withheld::default(),
             asked: asked.clone(),
         })
     }
 
-    /// Uses files that the cluster has stored. The request's options override the stored ones.
-    pub(super) fn kept(kept: Kept, asked: &ProjectQuery) -> Self {
+    /// Uses files that the cluster has stored, before and after an edit. The request's options override the stored ones.
+    pub(super) fn kept([stored, kept]: [Kept; 2], asked: &ProjectQuery) -> Self {
+        let deployed = Asked {
+            project: stored.project.as_deref(),
+            namespace: stored.namespace.as_deref(),
+            env_files: &stored.env_files,
+            ..Asked::default()
+        };
+        let withheld = Withheld::of(&stored.files(), &stored.compose, &deployed);
         let files = kept.files();
         let asked = asked.clone();
         Self {
             files,
+            withheld,
             compose: kept.compose,
             env_files: kept.env_files,
             facts: Facts {
@@ -108,7 +120,7 @@ impl Sent {
             choice: choice.as_ref(),
             is_look: false,
         };
-        let project = compose::load_from(&self.files, &files, &asked, &variables);
+        let project = self.withheld.load(&self.files, &files, &asked, &variables);
         let project = project.map_err(|faults| refused(&faults))?;
         self.check_name(&project)?;
         Ok(project)

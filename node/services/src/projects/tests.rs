@@ -6,6 +6,7 @@ use dunlin_api::{ErrorCode, ProjectQuery};
 use dunlin_compose::Project;
 use tar::{Builder, EntryType, Header};
 
+use super::sent::Sent;
 use super::*;
 
 const FILE: &str = "

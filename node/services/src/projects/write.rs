@@ -112,8 +112,8 @@ fn answer(decided: Decided, services: Vec<DeployedService>) -> DeployedProject {
     });
     let items: Vec<DeployedItem> = items.collect();
     DeployedProject {
-        project: deployment.project.name,
-        namespace: deployment.project.namespace,
+        project: deployment.project,
+        namespace: deployment.namespace,
         changed: items.iter().any(|item| item.changed),
         services,
         items,

@@ -1,0 +1,248 @@
+//! The process that reads a project and decides its deploy.
+//!
+//! A Compose file has many ways to multiply itself. The parser refuses the known ones with a position; the kernel's
+//! limits on this process stop all others. The planner asks the daemon for what it needs, in lines of JSON.
+
+use std::io::{self, Read as _, Write as _};
+use std::process::ExitCode;
+
+use dunlin_api::{
+    AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageQuestion, ProjectQuery,
+    PullWhen, VolumeInheritance,
+};
+use dunlin_base::Failure;
+use dunlin_compose::{Project, ProjectItem};
+use dunlin_deploy::{Deployment, Facts, Kept, Options, Pull, Refusal, Setting, Undecided, decide};
+use dunlin_state::desired::MAX_ITEMS;
+use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
+use rustix::process::{
+    DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::sent::Sent;
+
+/// The hidden argument that makes the program a planner.
+pub const SUBCOMMAND: &str = "__plan";
+
+pub(super) const MAX_MEMORY: u64 = 128 << 20;
+
+/// Processor time, so that a busy host refuses no more than an idle one.
+pub(super) const MAX_SECONDS: u64 = 10;
+
+/// Maximum lookup rounds. The namespace, the images and the contents of secrets each need one; images need another if
+/// their service's namespace was not yet known.
+const MAX_ROUNDS: usize = 8;
+
+/// The daemon's first message.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Job {
+    pub(super) files: Files,
+    pub(super) query: ProjectQuery,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Files {
+    /// The archive follows the message.
+    Archive { length: usize, is_local: bool },
+    /// Stored files, before and after an edit.
+    Kept(Box<[Kept; 2]>),
+}
+
+/// A question of the planner, or its result.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Message {
+    Snapshot(String),
+    Images(String, Vec<ImageQuestion>),
+    Seal(ItemKey, Vec<u8>),
+    Decided(Box<Outcome>),
+    Failed(ErrorBody),
+}
+
+/// The parts of a [`Deployment`] that the daemon writes.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Outcome {
+    pub(super) project: String,
+    pub(super) namespace: String,
+    pub(super) items: Vec<ProjectItem>,
+    pub(super) files: Option<ProjectItem>,
+    pub(super) request: DeployRequest,
+    pub(super) stops: Vec<ServiceKey>,
+    pub(super) copies: Vec<VolumeInheritance>,
+    pub(super) orphans: Vec<ServiceKey>,
+    pub(super) outdated: Vec<ItemKey>,
+    pub(super) notes: Vec<String>,
+}
+
+impl From<Deployment> for Outcome {
+    fn from(deployment: Deployment) -> Self {
+        Self {
+            project: deployment.project.name,
+            namespace: deployment.project.namespace,
+            items: deployment.project.items,
+            files: deployment.files,
+            request: deployment.request,
+            stops: deployment.stops,
+            copies: deployment.copies,
+            orphans: deployment.orphans,
+            outdated: deployment.outdated,
+            notes: deployment.notes,
+        }
+    }
+}
+
+pub fn main() -> ExitCode {
+    let sent = limit().map_err(broken).and_then(|()| receive_job());
+    let result = match sent.and_then(|sent| plan(&sent)) {
+        Ok(deployment) => Message::Decided(Box::new(deployment.into())),
+        Err(Failure(error)) => Message::Failed(error),
+    };
+    send(&result).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn limit() -> rustix::io::Result<()> {
+    for (resource, most) in [(Resource::Data, MAX_MEMORY), (Resource::Cpu, MAX_SECONDS)] {
+        let known = getrlimit(resource);
+        let current = Some(known.current.map_or(most, |current| current.min(most)));
+        setrlimit(resource, Rlimit { current, ..known })?;
+    }
+    // Both limits end the process with a core dump, which would hold the project's secrets.
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)
+}
+
+fn receive_job() -> Result<Sent, Failure> {
+    let Job { files, query } = receive()?;
+    match files {
+        Files::Kept(files) => Ok(Sent::kept(*files, &query)),
+        Files::Archive { length, is_local } => {
+            let mut archive = vec![0; length];
+            io::stdin().read_exact(&mut archive).map_err(broken)?;
+            Sent::unpack(&archive, &query, is_local)
+        }
+    }
+}
+
+fn plan(sent: &Sent) -> Result<Deployment, Failure> {
+    let mut options = options(sent);
+    let mut project = sent.read(sent.asked().namespace.as_deref())?;
+    let mut facts = sent.facts(&project);
+    for _ in 0..MAX_ROUNDS {
+        let snapshot = ask(&Message::Snapshot(project.namespace.clone()))?;
+        match decide(&project, &options, &facts, &snapshot) {
+            Ok(deployment) => {
+                if !seal(&deployment.project.items, &mut facts)? {
+                    sent.check_paths(&deployment.request)?;
+                    return Ok(deployment);
+                }
+            }
+            Err(Undecided::Elsewhere(place)) => {
+                options.is_moved = true;
+                project = sent.read(Some(&place))?;
+                facts.paths = sent.facts(&project).paths;
+            }
+            Err(Undecided::Images(lookup)) => {
+                let answers: Vec<ImageContent> =
+                    ask(&Message::Images(lookup.namespace, lookup.questions.clone()))?;
+                let answers = answers.into_iter().map(Some);
+                facts
+                    .images
+                    .extend(lookup.questions.into_iter().zip(answers));
+            }
+            Err(Undecided::Builds(project)) => return Err(not_built(&project, &facts)),
+            Err(Undecided::Refused(refusal)) => return Err(refused(&refusal)),
+        }
+    }
+    let text = "the cluster kept changing while the deploy was planned";
+    Err(Failure::new(ErrorCode::Busy, text))
+}
+
+/// Has the daemon seal the secrets that it has not seen yet. Returns whether there were any.
+fn seal(items: &[ProjectItem], facts: &mut Facts) -> Result<bool, Failure> {
+    let is_new = |item: &&ProjectItem| {
+        item.kind == ItemKind::Secret && !facts.sealed.contains_key(&item.key)
+    };
+    let new: Vec<_> = items.iter().filter(is_new).collect();
+    if new.len() > MAX_ITEMS {
+        let text = format!("the project has more than {MAX_ITEMS} secrets");
+        return Err(Failure::new(ErrorCode::TooLarge, text));
+    }
+    for item in &new {
+        let content = ask(&Message::Seal(item.key.clone(), item.value.clone()))?;
+        facts.sealed.insert(item.key.clone(), content);
+    }
+    Ok(!new.is_empty())
+}
+
+fn ask<T: DeserializeOwned>(question: &Message) -> Result<T, Failure> {
+    send(question).map_err(broken)?;
+    receive()
+}
+
+fn send(message: &Message) -> io::Result<()> {
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    serde_json::to_writer(&mut out, message)?;
+    out.write_all(b"\n")?;
+    out.flush()
+}
+
+fn receive<T: DeserializeOwned>() -> Result<T, Failure> {
+    let mut line = String::new();
+    io::stdin().read_line(&mut line).map_err(broken)?;
+    serde_json::from_str(&line).map_err(broken)
+}
+
+pub(super) fn broken(error: impl std::fmt::Display) -> Failure {
+    let text = format!("the process that reads the project failed: {error}");
+    Failure::new(ErrorCode::Internal, text)
+}
+
+fn options(sent: &Sent) -> Options {
+    let query = sent.asked();
+    Options {
+        is_named: query.project_name.is_some(),
+        choice: sent.choice(),
+        remove_orphans: query.remove_orphans,
+        canary: query.canary,
+        share_data: query.yes,
+        pull: query.pull.map(|pull| match pull {
+            PullWhen::Always => Pull::Always,
+            PullWhen::Missing => Pull::Missing,
+            PullWhen::Never => Pull::Never,
+        }),
+        is_look: query.dry_run,
+        ..Options::default()
+    }
+}
+
+fn not_built(project: &Project, facts: &Facts) -> Failure {
+    let services = project.services.iter();
+    let open = services.filter(|s| s.build.is_some() && !facts.built.contains_key(&s.key));
+    let names: Vec<&str> = open.map(|service| service.written.name.as_str()).collect();
+    let text = format!(
+        "{} has to be built first, which a node does not do; nothing was changed",
+        names.join(", ")
+    );
+    let hint =
+        "`dunlin deploy` builds; or push the image, and name it with `image:` instead of `build:`";
+    Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
+}
+
+/// Converts a refusal to an API error. Its choices become parameters for a repeat of the request.
+fn refused(refusal: &Refusal) -> Failure {
+    let choices = refusal.choices.iter().map(|choice| {
+        let (parameter, value) = match &choice.setting {
+            Setting::Project(name) => ("project_name", name),
+            Setting::Namespace(name) => ("namespace", name),
+        };
+        AnswerChoice {
+            parameter: parameter.to_owned(),
+            value: value.clone(),
+            meaning: choice.meaning.clone(),
+        }
+    });
+    Failure(ErrorBody {
+        choices: choices.collect(),
+        ..refusal.body()
+    })
+}
