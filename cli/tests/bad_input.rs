@@ -3,6 +3,8 @@
 
 mod commands;
 mod hosts;
+mod limits;
+mod marker;
 mod remote;
 mod rights;
 mod rules;

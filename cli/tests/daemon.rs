@@ -269,6 +269,10 @@ impl Daemon {
         fs::read_to_string(log_of(&self.directory)).unwrap_or_default()
     }
 
+    pub(crate) fn process(&self) -> Pid {
+        pid(&self.child)
+    }
+
     pub(crate) fn host(&self) -> String {
         format!("unix://{}/api.sock", self.directory.display())
     }

@@ -87,20 +87,10 @@ fn expressions_are_read_as_they_are_meant() {
     }
 }
 
-/// Marker comments on tests name the promise of the security page that each test protects.
+/// The security page names a test for each promise, and a comment on that test names the promise.
 #[test]
 fn every_promise_of_the_security_page_has_a_test() {
     const MARK: &str = "// docs/operate/security.md: ";
-    let page = std::fs::read_to_string(root().join("docs/operate/security.md")).unwrap();
-    let bold = |line: &str| Some(line.split_once(". **")?.1.split_once("**")?.0.to_owned());
-    let promises = page.lines().filter_map(bold);
-    let (_, classes) = page
-        .split_once("| class | in Dunlin |\n|---|---|\n")
-        .unwrap();
-    let rows = classes.lines().take_while(|line| line.starts_with('|'));
-    let rows = rows.filter_map(|row| Some(row.split('|').nth(1)?.trim().to_owned()));
-    let promised: BTreeSet<String> = promises.chain(rows).collect();
-    assert!(promised.len() > 20, "{promised:?}");
     let mut sources = String::new();
     for folder in ["node", "crdt-state", "gossip", "dns", "lb", "cli", "tests"] {
         read_all(&root().join(folder), &mut sources);
@@ -115,9 +105,32 @@ fn every_promise_of_the_security_page_has_a_test() {
         let next = after.find(|line| !line.starts_with("//"));
         let is_test = next.is_some_and(|line| line.starts_with("#[") && line.contains("test"));
         assert!(is_test, "'{promise}' stands at something that is no test");
-        tested.insert(promise.to_owned());
+        let name = after.find_map(|line| line.split_once("fn ")?.1.split_once('('));
+        tested.insert((promise, name.unwrap().0));
     }
-    assert_eq!(tested, promised);
+    let page = std::fs::read_to_string(root().join("docs/operate/security.md")).unwrap();
+    let tables = page.split("| test |\n|---|---|---|\n").skip(1);
+    let rows = tables.flat_map(|table| table.lines().take_while(|line| line.starts_with('|')));
+    let mut promised = BTreeSet::new();
+    for row in rows {
+        let cells: Vec<&str> = row
+            .split('|')
+            .map(|cell| cell.trim_matches([' ', '*']))
+            .collect();
+        for name in cells[3].split(", ").map(|name| name.trim_matches('`')) {
+            assert!(
+                tested.contains(&(cells[1], name)),
+                "no test '{name}' has the comment `{MARK}{}`",
+                cells[1]
+            );
+        }
+        promised.insert(cells[1]);
+    }
+    assert!(promised.len() > 20, "{promised:?}");
+    assert_eq!(
+        promised,
+        tested.iter().map(|(promise, _)| *promise).collect()
+    );
 }
 
 fn read_all(folder: &Path, into: &mut String) {

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::remote::served;
 use crate::daemon::{Daemon, until};
 
-async fn person(node: &Daemon, host: &str, role: &str) -> Client {
+pub(super) async fn person(node: &Daemon, host: &str, role: &str) -> Client {
     let mut seed = [1; 32];
     seed[..role.len()].copy_from_slice(role.as_bytes());
     let key = SecretKey::from_seed(seed);

@@ -251,7 +251,7 @@ impl Capture {
 }
 
 /// Checks all files below a directory, and returns their number.
-fn scan(directory: &Path) -> usize {
+pub(super) fn scan(directory: &Path) -> usize {
     let mut found = 0;
     for entry in fs::read_dir(directory).expect("a directory").flatten() {
         let kind = entry.file_type().expect("a type");
@@ -267,7 +267,7 @@ fn scan(directory: &Path) -> usize {
 }
 
 /// Asserts that the marker is absent: in plain text, in hexadecimal, and in base64 at any offset.
-fn clean(place: &str, bytes: &[u8]) {
+pub(super) fn clean(place: &str, bytes: &[u8]) {
     let mark = b"marked-secret-5d1c";
     let hex = data_encoding::HEXLOWER.encode(mark);
     let mut forms = vec![mark.to_vec(), hex.into_bytes()];
