@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use dunlin_api::Volume;
+use dunlin_api::{Volume, VolumeHistory};
 
 use crate::daemon::{Daemon, until};
 
@@ -123,4 +123,105 @@ volumes:
             == 2
     });
     assert_eq!(fs::read(rows(&two)).expect("the file").len(), 400_000);
+}
+
+fn id_of(daemon: &Daemon, kind: &str) -> Option<String> {
+    let listed = daemon.ask(&["--json", "volume", "history", VOLUME]);
+    let history: VolumeHistory = serde_json::from_str(&listed.text).ok()?;
+    let mut copies = history.copies.into_iter();
+    copies
+        .find(|copy| copy.kind.name() == kind)
+        .map(|copy| copy.id)
+}
+
+#[test]
+fn the_service_follows_the_active_copy_and_copies_go_with_their_volume() {
+    let one = Daemon::start("n1", &[]);
+    one.deploy(COMPOSE, &[])
+        .expect(0, &["0 of 1 standby copies"]);
+    assert!(
+        one.ask(&["--json", "doctor"])
+            .text
+            .contains("a loss of n1 costs all of default/p_data")
+    );
+    let mut two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    until("a copy", || id_of(&one, "standby copy").is_some());
+    one.deploy(COMPOSE, &[])
+        .expect(0, &["the standby copy on n2 is complete"]);
+
+    let id = id_of(&one, "standby copy").expect("it is listed");
+    one.ask(&["volume", "promote", VOLUME, "--force", "--at", &id])
+        .expect(0, &[]);
+    until("the service on n2", || log(&two).ends_with("n2\n"));
+    assert!(!one.ask(&["ps", "--node", "n1"]).text.contains("ready"));
+    one.ask(&["volume", "rm", VOLUME, "--node", "n1"])
+        .expect(0, &[]);
+    one.ask(&["rollback", "default/p_data"])
+        .expect(0, &["stays unused"]);
+    assert_eq!(volume(&one).expect("a volume").copies[0].node_name, "n2");
+    one.ask(&["volume", "rm", VOLUME, "--node", "n1", "--now"])
+        .expect(0, &[]);
+    until("a copy on n1", || id_of(&one, "standby copy").is_some());
+
+    one.ask(&["rm", "db"]).expect(0, &[]);
+    until("the removal", || {
+        one.ask(&["volume", "rm", VOLUME]).code == Some(0)
+    });
+    until("the end of the copy", || {
+        !one.directory
+            .join("volumes/.copies/default/p_data")
+            .exists()
+    });
+    two.end();
+    until("the loss of n2", || {
+        one.ask(&["nodes"]).text.contains("down")
+    });
+    let refused = one.ask(&["rollback", "db"]);
+    assert!(
+        refused.code != Some(0) && refused.text.contains("on n2, which does not answer"),
+        "{}",
+        refused.text
+    );
+    two.restart(|_| {}, &[]);
+    until("its return", || {
+        one.sees(2) && id_of(&one, "removed").is_some()
+    });
+    one.ask(&["rollback", "db"])
+        .expect(0, &["has its data again"]);
+    assert!(log(&two).starts_with("n1\n"));
+}
+
+#[test]
+fn rollbacks_go_back_one_replacement_after_the_other() {
+    let one = Daemon::start("n1", &[]);
+    let (archive, file) = (
+        one.directory.join("empty.tar").display().to_string(),
+        one.directory.join("volumes/default/p_data/log"),
+    );
+    one.ask(&["volume", "create", VOLUME]).expect(0, &[]);
+    one.ask(&["rollback", "default/p_data"])
+        .expect(5, &["nothing named"]);
+    fs::write(&file, "third").expect("it is written");
+    one.ask(&["volume", "export", VOLUME, "-o", &archive])
+        .expect(0, &[]);
+    for text in ["first", "second"] {
+        fs::write(&file, text).expect("it is written");
+        one.ask(&["volume", "import", VOLUME, "--force", "-i", &archive])
+            .expect(0, &[]);
+    }
+    let third = id_of(&one, "active").expect("it is listed");
+    for text in ["second", "first"] {
+        one.ask(&["rollback", "default/p_data"]).expect(0, &[]);
+        assert_eq!(log(&one), text);
+    }
+    one.ask(&["rollback", VOLUME, "--at", &third])
+        .expect(0, &[]);
+    assert_eq!(log(&one), "third");
+    one.ask(&["volume", "rm", VOLUME, "--now"]).expect(0, &[]);
+    assert!(
+        one.ask(&["rollback", "default/p_data"])
+            .text
+            .contains("deleted for good")
+    );
 }

@@ -187,6 +187,9 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         }
     }
     http_proxy::report(&deployment.request, context).await?;
+    if !args.wait.detach && matches!(exit, Ok(Exit::Ok)) {
+        super::volume::standby::report(&deployment.request, args.wait.timeout, context).await?;
+    }
     Ok(match exit? {
         Exit::Ok => removed,
         exit => exit,

@@ -47,6 +47,9 @@ pub struct RollbackArgs {
     /// Return to this revision from `dunlin diff SERVICE --list`; a unique prefix is enough
     #[arg(long, value_name = "REVISION")]
     pub to: Option<String>,
+    /// Bring back the copy of a volume with this id from `dunlin volume history`
+    #[arg(long, value_name = "ID", conflicts_with = "to")]
+    pub at: Option<String>,
     /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
@@ -112,20 +115,29 @@ fn is_unknown(error: &ClientError) -> bool {
 /// Brings back a removed object of that name; if there is none, fails with `nothing`.
 async fn bring_back(
     args: &RollbackArgs,
-    nothing: Failure,
+    nothing: Option<Failure>,
     context: &mut Context,
 ) -> Result<Exit, Failure> {
     let request = UndoRequest {
-        name: args.service.clone(),
+        name: match args.at {
+            Some(_) => super::volume::history::volume(&args.service, context)
+                .await?
+                .to_string(),
+            None => args.service.clone(),
+        },
+        copy: args.at.clone(),
         namespace: context.namespace.clone(),
     };
     let undone = match context.client.undo(&request).await {
-        Err(error) if is_unknown(&error) => return Err(nothing),
+        Err(error) if is_unknown(&error) => return Err(nothing.unwrap_or(error.into())),
         undone => undone?,
     };
     for volume in undone.volumes.iter().filter(|_| !context.json) {
         let text = format!("volume {volume} has its data again");
         context.out.line(text)?;
+    }
+    for note in undone.notes.iter().filter(|_| !context.json) {
+        context.out.note(note)?;
     }
     for item in undone.items.iter().filter(|_| !context.json) {
         context.out.line(format!("{item} is back"))?;
@@ -141,9 +153,16 @@ async fn bring_back(
 }
 
 pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Failure> {
+    if args.at.is_some() {
+        return bring_back(args, None, context).await;
+    }
     let key = match context.service(&args.service).await {
         // The name may be that of a volume, or of something that was removed.
-        Err(nothing) if args.to.is_none() => return bring_back(args, nothing, context).await,
+        Err(nothing) if args.to.is_none() => {
+            let is_volume =
+                args.service.contains('/') && context.exact_volume(&args.service).is_ok();
+            return bring_back(args, Some(nothing).filter(|_| !is_volume), context).await;
+        }
         found => found?,
     };
     let Some(to) = &args.to else {
@@ -153,7 +172,7 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
                 if is_unknown(&error)
                     || (error.exit() == Exit::Forbidden && !args.service.contains('/')) =>
             {
-                return bring_back(args, error.into(), context).await;
+                return bring_back(args, Some(error.into()), context).await;
             }
             steered => steered?,
         };

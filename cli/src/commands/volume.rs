@@ -1,10 +1,12 @@
 //! `dunlin volume`
 
 mod backup;
+pub(super) mod history;
 pub(super) mod left_out;
 mod promote;
 mod prune;
 mod relocate;
+pub(super) mod standby;
 
 use std::io::{IsTerminal as _, stdin, stdout};
 use std::path::{Path, PathBuf};
@@ -45,6 +47,8 @@ pub enum VolumeCommand {
     Ls,
     /// Show a volume, the services that use it and the nodes that have its data
     Inspect(VolumeName),
+    /// List every copy of a volume: active and older data, standby copies, removed data and backups
+    History(VolumeName),
     /// Create an empty volume on a node, unless it exists
     Create(CreateArgs),
     /// Delete the data of a volume that no service uses
@@ -132,6 +136,7 @@ pub async fn run(args: &VolumeArgs, context: &mut Context) -> Result<Exit, Failu
     match &args.command {
         VolumeCommand::Ls => list(context).await,
         VolumeCommand::Inspect(args) => inspect(args, context).await,
+        VolumeCommand::History(args) => history::run(args, context).await,
         VolumeCommand::Create(args) => create(args, context).await,
         VolumeCommand::Rm(args) => remove(args, context).await,
         VolumeCommand::Prune(args) => prune::run(args, context).await,
@@ -227,6 +232,12 @@ async fn inspect(args: &VolumeName, context: &mut Context) -> Result<Exit, Failu
         let age = context.out.age(standby.at);
         let text = format!("Copy on:  {}, {age} old", standby.node_name);
         context.out.line(text)?;
+    }
+    if let Some(protection) = &found.protection {
+        context.out.line(format!("At risk:  {}", protection.loss))?;
+        for lapse in &protection.lapses {
+            context.out.line(format!("Warning:  {lapse}"))?;
+        }
     }
     Ok(Exit::Ok)
 }

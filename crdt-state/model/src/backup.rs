@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Schedule;
+use super::{NodeId, Schedule};
 
 /// The namespace of the secrets that hold the credentials of backup targets; each is named after its target. Every
 /// member may read them, because any member may hold the data or be the last one left.
@@ -18,6 +18,9 @@ pub struct BackupMark {
     pub due: Option<u64>,
     /// The target that stores the backup.
     pub target: String,
+    /// The member whose disk has the backup, if it is not stored outside the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
 }
 
 /// How a volume is backed up.

@@ -15,7 +15,9 @@ mod ids;
 mod image;
 mod item;
 mod job;
+mod kept;
 pub mod limit;
+mod lineage;
 mod log;
 mod network;
 #[cfg(feature = "openapi")]
@@ -67,6 +69,8 @@ pub use job::{
     BadRunId, CatchUp, Hook, Hooks, Job, MAX_ACTIVE_RUNS, MAX_HOOKED_NAME, MAX_JOB_NAME, MAX_TRIES,
     Outcome, Overlap, RUN_MARK, RunId, Schedule,
 };
+pub use kept::{KeptData, MAX_KEPT};
+pub use lineage::{BadLineage, Cause, Choice, CopyKind, DataCopy, Fork, Lineage, Wanted};
 pub use log::{LogPattern, LogTarget};
 pub use network::{
     BadNetwork, DEFAULT_NETWORK, Ipv6Options, Network, NetworkOptions, Networks, networks_of,

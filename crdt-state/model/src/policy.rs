@@ -23,6 +23,13 @@ pub struct Policy {
     /// The voters of a strict singleton: a replica runs only with the votes of a majority of these nodes. No votes are
     /// needed when empty.
     pub voters: Vec<NodeId>,
+    /// Whether Dunlin chooses the voters, and replaces those that leave the cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub chooses_voters: bool,
+    /// Set for a service that has taken the place of another: the services of its file that write to its volumes too.
+    /// It does not run beside a successor from a different file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub co_writers: Option<Vec<String>>,
     /// The Compose project that created the service; a namespace may hold several. Empty if no file created it; absent
     /// if a release without projects did.
     #[serde(

@@ -75,11 +75,26 @@ pub struct NodeReport {
     /// Complete standby copies of volumes that are active on other nodes, sorted: at most [`super::MAX_VOLUMES`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<StandbyCopy>,
+    /// Data that was removed or replaced here: at most [`super::MAX_KEPT`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<super::KeptData>,
+    /// For strict singletons that run here: a voter that has left the cluster, and the node to take its place.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub nominees: BTreeMap<ServiceKey, (NodeId, NodeId)>,
     /// The node's start time, in milliseconds since the Unix epoch by its own clock.
     pub started_at: u64,
 }
 
 impl NodeReport {
+    /// Whether other nodes must remember this report when its node is gone.
+    pub fn has_data(&self) -> bool {
+        !self.volumes.is_empty() || !self.kept.is_empty()
+    }
+
+    pub fn has_same_data(&self, other: &Self) -> bool {
+        self.volumes == other.volumes && self.kept == other.kept
+    }
+
     /// Number of replicas that run here or may still run. Claims of ended replicas remain only as a record; they do not
     /// have to be moved or stopped.
     pub fn replicas(&self) -> usize {

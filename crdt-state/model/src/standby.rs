@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, VolumeId};
+use crate::{Lineage, NodeId, VolumeId};
 
 /// The number of standby copies of a volume, and how they are refreshed and used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +16,10 @@ pub struct Standby {
     /// Bytes per second for each copy; 32 MiB when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
+    /// The age in milliseconds beyond which a copy does not take over automatically; ten refreshes, and at least ten
+    /// minutes, when absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_age_ms: Option<u64>,
 }
 
 /// The action taken when the node with the data is lost.
@@ -39,6 +43,7 @@ impl Default for Standby {
             every_ms: 30_000,
             failover: Failover::default(),
             limit: None,
+            max_age_ms: None,
         }
     }
 }
@@ -54,6 +59,11 @@ impl Standby {
     pub const LEAST_LIMIT: u64 = 64 << 10;
     /// It leaves three quarters of a gigabit link to the services.
     const DEFAULT_LIMIT: u64 = 32 << 20;
+
+    pub fn max_age(&self) -> u64 {
+        let usual = self.every_ms.saturating_mul(10).max(600_000);
+        self.max_age_ms.unwrap_or(usual)
+    }
 
     /// The rate limit of a refresh, in bytes per second.
     pub fn rate(&self) -> u64 {
@@ -72,4 +82,7 @@ pub struct StandbyCopy {
     pub generation: u64,
     /// When the original had this content, in milliseconds since the Unix epoch by the clock of its node.
     pub at: u64,
+    /// Absent if the sender or this node had release 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
 }

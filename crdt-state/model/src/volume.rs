@@ -12,7 +12,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{BackupMark, NodeId, RunId, ServiceKey, Slot, SlotId, check_label};
+use super::{BackupMark, Cause, Lineage, NodeId, RunId, ServiceKey, Slot, SlotId, check_label};
 pub use files::{is_system_path, overlap};
 
 /// Maximum number of volumes on a node. It equals the limit for claims, because images declare volumes of their own.
@@ -302,6 +302,9 @@ pub struct HeldVolume {
     /// The lost data that this node is about to replace with its standby copy. Nothing writes to the copy until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeds: Option<Succession>,
+    /// Read it with [`Self::lineage_on`]. Release 0.1.0 records none, and a new anonymous volume saves the bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
 }
 
 /// A record that a volume's data was handed to another node.
@@ -321,6 +324,19 @@ pub struct Succession {
 }
 
 impl HeldVolume {
+    pub fn lineage_on(&self, node: NodeId) -> Lineage {
+        let derived = || {
+            Lineage::begin(
+                &self.volume,
+                node,
+                self.generation,
+                self.since,
+                Cause::Unknown,
+            )
+        };
+        self.lineage.clone().unwrap_or_else(derived)
+    }
+
     /// The generation that a node has data of, or is about to have, and since when. `None` if it gave the data away.
     pub fn standby_rank(&self) -> Option<(u64, u64)> {
         match (self.succeeds, self.given) {
@@ -461,6 +477,7 @@ mod tests {
             backup: None,
             given: None,
             succeeds: None,
+            lineage: None,
         };
         let beats = |x: HeldVolume, y: HeldVolume| {
             assert_eq!(HeldVolume::compare((a, &x), (b, &y)), Ordering::Greater);

@@ -140,6 +140,8 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         stop_isolated_after_ms: _,
         rebalance: _,
         voters: _,
+        chooses_voters: _,
+        co_writers: _,
         project: _,
         apart: _,
         keeps_node: _,

@@ -196,10 +196,12 @@ impl Draft {
         spec: &ServiceSpec,
         replicas: Option<u32>,
     ) -> Result<(), Rejection> {
-        check_spec(spec).map_err(|fault| Rejection::InvalidSpec {
-            service: key.clone(),
-            fault,
-        })?;
+        check_spec(spec)
+            .and_then(|()| voters::check_chosen(spec))
+            .map_err(|fault| Rejection::InvalidSpec {
+                service: key.clone(),
+                fault,
+            })?;
         check_replicas(key, replicas.unwrap_or(1))?;
         self.check_published(key, spec)?;
         self.check_hosts(key, spec)?;

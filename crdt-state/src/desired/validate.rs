@@ -129,7 +129,7 @@ pub enum SpecFault {
     )]
     BadStandby,
     #[error(
-        "'failover: auto' needs the votes of at least {} nodes, so that two never write to a volume: name them in 'x-dunlin.singleton', or say 'failover: ask'",
+        "'failover: auto' needs the votes of at least {} nodes, so that two never write to a volume: that many must answer now, or be named in 'x-dunlin.singleton'; otherwise say 'failover: ask'",
         Standby::LEAST_VOTERS
     )]
     FewVoters,

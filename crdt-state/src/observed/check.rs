@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 
 use crate::model::{
-    Claim, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES,
-    MAX_HISTORY, MAX_LAST_WORDS, MAX_LAST_WORDS_BYTES, MAX_NOTICES, MAX_PORT_ENTRIES, MAX_PORTS,
-    MAX_PREEMPTED, MAX_PROBLEMS, MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport, ScaleDecision,
-    ScaleStamp, Season, VolumeId,
+    Claim, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS, MAX_FAILED_STARTS,
+    MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS, MAX_LAST_WORDS_BYTES, MAX_NOTICES,
+    MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS, MAX_SCALED, MAX_VOLUMES,
+    NodeRegister, NodeReport, ScaleDecision, ScaleStamp, Season, VolumeId,
 };
 
 /// Maximum number of claims in one register: ten times as many as a host can sensibly run.
@@ -78,6 +78,8 @@ pub fn check(register: &NodeRegister) -> Result<(), BadRegister> {
         return Err(BadRegister::DuplicateVolume(pair[1].volume.to_string()));
     }
     list("the list of copies", report.copies.len(), MAX_VOLUMES)?;
+    list("the list of removed data", report.kept.len(), MAX_KEPT)?;
+    list("the list of nominees", report.nominees.len(), MAX_CLAIMS)?;
     let closed = report.closed_ports.len();
     list("the list of closed ports", closed, MAX_CLOSED_PORTS)?;
     let failed = &report.failed_starts;
@@ -229,6 +231,8 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         problems: report.problems.clone(),
         notices: report.notices.clone(),
         copies: report.copies.clone(),
+        kept: report.kept.clone(),
+        nominees: report.nominees.clone(),
         started_at: report.started_at,
     }
 }
@@ -242,15 +246,24 @@ fn size_of_volumes(report: &NodeReport) -> usize {
         let service = volume.replica().map_or(0, |(service, _)| service.len());
         volume.namespace().len() + volume.name().len() + service
     };
+    let line =
+        |lineage: Option<&Lineage>| lineage.map_or(0, |known| 72 + 26 * known.ancestors.len());
     let copies = report.copies.iter();
-    let copies = copies.map(|copy| VOLUME + GIVEN + name(&copy.volume));
+    let copies =
+        copies.map(|copy| VOLUME + GIVEN + name(&copy.volume) + line(copy.lineage.as_ref()));
+    let kept = report
+        .kept
+        .iter()
+        .map(|kept| VOLUME + name(&kept.volume) + line(Some(&kept.lineage)));
     let volumes = report.volumes.iter().map(|held| {
         let given = held.given.map_or(0, |_| GIVEN);
         let backup = held.backup.as_ref();
-        let backup = backup.map_or(0, |backup| VOLUME + backup.target.len());
-        VOLUME + name(&held.volume) + given + backup
+        let backup = backup.map_or(0, |backup| {
+            VOLUME + backup.target.len() + backup.node.map_or(0, |_| GIVEN)
+        });
+        VOLUME + name(&held.volume) + given + backup + line(held.lineage.as_ref())
     });
-    copies.chain(volumes).sum()
+    copies.chain(kept).chain(volumes).sum::<usize>() + report.nominees.len() * 4 * GIVEN
 }
 
 /// Estimates the encoded size in bytes, on the high side, without encoding: numbers and field

@@ -418,6 +418,8 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         problems,
         notices,
         copies,
+        kept,
+        nominees,
         started_at,
     } = a;
     *name == b.name
@@ -430,6 +432,8 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *disk_ok == b.disk_ok
         && *preempted == b.preempted
         && *volumes == b.volumes
+        && *kept == b.kept
+        && *nominees == b.nominees
         && *closed_ports == b.closed_ports
         && *failed_starts == b.failed_starts
         && *problems == b.problems

@@ -1,6 +1,6 @@
 //! Volume backups and backup targets.
 
-use dunlin_model::{ServiceKey, VolumeId};
+use dunlin_model::{CopyKind, DataCopy, Lineage, ServiceKey, VolumeId};
 use serde::{Deserialize, Serialize};
 
 /// A location that stores backups.
@@ -87,6 +87,33 @@ pub struct Backup {
     pub bytes: u64,
     /// Bytes that the backup added to the repository.
     pub added: u64,
+    /// The cluster that has made it; absent for release 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// The origin of the data, as one word.
+    #[serde(default, skip_serializing_if = "Lineage::is_unknown")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub lineage: Lineage,
+    /// Whether a restore made it before it changed some files. It is then restored only by its id.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub safety: bool,
+}
+
+impl Backup {
+    pub fn as_copy(&self) -> DataCopy {
+        DataCopy {
+            id: self.id.clone(),
+            kind: if self.safety {
+                CopyKind::SafetyBackup
+            } else {
+                CopyKind::Backup
+            },
+            place: self.target.clone(),
+            cluster: self.cluster.clone(),
+            lineage: self.lineage.clone(),
+            at: self.at,
+        }
+    }
 }
 
 /// Which backups to list.

@@ -128,6 +128,7 @@ pub use traffic::{
 };
 pub use url::{BadUrl, Url};
 pub use volume::{
-    Volume, VolumeCopy, VolumeCreated, VolumeList, VolumeMove, VolumeMoved, VolumePromoted,
-    VolumeQuery, VolumeRemoval, VolumeStandby, VolumeTarget,
+    HistoryCopy, Volume, VolumeCopy, VolumeCreated, VolumeHistory, VolumeList, VolumeMove,
+    VolumeMoved, VolumePromoted, VolumeProtection, VolumeQuery, VolumeRemoval, VolumeStandby,
+    VolumeTarget,
 };

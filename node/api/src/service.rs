@@ -113,6 +113,9 @@ pub struct UndoRequest {
     /// The default namespace for an unqualified name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// For a volume: the copy's id in its history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<String>,
 }
 
 /// The restored objects.
@@ -126,6 +129,9 @@ pub struct Undone {
     /// Volumes with their data restored.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub volumes: Vec<VolumeId>,
+    /// Which data has come back, and what became of the data that it replaces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The response to a [`DeployRequest`]. The change is on this node's disk and is spreading to the other nodes.

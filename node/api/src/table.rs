@@ -274,6 +274,11 @@ macro_rules! operations { ($consumer:ident) => { $consumer! {
         json(target VolumeId) -> Volume,
         by dunlin_data::operations::volumes::inspect, client volume;
 
+    /// Lists every copy of a volume: active and older data, standby copies, removed data and backups.
+    VolumeHistory: GET "/v1/volumes/{namespace}/{volume}/history" in "volumes" needs ReadIn,
+        json(target VolumeId) -> VolumeHistory,
+        by dunlin_data::operations::history::list, client volume_history;
+
     /// Creates an empty volume on the named node, by default the answering node. If the volume exists, returns it. With
     /// `force`, creates an empty volume even if an unreachable node has data; that data is no longer used.
     CreateVolume: POST "/v1/volumes/{namespace}/{volume}" in "volumes" needs WriteIn,

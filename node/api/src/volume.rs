@@ -1,6 +1,6 @@
 //! Volumes, and which nodes have their data.
 
-use dunlin_model::{NodeId, ServiceKey, VolumeId};
+use dunlin_model::{CopyKind, NodeId, ServiceKey, VolumeId};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -36,6 +36,63 @@ pub struct Volume {
     /// Standby copies, kept up to date in case the node with the data is lost, the newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub standbys: Vec<VolumeStandby>,
+    /// Absent for a volume without data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protection: Option<VolumeProtection>,
+}
+
+/// What a loss of the node with the data would cost now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct VolumeProtection {
+    /// The time of the newest copy that outlasts the node; absent if there is none.
+    pub safe_at: Option<u64>,
+    /// The cost, as a sentence.
+    pub loss: String,
+    /// What keeps standby copies, failover or backups from working as set.
+    pub lapses: Vec<String>,
+    /// Whether a node is getting the first standby copy.
+    pub is_copying: bool,
+}
+
+/// Every copy of a volume, on nodes and in backup targets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct VolumeHistory {
+    /// The newest first.
+    pub copies: Vec<HistoryCopy>,
+    /// Backup targets that could not be read.
+    pub faults: Vec<String>,
+}
+
+/// A copy of a volume and its origin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct HistoryCopy {
+    /// Names the copy for a promotion, rollback or restore.
+    pub id: String,
+    /// Why it exists.
+    pub kind: CopyKind,
+    /// The name of its node or backup target.
+    pub place: String,
+    /// Whether its place answers.
+    pub reachable: bool,
+    /// When the volume had this content, in milliseconds since the Unix epoch.
+    pub at: u64,
+    /// The cluster that has made it; absent if unknown.
+    pub cluster: Option<String>,
+    /// New when the volume begins empty or from an archive; absent if unknown.
+    pub identity: Option<String>,
+    /// The line: the time in which one node wrote to one directory. Absent if unknown.
+    pub line: Option<String>,
+    /// The generation of that line.
+    pub generation: u64,
+    /// What began the line: `create`, `import`, `move`, `promote`, `failover`, `restore`, `rollback` or `unknown`.
+    pub cause: String,
+    /// The line that it continues.
+    pub ancestor: Option<String>,
+    /// How it differs from the past of the active data, if it does.
+    pub note: Option<String>,
 }
 
 /// A standby copy of a volume that is active on another node.
@@ -91,6 +148,9 @@ pub struct VolumeTarget {
     /// Whether removed data is deleted at once, and not kept for a day.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
+    /// For a promotion: the copy's id in the volume's history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<String>,
 }
 
 /// The destination of a volume move.

@@ -58,8 +58,14 @@ impl From<BadName> for Failure {
 impl From<VolumeError> for Failure {
     fn from(error: VolumeError) -> Self {
         let code = match error {
-            VolumeError::NoData(_) | VolumeError::NoTarget(_) => ErrorCode::NoSuchItem,
+            VolumeError::CopyAway(..) => ErrorCode::PeerUnreachable,
+            VolumeError::NoData(_)
+            | VolumeError::NoDataOn(..)
+            | VolumeError::NoSuchCopy(..)
+            | VolumeError::NoTarget(_) => ErrorCode::NoSuchItem,
             VolumeError::SameNode(..)
+            | VolumeError::Diverged(..)
+            | VolumeError::MixedSet(..)
             | VolumeError::NotLocal(_)
             | VolumeError::PrimaryAlive(..)
             | VolumeError::PrimarySuspect(..)

@@ -32,6 +32,7 @@ fn singleton(report: &mut Report, view: &View<'_>, policy: &mut Policy) {
                 let items = report.list(&field);
                 let voters = items.iter().filter_map(|item| report.parsed(item, voter));
                 policy.voters = voters.collect();
+                policy.chooses_voters = false;
                 let count = items.len();
                 if count.is_multiple_of(2) || count > Policy::MAX_VOTERS {
                     let text = format!("{count} voters have no clear majority");

@@ -4,8 +4,8 @@ mod values;
 
 use dunlin_state::desired::{SpecFault, check_spec};
 use dunlin_state::model::{
-    ContainerOptions, ItemKind, Mode, RestartCondition, RestartPolicy, RuntimeKind, Schedule,
-    ServiceKey, ServiceSpec, TagRange,
+    ContainerOptions, Failover, ItemKind, Mode, RestartCondition, RestartPolicy, RuntimeKind,
+    Schedule, ServiceKey, ServiceSpec, TagRange,
 };
 
 use super::build::{Build, build};
@@ -13,19 +13,17 @@ use super::deploy::{Deployment, Restarts, cpus, labels, memory, restart};
 use super::environment::{environment, label_files};
 use super::fault::Position;
 use super::health::{health, own_health};
-use super::names::Names;
+use super::names::{self, Names};
 use super::ports::{PlacedPort, ports};
 use super::read::View;
 use super::report::Report;
 use super::support::{LIVENESS, READINESS, SERVICE, SERVICE_DUNLIN};
-use super::traffic;
 use super::volumes::{backups, drivers, mounts, standbys};
 use super::{
     ProjectService, Scope, Written, autoscale, container, depend, http, items, job, mount_options,
-    names, networks, policy, pre_start, preferences,
+    networks, policy, pre_start, preferences, traffic,
 };
 use crate::units::bytes;
-
 use values::{absolute, grace_ms, hostname, platform, signal};
 pub(super) use values::{command, image};
 
@@ -196,6 +194,12 @@ impl<'n> Reader<'n> {
                 spec.policy.backups = backups(scope, &spec.volumes);
                 self.container.volume_drivers = drivers(scope, &spec.volumes);
                 spec.policy.standby = standbys(scope, &spec.volumes);
+                let is_auto = spec
+                    .policy
+                    .standby
+                    .values()
+                    .any(|standby| standby.failover == Failover::Auto);
+                spec.policy.chooses_voters = is_auto && spec.policy.voters.is_empty();
                 self.container.tmpfs_volumes = container::tmpfs_volumes(report, field);
                 self.container.mounts = mount_options::read(report, field);
             }

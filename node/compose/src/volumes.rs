@@ -286,6 +286,7 @@ fn standby(report: &mut Report, view: &View<'_>) -> Standby {
                 let every = report.parsed(&field, every);
                 standby.every_ms = every.unwrap_or(standby.every_ms);
             }
+            "max_age" => standby.max_age_ms = report.parsed(&field, every),
             "limit" => standby.limit = report.parsed(&field, limit),
             "failover" => {
                 standby.failover = report.choice(&field, FAILOVERS).unwrap_or_default();

@@ -18,6 +18,7 @@ mod startup;
 mod tests;
 mod view;
 pub(crate) mod volumes;
+pub(crate) mod voters;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -133,9 +134,7 @@ impl Cluster {
 
     /// Learns a node's volumes from a source other than its current register.
     pub(crate) fn learn_volumes(&mut self, register: &NodeRegister) -> bool {
-        let NodeReport { name, volumes, .. } = &register.report;
-        self.atlas
-            .set(register.node, register.version, name, volumes)
+        self.atlas.learn(register)
     }
 
     /// Records that this list of a node's volumes is saved on the local disk.
@@ -378,8 +377,7 @@ impl Cluster {
             first: old.is_none(),
             volumes: false,
         };
-        let NodeReport { name, volumes, .. } = &register.report;
-        change.volumes = self.atlas.set(node, register.version, name, volumes);
+        change.volumes = self.atlas.learn(register);
         let old_claims = old.map_or(&[][..], |r| r.claims.as_slice());
         self.diff_claims(node, old_claims, &register.report.claims, &mut change);
         change

@@ -6,14 +6,21 @@ pub mod backups;
 pub mod create;
 pub mod drain;
 mod error;
+pub mod history;
+pub mod leftovers;
 pub mod moves;
 pub mod promote;
+pub mod protection;
 pub mod refresh;
+pub mod remove;
+pub mod rollback;
+pub mod switch;
 
 use std::collections::BTreeSet;
 
 use dunlin_state::model::{NodeId, StandbyCopy, VolumeId};
 
+pub use crate::cluster::volumes::sets;
 use crate::engine::Engine;
 pub use error::VolumeError;
 
@@ -25,11 +32,13 @@ pub fn active_on(engine: &Engine, node: NodeId) -> BTreeSet<VolumeId> {
 }
 
 fn standby_on<'a>(engine: &'a Engine, node: NodeId, volume: &VolumeId) -> Option<&'a StandbyCopy> {
-    let copies = &engine.register(node)?.report.copies;
-    copies.iter().find(|copy| copy.volume == *volume)
+    crate::cluster::volumes::copies::standby_on(engine.cluster(), node, volume)
 }
 
-fn node_name(engine: &Engine, node: NodeId) -> String {
-    let register = engine.register(node);
-    register.map_or_else(|| node.short(), |register| register.report.name.clone())
+pub fn node_name(engine: &Engine, node: NodeId) -> String {
+    let name = engine
+        .register(node)
+        .map(|register| register.report.name.as_str());
+    name.or_else(|| engine.cluster().atlas().name(node))
+        .map_or_else(|| node.short(), str::to_owned)
 }

@@ -10,17 +10,15 @@ use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_gossip::replication::{PersistId, ProposalId};
 use dunlin_state::desired::{Command, Rejection, Rules};
 use dunlin_state::model::{
-    BackupMark, Claim, ClosedPort, Facts, HeldVolume, Load, NodeId, NodeReport, Notice, Problem,
-    Resources, ServiceKey, SlotId, StandbyCopy, VipRange, VolumeId,
+    BackupMark, Claim, ClosedPort, Facts, HeldVolume, KeptData, Lineage, Load, NodeId, NodeReport,
+    Notice, Problem, Resources, ServiceKey, SlotId, StandbyCopy, VipRange, VolumeId,
 };
 
-use crate::alerts;
-use crate::auction;
 use crate::cluster::liveness::NodeHealth;
 use crate::commitments::lease::Memory;
-use crate::handover;
 use crate::secrets::{Answer, Order};
 use crate::wire::PeerMessage;
+use crate::{alerts, auction, handover};
 pub use runtime::{
     Adopted, Expected, NeededFiles, Obstacle, Probe, ProbeId, ProbeOrder, Running, RuntimeCommand,
     RuntimeEvent, Workload, WorkloadId,
@@ -175,8 +173,12 @@ pub enum Input {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VolumeEvent {
-    /// The data was brought from elsewhere, or a user started the volume empty.
-    Put(VolumeId),
+    /// No replica starts with these volumes until the next such event.
+    Locked(BTreeSet<VolumeId>),
+    /// The directories of these volumes have other data, or none. One write records all of them.
+    Switched(Vec<(VolumeId, Option<Lineage>)>),
+    /// All removed and replaced data on this node.
+    Kept(Vec<KeptData>),
     /// A copy of this generation replaces its original as the authoritative data.
     Taken(VolumeId, u64),
     /// Like `Taken`, for [`handover::Task::TakeOver`], provided that this node still has the votes.

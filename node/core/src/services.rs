@@ -11,6 +11,7 @@ pub(crate) mod jobs;
 mod pins;
 pub(crate) mod rollout;
 mod turns;
+mod voters;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,6 +48,7 @@ pub(crate) struct Services {
     steering: Steering,
     dependents: Dependents,
     pub(crate) pins: Pins,
+    pub(crate) voters: voters::Replacements,
     pub(crate) scaling: Scaling,
 }
 
@@ -64,6 +66,7 @@ impl Services {
             steering: Steering::default(),
             dependents: Dependents::default(),
             pins: Pins::default(),
+            voters: voters::Replacements::default(),
             scaling: Scaling::new(claims),
         }
     }
@@ -126,6 +129,7 @@ impl Services {
             self.recorder.poll_timeout(),
             self.ends.poll_timeout(),
             self.pins.poll_timeout(),
+            self.voters.poll_timeout(),
             self.steering.poll_timeout(),
             self.scaling.poll_timeout(),
         ];
@@ -138,6 +142,10 @@ impl Services {
         due.extend(self.recorder.take_due(now));
         due.extend(self.ends.take_due(now));
         due
+    }
+
+    pub(crate) fn replace_voters(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
+        self.voters.review(&self.written, view, now, out);
     }
 
     /// Proposes that services name the node to which their files have moved.

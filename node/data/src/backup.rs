@@ -149,7 +149,7 @@ async fn act(
             serde_json::to_vec(&removed::list(server, namespace).await?)
         }
         BackupRequest::PutBack(copy) => {
-            let back = removed::put_back(server, copy, author).await;
+            let back = removed::put_back(server, copy).await;
             record(
                 server,
                 &format!("{author} brings volume {} back", copy.volume),
@@ -197,7 +197,7 @@ async fn save(
     let path = server.volumes.path(volume);
     loop {
         let settled = settled(&path).await?;
-        let writers = copies::writers(&server.engine, volume).await?;
+        let writers = copies::writers(&server.engine, std::slice::from_ref(volume)).await?;
         let copy = match writers.is_empty() {
             true => None,
             false => Some(take(server, volume, writers.clone(), &path, to).await?),
@@ -217,8 +217,10 @@ async fn save(
         });
         let saved = patiently(to, work).await?;
         // A volume that was read in place may have been changed by a replica that started in the meantime.
-        let is_torn =
-            writers.is_empty() && !copies::writers(&server.engine, volume).await?.is_empty();
+        let is_torn = writers.is_empty()
+            && !copies::writers(&server.engine, std::slice::from_ref(volume))
+                .await?
+                .is_empty();
         let is_replaced = is_replaced(server, volume).await?;
         if is_torn || is_replaced {
             let id = saved.id;
@@ -298,12 +300,12 @@ async fn take(
         })
     });
     let Some(found) = found.await.map_err(unanswered)? else {
-        return copies::take(server, volume, path, to).await;
+        return copies::take_one(server, volume, path, to).await;
     };
     let (writer, policy) = found.map_err(|outdated| failed(&outdated))?;
     let ready = patiently(to, run(server, &writer, &policy.before)).await;
     let copy = match ready {
-        Ok(()) => copies::take(server, volume, path, to).await,
+        Ok(()) => copies::take_one(server, volume, path, to).await,
         Err(body) => Err(body),
     };
     let after = patiently(to, run(server, &writer, &policy.after)).await;
@@ -325,6 +327,7 @@ fn mark(server: &Data, volume: &VolumeId, backup: &Backup) -> Result<(), ErrorBo
         at: backup.at,
         due: backup.due,
         target: backup.target.clone(),
+        node: None,
     };
     let event = VolumeEvent::Saved(volume.clone(), mark);
     server.engine.volume(event).map_err(unanswered)
@@ -376,11 +379,13 @@ async fn restore(
                 .map_err(|error| failed(&format!("nothing was changed: {error}")))?;
         }
         None => {
-            let as_copy = removed::name(server, volume).await?;
-            if let Some(old) = volume::place(server, volume, new).await? {
-                removed::put_away(server, old, as_copy).await?;
-                kept = true;
-            }
+            let new = crate::switch::Incoming {
+                volume: volume.clone(),
+                data: new,
+                parent: Some((backup.lineage.clone(), Some(backup.at))),
+            };
+            kept = crate::switch::activate(server, vec![new], dunlin_state::model::Cause::Restore)
+                .await?;
         }
     }
     if *volume == backup.volume {

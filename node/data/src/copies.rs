@@ -1,6 +1,8 @@
 //! Consistent snapshots of volumes that this node's replicas write to.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::slice::from_ref;
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY};
@@ -22,22 +24,30 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// Waits until all local replicas that may write to a volume are running, and returns them.
 pub(crate) async fn writers(
     engine: &EngineHandle,
-    volume: &VolumeId,
+    volumes: &[VolumeId],
 ) -> Result<Vec<WorkloadId>, ErrorBody> {
     let until = Instant::now() + UNSETTLED;
     loop {
-        let volume = volume.clone();
+        let volumes = volumes.to_vec();
         let asked = engine.ask(move |engine| {
-            let users = engine.volume_users(&volume).into_iter();
-            let writers = users.filter(|slot| {
+            let users = volumes.iter().flat_map(|volume| {
+                engine
+                    .volume_users(volume)
+                    .into_iter()
+                    .map(move |slot| (slot, volume))
+            });
+            let writers = users.filter(|(slot, volume)| {
                 let spec = engine.running_spec(slot);
                 let mounts = spec.iter().flat_map(|spec| &spec.volumes);
-                let own = mounts.filter(|mount| mount.volume(slot).as_ref() == Some(&volume));
+                let own = mounts.filter(|mount| mount.volume(slot).as_ref() == Some(volume));
                 let read_only: Vec<bool> = own.map(|mount| mount.read_only).collect();
                 // Assume write access if the specification is unknown or only the image declares the volume.
                 read_only.is_empty() || read_only.contains(&false)
             });
-            let writers = writers.map(|slot| engine.running(&slot).ok_or(slot));
+            let writers: BTreeSet<_> = writers.map(|(slot, _)| slot).collect();
+            let writers = writers
+                .into_iter()
+                .map(|slot| engine.running(&slot).ok_or(slot));
             writers.collect::<Result<Vec<_>, _>>()
         });
         match asked.await.map_err(unanswered)? {
@@ -56,20 +66,43 @@ pub(crate) async fn writers(
 }
 
 /// Snapshots a directory of a volume, and reports to the client how long replicas were paused.
-pub(crate) async fn take(
+pub(crate) async fn take_one(
     server: &Data,
     volume: &VolumeId,
     directory: &Path,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Snapshot, ErrorBody> {
+    let mut taken = take_from(server, from_ref(volume), &[directory.to_owned()], to).await?;
+    taken.pop().ok_or_else(|| failed("no copy was made"))
+}
+
+/// Copies whole volumes in one pause of all their writers.
+pub(crate) async fn take(
+    server: &Data,
+    volumes: &[VolumeId],
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<Vec<Snapshot>, ErrorBody> {
+    let directories: Vec<_> = volumes
+        .iter()
+        .map(|volume| server.volumes.path(volume))
+        .collect();
+    take_from(server, volumes, &directories, to).await
+}
+
+async fn take_from(
+    server: &Data,
+    volumes: &[VolumeId],
+    directories: &[PathBuf],
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<Vec<Snapshot>, ErrorBody> {
     let asked = || -> futures::future::BoxFuture<'_, _> {
         Box::pin(async {
-            writers(&server.engine, volume)
+            writers(&server.engine, volumes)
                 .await
                 .map_err(|body| body.message)
         })
     };
-    let mut taking = std::pin::pin!(server.runtimes.snapshot(directory, &asked));
+    let mut taking = std::pin::pin!(server.runtimes.snapshot(directories, &asked));
     let taken = loop {
         match timeout(PING_EVERY, &mut taking).await {
             Ok(taken) => break taken,
@@ -81,31 +114,43 @@ pub(crate) async fn take(
     };
     match taken {
         Ok(copy) => {
-            let seconds = copy.paused().as_secs_f32();
+            let seconds = copy.first().map_or(0.0, |copy| copy.paused().as_secs_f32());
+            let volume = names(volumes);
             let text = format!(
                 "the writers of {volume} were paused for {seconds:.1} s, for a consistent copy"
             );
             frames::note(to, text).await.map_err(|e| failed(&e))?;
             Ok(copy)
         }
-        Err(error) => Err(explain(server, volume, &error).await),
+        Err(error) => Err(explain(server, volumes, &error).await),
     }
 }
 
-async fn explain(server: &Data, volume: &VolumeId, error: &NoSnapshot) -> ErrorBody {
+async fn explain(server: &Data, volumes: &[VolumeId], error: &NoSnapshot) -> ErrorBody {
     let body = ErrorBody::new(ErrorCode::Refused, error.to_string());
     if matches!(error, NoSnapshot::Stopped) {
         return body;
     }
-    let volume = volume.clone();
-    let users = server
-        .engine
-        .ask(move |engine| engine.volume_users(&volume));
-    match users.await.unwrap_or_default().first() {
+    let volumes = volumes.to_vec();
+    let user = server.engine.ask(move |engine| {
+        volumes
+            .iter()
+            .flat_map(|volume| engine.volume_users(volume))
+            .next()
+    });
+    match user.await.unwrap_or_default() {
         Some(slot) => body.with_hint(format!(
             "stop the service that writes to it first: `dunlin stop {}`",
             slot.service
         )),
         None => body,
     }
+}
+
+pub(crate) fn names<'a>(volumes: impl IntoIterator<Item = &'a VolumeId>) -> String {
+    volumes
+        .into_iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ")
 }

@@ -52,13 +52,13 @@ async fn copy(
 ) -> Result<(), ErrorBody> {
     // Use the open descriptor, because the name may point elsewhere by now.
     let path = PathBuf::from(format!("/proc/self/fd/{}/.", place.directory.as_raw_fd()));
-    if copies::writers(&server.engine, &place.volume)
+    if copies::writers(&server.engine, std::slice::from_ref(&place.volume))
         .await?
         .is_empty()
     {
         return send(&place.name, path, to).await;
     }
-    let copy = copies::take(server, &place.volume, &path, to).await?;
+    let copy = copies::take_one(server, &place.volume, &path, to).await?;
     send(&place.name, copy.directory().to_owned(), to).await
 }
 

@@ -8,16 +8,18 @@ pub mod operations;
 mod removed;
 mod saved_state;
 pub mod standby;
+mod switch;
 mod targets;
 pub mod volume;
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use dunlin_base::Context;
 use dunlin_core::handover::Task;
 use dunlin_runtime::VolumeRoot;
 use dunlin_runtime::transfer::Copies;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::moves::{MoveTask, Moves};
@@ -30,6 +32,8 @@ pub struct Data {
     backups: Backups,
     copies: Copies,
     moves: Moves,
+    /// Held while directories of volumes are exchanged, or kept data is deleted.
+    switching: Arc<Mutex<()>>,
 }
 
 impl Deref for Data {
@@ -48,6 +52,7 @@ impl Data {
             backups: Backups::new(&context.engine, &context.vault, &context.streams, dir),
             copies: Copies::below(volumes.root()),
             moves: Moves::default(),
+            switching: Arc::default(),
             volumes,
             context,
         }
@@ -58,6 +63,7 @@ impl Data {
         if let Err(error) = standby::report(&self.engine, &self.copies).await {
             tracing::warn!(%error, "the engine could not be notified of copies");
         }
+        removed::report(self).await;
         let sender = standby::Sender::new(self, self.streams.clone());
         let keeping = standby::keep(self.clone(), sender.clone(), stop.clone());
         let moves = MoveTask {

@@ -12,6 +12,7 @@ use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::streams::CopyAct;
 use dunlin_core::data::drain::Drain;
+use dunlin_core::data::leftovers::KEEP_MS;
 use dunlin_core::handover::{Change, Order, Round, Task};
 use dunlin_state::model::VolumeId;
 use tokio::sync::{Mutex as Turn, mpsc};
@@ -21,7 +22,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::standby::{Pace, Sender, destination, folders, take_over};
 use crate::{Data, volume};
-
 pub use session::Request;
 pub use session::serve;
 
@@ -31,8 +31,6 @@ pub const QUEUE: usize = 64;
 const REPORTS: usize = 64;
 /// Interval between checks for expired data of volumes that have moved away.
 const CLEAN_EVERY: Duration = Duration::from_secs(600);
-/// Milliseconds for which the old data of a moved volume is kept.
-const KEEP_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Delay after a round that copied little while services are stopping. They need the CPU and the disk.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -216,18 +214,16 @@ impl Worker {
             }
         }
         let begun = Instant::now();
-        let mut bytes = 0;
-        for volume in &copied {
-            if round == Round::Stopping && !self.sender.may_send_any_time(&to, volume) {
-                continue;
-            }
-            let (pace, limit) = match round {
-                Round::Live => (Pace::Live, limit),
-                Round::Stopping => (Pace::Live, None),
-                Round::Last => (Pace::Still, None),
-            };
-            bytes += self.sender.bring(&to, volume, pace, limit).await?;
-        }
+        let mut copied = Vec::from_iter(copied);
+        copied.retain(|volume| {
+            round != Round::Stopping || self.sender.may_send_any_time(&to, volume)
+        });
+        let (pace, limit) = match round {
+            Round::Live => (Pace::Live, limit),
+            Round::Stopping => (Pace::Live, None),
+            Round::Last => (Pace::Still, None),
+        };
+        let bytes = self.sender.bring(&to, &copied, pace, limit).await?;
         let took = begun.elapsed();
         let seconds = took.as_secs_f32();
         let megabytes = bytes.div_ceil(1_000_000);
@@ -307,7 +303,7 @@ async fn clean(server: &Data) {
     }
 }
 
-/// Deletes the copies of folders that failed moves left next to their places a day ago.
+/// Deletes the copies of folders, and the incomplete copies of volumes, that failed transfers left a day ago.
 async fn clean_folders(server: &Data) {
     let handed = server.engine.ask(|engine| {
         let copies = engine.data().into_iter();
@@ -318,9 +314,10 @@ async fn clean_folders(server: &Data) {
     let Ok(handed) = handed.await else { return };
     let copies = server.copies.clone();
     let cleaning = tokio::task::spawn_blocking(move || {
-        for (files, _) in copies.all() {
+        for (files, state) in copies.all() {
             let is_old = copies.idle(&files) > Some(Duration::from_millis(KEEP_MS));
-            let is_left = files.is_files() && is_old && !handed.contains(&files);
+            let is_left =
+                (files.is_files() || state.at.is_none()) && is_old && !handed.contains(&files);
             if is_left && let Err(error) = copies.remove(&files) {
                 tracing::warn!(%error, "cannot delete the unused copy of {files}");
             }

@@ -1,100 +1,133 @@
-//! Keeps the data of removed volumes for a day, so that a removal can be undone.
+//! Keeps removed and replaced data for a day, so that a rollback can bring it back, and deletes leftovers.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
-use dunlin_api::ErrorBody;
+use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_base::clock::wall_millis;
-use dunlin_base::streams::VolumeAct;
-use dunlin_runtime::archive::{KeptData, expire, forget, keep, kept};
-use dunlin_state::model::VolumeId;
-use tokio::task::spawn_blocking;
-use tokio::time::{MissedTickBehavior, interval};
+use dunlin_core::data::leftovers::{self, KEEP_MS, is_remembered};
+use dunlin_core::data::rollback;
+use dunlin_core::io::VolumeEvent;
+use dunlin_runtime::archive::{delete_kept, kept, kept_path};
+use dunlin_state::model::{KeptData, VolumeId};
+use tokio::time::sleep;
 
-use crate::Data;
-use crate::volume::{self, failed, unanswered};
+use crate::switch::{self, Change};
+use crate::volume::{self, blocking, unanswered};
+use crate::{Data, standby};
 
-/// How long data is kept, in milliseconds.
-const AGE: u64 = 24 * 3_600_000;
-const LOOK: Duration = Duration::from_secs(600);
+const EXPIRE_EVERY: Duration = Duration::from_secs(600);
+const LEFTOVERS_EVERY: Duration = Duration::from_secs(5);
 
-/// The identifier under which this node keeps a volume's data if it is removed now.
-pub(crate) async fn name(server: &Data, volume: &VolumeId) -> Result<KeptData, ErrorBody> {
-    let (asked, me) = (volume.clone(), server.node);
-    let generation = server.engine.ask(move |engine| {
-        let copies = engine.volumes().into_iter();
-        let mut own = copies.filter(|copy| copy.node == me && copy.held.volume == asked);
-        own.next().map_or(0, |copy| copy.held.generation)
-    });
-    Ok(KeptData {
-        volume: volume.clone(),
-        generation: generation.await.map_err(unanswered)?,
-        at: wall_millis(),
-    })
+async fn all(server: &Data) -> Result<Vec<KeptData>, ErrorBody> {
+    let root = server.volumes.root().to_owned();
+    blocking("removed data cannot be listed", move || kept(&root)).await
 }
 
-/// Keeps data that has been moved out of its volume's directory.
-pub(crate) async fn put_away(
-    server: &Data,
-    data: PathBuf,
-    as_copy: KeptData,
-) -> Result<(), ErrorBody> {
-    let root = server.volumes.root().to_owned();
-    let done = spawn_blocking(move || keep(&root, &data, &as_copy)).await;
-    let done = done.map_err(|panic| failed(&panic))?;
-    done.map_err(|e| failed(&format!("its data cannot be kept: {e}")))
+/// Tells the cluster what this node keeps.
+pub(crate) async fn report(server: &Data) {
+    let told = async { switch::tell(server, VolumeEvent::Kept(all(server).await?)).await };
+    if let Err(body) = told.await {
+        tracing::warn!("removed data is not reported: {}", body.message);
+    }
 }
 
 /// Lists the retained data of a namespace.
 pub(crate) async fn list(server: &Data, namespace: &str) -> Result<Vec<KeptData>, ErrorBody> {
-    let root = server.volumes.root().to_owned();
-    let found = spawn_blocking(move || kept(&root)).await;
-    let mut found = found
-        .map_err(|panic| failed(&panic))?
-        .map_err(|error| failed(&error))?;
-    found.retain(|kept| kept.volume.namespace() == namespace);
+    let mut found = all(server).await?;
+    found.retain(|kept| kept.volume.namespace() == namespace && !kept.deleted);
     Ok(found)
 }
 
-/// Restores retained data to its volume. The volume's current data is retained instead.
-pub(crate) async fn put_back(
-    server: &Data,
-    copy: &KeptData,
-    author: &str,
-) -> Result<(), ErrorBody> {
-    let order = volume::Order {
-        volume: copy.volume.clone(),
-        act: VolumeAct::Import { force: true },
-        author: author.to_owned(),
-    };
-    volume::allows(server, &order).await?;
-    let present = name(server, &copy.volume).await?;
-    let data = copy.path(server.volumes.root());
-    match volume::place(server, &copy.volume, data).await? {
-        Some(old) => put_away(server, old, present).await,
-        None => Ok(()),
+/// Restores retained data to its volume, with the rest of its set. The present data is retained instead.
+pub(crate) async fn put_back(server: &Data, copy: &KeptData) -> Result<(), ErrorBody> {
+    let set = rollback::locally(copy, &all(server).await?);
+    if set.is_empty() {
+        let text = format!(
+            "{} does not keep that data of volume {} any more",
+            server.name, copy.volume
+        );
+        return Err(ErrorBody::new(ErrorCode::NoSuchItem, text));
     }
+    let root = server.volumes.root().to_owned();
+    let changes = set.iter().map(|(kept, content)| Change {
+        volume: kept.volume.clone(),
+        content: content.clone(),
+        data: Some(kept_path(&root, kept)),
+    });
+    switch::perform(server, changes.collect()).await?;
+    let _turn = server.switching.lock().await;
+    blocking("the data is back, but its record stays", move || {
+        set.iter()
+            .try_for_each(|(kept, _)| delete_kept(&root, kept, false))
+    })
+    .await
 }
 
 /// Deletes a volume's retained data. Returns whether there was any.
 pub(crate) async fn delete(server: &Data, volume: &VolumeId) -> Result<bool, ErrorBody> {
-    let (root, volume) = (server.volumes.root().to_owned(), volume.clone());
-    let deleted = spawn_blocking(move || forget(&root, &volume)).await;
-    let deleted = deleted.map_err(|panic| failed(&panic))?;
-    deleted.map_err(|e| failed(&format!("not all of it could be deleted: {e}")))
+    delete_where(server, |kept| kept.volume == *volume).await
 }
 
-/// Deletes expired data for as long as it is polled.
+async fn delete_where(
+    server: &Data,
+    is_meant: impl Fn(&KeptData) -> bool,
+) -> Result<bool, ErrorBody> {
+    let _turn = server.switching.lock().await;
+    let mut meant = all(server).await?;
+    meant.retain(is_meant);
+    let had_data = meant.iter().any(|kept| !kept.deleted);
+    let judged = server.engine.ask(|engine| {
+        meant
+            .into_iter()
+            .map(|kept| (is_remembered(engine, &kept, wall_millis()), kept))
+            .collect::<Vec<_>>()
+    });
+    let (judged, root) = (
+        judged.await.map_err(unanswered)?,
+        server.volumes.root().to_owned(),
+    );
+    let deleted = blocking("not all of it could be deleted", move || {
+        judged
+            .iter()
+            .try_for_each(|(remember, kept)| delete_kept(&root, kept, *remember))
+    })
+    .await;
+    report(server).await;
+    deleted.map(|()| had_data)
+}
+
+/// Deletes expired data and leftovers for as long as it is polled.
 pub(crate) async fn follow(server: &Data) {
-    let mut ticks = interval(LOOK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let root = server.volumes.root().to_owned();
-        let before = wall_millis().saturating_sub(AGE);
-        let expired = spawn_blocking(move || expire(&root, before)).await;
-        if !matches!(expired, Ok(Ok(()))) {
-            tracing::warn!("not everything could be deleted that was kept of removed volumes");
+    let expiring = async {
+        loop {
+            let before = wall_millis().saturating_sub(KEEP_MS);
+            if let Err(body) = delete_where(server, |kept| kept.deleted || kept.at < before).await {
+                tracing::warn!("removed data stays: {}", body.message);
+            }
+            sleep(EXPIRE_EVERY).await;
         }
+    };
+    let clearing = async {
+        loop {
+            sleep(LEFTOVERS_EVERY).await;
+            if let Err(body) = clear(server).await {
+                tracing::debug!("a leftover of a volume stays: {}", body.message);
+            }
+        }
+    };
+    tokio::join!(expiring, clearing);
+}
+
+async fn clear(server: &Data) -> Result<(), ErrorBody> {
+    let found = server
+        .engine
+        .ask(|engine| leftovers::find(engine, wall_millis()));
+    let found = found.await.map_err(unanswered)?;
+    for volume in &found.standbys {
+        standby::remove(server, volume).await?;
     }
+    for volume in &found.moved {
+        volume::remove(server, volume).await?;
+    }
+    Ok(())
 }

@@ -13,13 +13,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY};
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY, SILENCE};
+use dunlin_base::Failure;
 use dunlin_base::streams::{CopyAct, Stream, frames};
-use dunlin_core::data::promote::local_source;
+use dunlin_core::data::promote::locally;
+use dunlin_core::data::switch::Content;
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Expected, VolumeEvent};
 use dunlin_runtime::archive::{PieceReader, PieceWriter, discard, pieces, put_in_place, set_aside};
-use dunlin_runtime::transfer::{CopyError, CopyState};
+use dunlin_runtime::transfer::{CopyError, CopyState, InUse};
 use dunlin_state::model::{HeldVolume, NodeId, Slot, SlotId, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -29,8 +31,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Data;
 use crate::backup::patiently;
-use crate::volume::{failed, take, unanswered};
-
+use crate::switch::{self, Change};
+use crate::volume::{blocking, failed, take, unanswered};
 pub(crate) use keep::{report, run as keep};
 pub(crate) use send::{Pace, Sender, destination};
 
@@ -221,11 +223,19 @@ async fn list(
     }
     let seed: Option<PathBuf> = has_given.then_some(place);
     let (sender, mut list) = pieces();
-    let (copies, named) = (server.copies.clone(), named.clone());
-    let listing = spawn_blocking(move || {
-        let seed = seed.filter(|seed| seed.exists());
-        copies.list(&volume, &named, seed.as_deref(), PieceWriter(sender))
-    });
+    let (copies, mut named) = (server.copies.clone(), named.clone());
+    let seed = seed.filter(|seed| seed.exists());
+    if let Some(held) = given
+        .as_ref()
+        .filter(|_| seed.is_some() && !copies.has_data(&volume))
+    {
+        // It stays complete, so that it can be promoted if the sender is lost during the transfer.
+        named.at = held.given.map(|given| given.at);
+        (named.from, named.generation) = (server.node, held.generation);
+        named.lineage = Some(held.lineage_on(server.node));
+    }
+    let listing =
+        spawn_blocking(move || copies.list(&volume, &named, seed.as_deref(), PieceWriter(sender)));
     loop {
         let frame = match timeout(PING_EVERY, list.recv()).await {
             Ok(Some(piece)) => ExecFrame::Output(piece.map_err(|error| failed(&error))?),
@@ -281,7 +291,16 @@ async fn update(
     let (base, next) = (base.to_owned(), next.clone());
     let mut updating =
         spawn_blocking(move || copies.update(&volume, &base, &next, PieceReader::new(differences)));
-    let mut taking = std::pin::pin!(take(from, sender));
+    let mut taking = std::pin::pin!(async {
+        tokio::select! {
+            () = take(from, sender.clone()) => {}
+            // A failover needs the copy long before the stream times out.
+            () = lost(server, order.from) => {
+                let _ended = sender.send(Err(io::ErrorKind::UnexpectedEof.into())).await;
+            }
+        }
+        drop(sender);
+    });
     let mut takes = true;
     let updated = loop {
         tokio::select! {
@@ -294,6 +313,17 @@ async fn update(
     };
     let updated = updated.map_err(|panic| failed(&panic))?;
     updated.map_err(|error| refusal(&error))
+}
+
+async fn lost(server: &Data, node: NodeId) {
+    while server
+        .engine
+        .ask(move |engine| engine.health(node).holds_claims())
+        .await
+        .unwrap_or(true)
+    {
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Makes the copies active. Once the first is in place, any further error is reported as transient.
@@ -378,26 +408,77 @@ async fn check_copy(
     Ok(())
 }
 
-/// Makes this node's standby copy active, or else its older data of the volume.
+/// Makes this node's standby copies of a volume's set active, or else its older data of them.
 pub(crate) async fn promote(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
     let asked = volume.clone();
-    let known = server
-        .engine
-        .ask(move |engine| local_source(engine, &asked));
-    let (is_here, generation) = known.await.map_err(unanswered)?;
-    if !is_here {
-        put(server, volume, generation, VolumeEvent::Taken).await?;
-        return report(&server.engine, &server.copies)
-            .await
-            .map_err(unanswered);
+    let planned = server.engine.ask(move |engine| locally(engine, &asked));
+    let planned = planned
+        .await
+        .map_err(unanswered)?
+        .map_err(|error| Failure::from(error).0)?;
+    let (mut claims, mut changes) = (Vec::new(), Vec::new());
+    for (volume, mut content) in planned {
+        let mut data = None;
+        if let Content::Active(_, Some((line, at))) = &mut content {
+            let (claim, state) = claim(server, &volume).await?;
+            // A refresh may have ended since the plan.
+            *at = state.at;
+            state
+                .lineage
+                .iter()
+                .for_each(|known| line.clone_from(known));
+            // An automatic failover that was given up has left the copy in the volume's directory.
+            data = Some(claim.data())
+                .filter(|data| data.exists() || !server.volumes.path(&volume).exists());
+            claims.push((volume.clone(), claim));
+        }
+        changes.push(Change {
+            volume,
+            content,
+            data,
+        });
     }
-    let event = VolumeEvent::Taken(volume.clone(), generation);
-    server.engine.volume(event).map_err(unanswered)
+    switch::perform(server, changes).await?;
+    for (volume, claim) in claims {
+        drop(claim);
+        remove(server, &volume).await?;
+    }
+    Ok(())
+}
+
+/// Holds a complete copy, after a transfer to it has ended.
+async fn claim(server: &Data, volume: &VolumeId) -> Result<(InUse, CopyState), ErrorBody> {
+    let until = Instant::now() + 2 * SILENCE;
+    loop {
+        let (copies, volume) = (server.copies.clone(), volume.clone());
+        match spawn_blocking(move || copies.claim(&volume))
+            .await
+            .map_err(|panic| failed(&panic))?
+        {
+            Err(CopyError::Busy) if Instant::now() < until => sleep(10 * LOOK_AGAIN).await,
+            claimed => return claimed.map_err(|error| refusal(&error)),
+        }
+    }
+}
+
+pub(crate) async fn remove(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let (copies, volume) = (server.copies.clone(), volume.clone());
+    blocking("the standby copy stays", move || {
+        copies.remove(&volume).map_err(io::Error::other)
+    })
+    .await?;
+    report(&server.engine, &server.copies)
+        .await
+        .map_err(unanswered)
 }
 
 /// Makes this node's copy active in place of the data on a lost node, if the engine still wants that.
 pub(crate) async fn take_over(server: &Data, volume: &VolumeId, generation: u64) {
-    let put = put(server, volume, generation, VolumeEvent::TakenOver).await;
+    // The node may have been lost in the middle of a refresh.
+    let put = match claim(server, volume).await.map(drop) {
+        Ok(()) => put(server, volume, generation, VolumeEvent::TakenOver).await,
+        failed => failed,
+    };
     if let Err(body) = put {
         tracing::warn!("the copy of volume {volume} is not used: {}", body.message);
     }

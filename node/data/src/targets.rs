@@ -99,6 +99,9 @@ pub(crate) fn shown(found: Saved, target: &str) -> Option<Backup> {
         files: found.files,
         bytes: found.bytes,
         added: found.added,
+        cluster: None,
+        lineage: Default::default(),
+        safety: false,
     })
 }
 

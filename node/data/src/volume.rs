@@ -5,24 +5,28 @@
 
 use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
+use std::slice::from_ref;
 
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY, SILENCE};
 use dunlin_base::handle::Unanswered;
 use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{Stream, VolumeAct};
+use dunlin_core::data::switch::Content;
 use dunlin_core::io::VolumeEvent;
 use dunlin_runtime::archive::{
-    PIECE, Piece, PieceReader, PieceWriter, discard, pack_as, pieces, put_in_place, scratch,
-    set_aside, sync, unpack,
+    PIECE, Piece, PieceReader, PieceWriter, discard, pack_as, pieces, scratch, set_aside, sync,
+    unpack,
 };
-use dunlin_state::model::{MAX_VOLUMES, VolumeId};
+use dunlin_state::model::{Cause, MAX_VOLUMES, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Data, copies, removed, standby};
+use crate::backup::patiently;
+use crate::switch::{self, Change, Incoming};
+use crate::{Data, copies, standby};
 
 pub struct Order {
     pub volume: VolumeId,
@@ -65,6 +69,15 @@ pub(crate) fn unanswered(error: Unanswered) -> ErrorBody {
     ErrorBody::new(ErrorCode::Unavailable, error.to_string())
 }
 
+/// Runs work on files. `outcome` says what an error means for the user.
+pub(crate) async fn blocking<T: Send + 'static>(
+    outcome: &str,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, ErrorBody> {
+    let done = spawn_blocking(work).await.map_err(|panic| failed(&panic))?;
+    done.map_err(|error| failed(&format!("{outcome}: {error}")))
+}
+
 /// Checks that this node has the requested data, and that no replica uses data that would be replaced or deleted.
 pub(crate) async fn allows(server: &Data, order: &Order) -> Result<(), ErrorBody> {
     let (volume, me) = (order.volume.clone(), server.node);
@@ -79,6 +92,9 @@ pub(crate) async fn allows(server: &Data, order: &Order) -> Result<(), ErrorBody
     let (volume, name) = (&order.volume, &server.name);
     match order.act {
         VolumeAct::Export if here => Ok(()),
+        // It may be active already, as part of a set, and in use.
+        VolumeAct::Promote => Ok(()),
+        VolumeAct::Remove if !here && server.copies.state(volume).is_some() => Ok(()),
         VolumeAct::Export | VolumeAct::Remove if !here => {
             let text = format!("{name} has no data of volume {volume}");
             Err(ErrorBody::new(ErrorCode::NoSuchItem, text))
@@ -99,18 +115,16 @@ pub(crate) async fn allows(server: &Data, order: &Order) -> Result<(), ErrorBody
             let hint = "`dunlin volume rm` deletes unused ones, or name another node";
             Err(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
         }
-        VolumeAct::Import { .. }
-        | VolumeAct::Create
-        | VolumeAct::Remove
-        | VolumeAct::Export
-        | VolumeAct::Promote => match users.first() {
-            Some(user) => {
-                let text = format!("{user} runs on {name} with volume {volume}");
-                let hint = format!("stop it first: `dunlin stop {}`", user.service);
-                Err(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
+        VolumeAct::Import { .. } | VolumeAct::Create | VolumeAct::Remove | VolumeAct::Export => {
+            match users.first() {
+                Some(user) => {
+                    let text = format!("{user} runs on {name} with volume {volume}");
+                    let hint = format!("stop it first: `dunlin stop {}`", user.service);
+                    Err(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
+                }
+                None => Ok(()),
             }
-            None => Ok(()),
-        },
+        }
     }
 }
 
@@ -122,10 +136,10 @@ async fn act(
 ) -> Result<(), ErrorBody> {
     match order.act {
         VolumeAct::Export => export(server, &order.volume, to).await,
-        VolumeAct::Remove => remove(server, &order.volume).await,
+        VolumeAct::Remove => patiently(to, remove(server, &order.volume)).await,
         VolumeAct::Import { .. } => import(server, order, from, to).await,
-        VolumeAct::Create => create(server, &order.volume).await,
-        VolumeAct::Promote => standby::promote(server, &order.volume).await,
+        VolumeAct::Create => patiently(to, create(server, &order.volume)).await,
+        VolumeAct::Promote => patiently(to, standby::promote(server, &order.volume)).await,
     }
 }
 
@@ -136,10 +150,16 @@ async fn export(
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     let path = server.volumes.path(volume);
-    if copies::writers(&server.engine, volume).await?.is_empty() {
+    if copies::writers(&server.engine, from_ref(volume))
+        .await?
+        .is_empty()
+    {
         send(Path::new(""), path, to).await?;
         // The volume was read in place, so check that no writer has started.
-        return match copies::writers(&server.engine, volume).await?.first() {
+        return match copies::writers(&server.engine, from_ref(volume))
+            .await?
+            .first()
+        {
             None => Ok(()),
             Some(id) => {
                 let text = format!(
@@ -150,7 +170,7 @@ async fn export(
             }
         };
     }
-    let copy = copies::take(server, volume, &path, to).await?;
+    let copy = copies::take_one(server, volume, &path, to).await?;
     send(Path::new(""), copy.directory().to_owned(), to).await
 }
 
@@ -221,17 +241,14 @@ async fn import(
         delete(new, &order.volume).await;
         return Err(body);
     }
-    let old = place(server, &order.volume, new).await?;
-    let mut deleting = std::pin::pin!(async {
-        if let Some(old) = old {
-            delete(old, &order.volume).await;
-        }
-    });
-    while timeout(PING_EVERY, &mut deleting).await.is_err() {
-        // The import is complete whether or not the client learns of it.
-        let _gone = frames::write(to, &ExecFrame::Ping).await;
-    }
-    Ok(())
+    let new = Incoming {
+        volume: order.volume.clone(),
+        data: new,
+        parent: None,
+    };
+    patiently(to, switch::activate(server, vec![new], Cause::Import))
+        .await
+        .map(drop)
 }
 
 /// Deletes data that is not a volume's current data. Leftovers are deleted at the next start.
@@ -254,26 +271,14 @@ async fn create(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
     });
     let made = made.await.map_err(|panic| failed(&panic))?;
     let new = made.map_err(|e| failed(&format!("nothing was changed: {e}")))?;
-    // There was no data here.
-    place(server, volume, new).await.map(drop)
-}
-
-/// Makes `new` the volume's data. Returns the path of the replaced data.
-pub(crate) async fn place(
-    server: &Data,
-    volume: &VolumeId,
-    new: PathBuf,
-) -> Result<Option<PathBuf>, ErrorBody> {
-    let (root, place) = (
-        server.volumes.root().to_owned(),
-        server.volumes.path(volume),
-    );
-    let placed = spawn_blocking(move || put_in_place(&root, &new, &place));
-    let old = placed.await.map_err(|panic| failed(&panic))?;
-    let old = old.map_err(|e| failed(&e))?;
-    let event = VolumeEvent::Put(volume.clone());
-    server.engine.volume(event).map_err(unanswered)?;
-    Ok(old)
+    let new = Incoming {
+        volume: volume.clone(),
+        data: new,
+        parent: None,
+    };
+    switch::activate(server, vec![new], Cause::Create)
+        .await
+        .map(drop)
 }
 
 /// Forwards the archive's chunks until it is complete or the client disconnects.
@@ -293,39 +298,35 @@ pub(crate) async fn take(from: impl AsyncRead + Unpin, to: mpsc::Sender<Piece>) 
     }
 }
 
-/// Moves the data out of the volume at once, and keeps it for a day.
-async fn remove(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
-    let as_copy = removed::name(server, volume).await?;
-    match take_out(server, volume).await? {
-        Some(data) => removed::put_away(server, data, as_copy).await,
-        None => Ok(()),
+/// Moves the data out of the volume at once, and keeps it for a day. A standby copy is deleted.
+pub(crate) async fn remove(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let change = Change {
+        volume: volume.clone(),
+        content: Content::Nothing,
+        data: None,
+    };
+    if !switch::perform(server, vec![change]).await? {
+        standby::remove(server, volume).await?;
     }
+    server.runtimes.forget_volume(volume).await;
+    server.copies.forget_given(volume);
+    Ok(())
 }
 
 /// Moves the data out of the volume at once, and deletes it after this node has reported that it has none.
 pub(crate) async fn erase(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
-    let Some(data) = take_out(server, volume).await? else {
-        return Ok(());
-    };
-    let deleted = spawn_blocking(move || discard(&data)).await;
-    let deleted = deleted.map_err(|panic| failed(&panic))?;
-    deleted.map_err(|e| failed(&format!("not all of it could be deleted: {e}")))
-}
-
-/// Moves the data out of the volume, and returns its new path.
-async fn take_out(server: &Data, volume: &VolumeId) -> Result<Option<PathBuf>, ErrorBody> {
     let (root, place) = (
         server.volumes.root().to_owned(),
         server.volumes.path(volume),
     );
-    let aside = spawn_blocking(move || set_aside(&root, &place)).await;
-    let aside = aside.map_err(|panic| failed(&panic))?;
-    let aside = aside.map_err(|e| failed(&format!("nothing was deleted: {e}")))?;
-    let event = VolumeEvent::Dropped(volume.clone());
-    server.engine.volume(event).map_err(unanswered)?;
+    let aside = blocking("nothing was deleted", move || set_aside(&root, &place)).await?;
+    switch::tell(server, VolumeEvent::Dropped(volume.clone())).await?;
     server.runtimes.forget_volume(volume).await;
     server.copies.forget_given(volume);
-    Ok(aside)
+    blocking("not all of it could be deleted", move || {
+        aside.map_or(Ok(()), |data| discard(&data))
+    })
+    .await
 }
 
 fn record_event(server: &Data, order: &Order, last: &ExecFrame) {

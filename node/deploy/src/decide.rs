@@ -118,6 +118,7 @@ pub fn decide(
     notes.extend(project.warnings.iter().map(ToString::to_string));
     orphans.report(options.remove_orphans, &mut notes);
     label_items(&mut project);
+    orphans.mark_successors(&mut project, read, snapshot);
     let request = request(&project, (options, facts), (&orphans, snapshot), &mut notes);
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
     Ok(Deployment {
@@ -157,6 +158,17 @@ fn request(
             service.spec.policy.project = Some(String::new());
         }
         keep_order(service, snapshot);
+        // The daemon keeps them anyway; a plan must not show them as a change.
+        if let Some(known) = snapshot.service(&service.service)
+            && service.spec.policy.chooses_voters
+            && known.spec.policy.chooses_voters
+        {
+            service
+                .spec
+                .policy
+                .voters
+                .clone_from(&known.spec.policy.voters);
+        }
     }
     let contents = Contents::after(project, facts, snapshot);
     contents.follow(&mut services, snapshot);

@@ -160,6 +160,34 @@ pub fn both_write(one: &VolumeMount, other: &VolumeMount) -> bool {
 }
 
 impl Orphans {
+    /// Lets the node with the data tell successors of this file from those of another, deployed at the same time.
+    pub(crate) fn mark_successors(
+        &self,
+        project: &mut Project,
+        file: &Project,
+        snapshot: &Snapshot,
+    ) {
+        let share = |a: &ServiceSpec, b: &ServiceSpec| {
+            a.volumes
+                .iter()
+                .any(|a| b.volumes.iter().any(|b| both_write(a, b)))
+        };
+        for service in &mut project.services {
+            let mut orphans = self.services.iter().filter_map(|key| snapshot.service(key));
+            let is_successor = match snapshot.service(&service.key) {
+                Some(known) => known.spec.policy.co_writers.is_some(),
+                None => orphans.any(|old| share(&old.spec, &service.spec)),
+            };
+            let writers = file
+                .services
+                .iter()
+                .filter(|other| share(&other.spec, &service.spec));
+            let names =
+                is_successor.then(|| writers.map(|other| other.key.name().to_owned()).collect());
+            service.spec.policy.co_writers = names;
+        }
+    }
+
     /// Adds notes that list the orphans and say what happens to them.
     pub(crate) fn report(&self, removes: bool, notes: &mut Vec<String>) {
         for leaving in &self.leaving {

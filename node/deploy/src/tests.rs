@@ -87,5 +87,6 @@ pub(crate) fn volume(name: &str, on: &str) -> Volume {
             since: 0,
             backed_up: None,
         }],
+        protection: None,
     }
 }

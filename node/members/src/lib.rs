@@ -7,6 +7,7 @@ pub mod node;
 pub mod nodes;
 mod paths;
 pub mod pause;
+mod protection;
 pub mod rebalance;
 pub mod redeem;
 pub mod rejoin;

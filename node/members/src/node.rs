@@ -122,6 +122,7 @@ pub async fn doctor(context: &Members, _call: Call<op::Doctor>) -> Answer<Doctor
     let http_proxy = context.monitor.traffic.http_proxy.as_ref();
     checks.extend(http_proxy.and_then(HttpProxyView::check));
     checks.extend(http_proxy.and_then(HttpProxyView::check_certificates));
+    checks.extend(context.engine.ask(crate::protection::checks).await?);
     Ok(DoctorReport {
         node: node.id,
         name: node.name,

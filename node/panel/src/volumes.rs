@@ -47,11 +47,22 @@ impl Volumes {
         let unsaved = used
             .filter(|volume| self.newest(volume).is_none_or(|at| at + OLD < frame.at))
             .count();
+        let lapsed = self
+            .volumes
+            .iter()
+            .filter_map(|volume| volume.protection.as_ref());
+        let lapsed: Vec<_> = lapsed
+            .filter(|protection| !protection.lapses.is_empty())
+            .collect();
         let title = match (self.volumes.len(), lost, unsaved) {
             (0, ..) => "There are no volumes".to_owned(),
             (_, 1.., _) => format!(
                 "The data of {} is out of reach",
                 words::count(lost, "volume")
+            ),
+            _ if !lapsed.is_empty() => format!(
+                "The protection of {} has lapsed",
+                words::count(lapsed.len(), "volume")
             ),
             (1, 0, 1..) if !self.targets.is_empty() => "The volume lacks a new backup".to_owned(),
             (all, 0, 1..) if !self.targets.is_empty() => {
@@ -64,6 +75,9 @@ impl Volumes {
         let content = html! {
             h1 { (title) }
             @if self.targets.is_empty() && !self.volumes.is_empty() { p.lead { "Nothing is backed up: there is no place for backups yet." } }
+            @for protection in lapsed {
+                p.gap { (status(State::Wait, words::sentence(&format!("{}: {}", protection.loss, protection.lapses.join("; "))))) }
+            }
             (self.table(frame))
             div.cols.half { (self.restore(frame)) (self.targets()) }
         };
@@ -93,7 +107,7 @@ impl Volumes {
                             tr {
                                 th scope="col" { "Volume" } th scope="col" { "Data on" } th scope="col" { "Standby copy" }
                                 th scope="col" class="right" { "Size" } th scope="col" { "Newest backup" }
-                                th scope="col" { "Last " (NIGHTS) " days" } th scope="col" { span.hide { "Action" } }
+                                th scope="col" { "Last " (NIGHTS) " days" } th scope="col" { "At risk" } th scope="col" { span.hide { "Action" } }
                             }
                         }
                         tbody { @for volume in &self.volumes { (self.row(volume, frame)) } }
@@ -128,6 +142,12 @@ impl Volumes {
                     }
                 }
                 td data-l={ (NIGHTS) " days" } { (self.nights(id, frame.at)) }
+                td data-l="At risk" { @if let Some(protection) = &volume.protection {
+                    span title=(protection.loss) { @match protection.safe_at {
+                        Some(at) => { "the last " (words::span(frame.at.saturating_sub(at))) },
+                        None => { "all data" },
+                    } }
+                } }
                 td.act {
                     @let is_lost = counting(volume).is_some_and(|copy| !copy.reachable);
                     @if let Some(promote) = promote(volume, frame).filter(|_| is_lost) { (promote) }

@@ -4,6 +4,7 @@
 //! directory is opened relative to its parent, never by path. An archive may come from anywhere, so it is unpacked in
 //! the same way, and entries that would escape the volume are refused.
 
+mod exchange;
 mod pack;
 mod removed;
 mod shelf;
@@ -15,9 +16,10 @@ mod unpack;
 pub use dunlin_files::archive::{
     PIECE, Piece, PieceReader, PieceWriter, Tee, build, explain, finish, open, pieces,
 };
+pub use exchange::Exchange;
 pub(crate) use pack::names;
 pub use pack::{pack, pack_as};
-pub use removed::{KeptData, expire, forget, keep, kept};
+pub use removed::{delete_kept, kept, kept_path, record_kept};
 pub use shelf::{discard, put_in_place, scratch, set_aside, sync};
 pub(crate) use shelf::{recover, sweep};
 pub(crate) use tree::Attributes;

@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,19 @@ use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
+
+use deadline::Deadline;
+use docker::DockerRuntime;
+use execute::Executed;
+use files::Files;
+use kept_logs::KeptLogs;
+use outputs::OutputFiles;
+use process::ProcessRuntime;
+use select::Choice;
+use snapshot::{Freezer, Freezes};
+use stops::Stops;
+use supervisor::freezer::Target;
+use transfer::{Source, Spool};
 
 pub mod archive;
 mod attempt;
@@ -62,7 +75,6 @@ mod usage;
 mod volumes;
 
 pub use config::{ImageSettings, Names, Resolver, RuntimesConfig};
-use deadline::Deadline;
 pub use dunlin_files::durable;
 pub use exec::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
 pub use images::{
@@ -71,7 +83,6 @@ pub use images::{
     NotLent as ImageNotLent, Piles as ImagePiles, Shared as SharedImage, StoredImage,
     Verdict as LoginVerdict,
 };
-use kept_logs::KeptLogs;
 pub use kept_logs::{KEEP_LOGS, KeptLine, forget_logs};
 pub use logs::{LogChunk, LogError, LogFilter, LogLine, LogQuery, LogStream};
 pub use rate::Rate;
@@ -80,18 +91,8 @@ pub use usage::Usage;
 
 pub use docker::{MemberAddresses, RoutingRules, engines_of_users, forget_rules};
 
-use docker::DockerRuntime;
-use execute::Executed;
-use files::Files;
-use outputs::OutputFiles;
-use process::ProcessRuntime;
 pub use secrets::SecretVault;
-use select::Choice;
-use snapshot::{Freezer, Freezes};
 pub use snapshot::{NoSnapshot, Snapshot, Writers, disk_usage, times_are_reliable};
-use stops::Stops;
-use supervisor::freezer::Target;
-use transfer::{Source, Spool};
 pub use volumes::VolumeRoot;
 
 /// Size in bytes at which a replica's log file is rotated. Two files are kept, so a replica uses at most twice this
@@ -456,22 +457,22 @@ impl RuntimesHandle {
     /// The copy is on the same disk as the volumes.
     pub async fn snapshot(
         &self,
-        directory: &Path,
+        directories: &[PathBuf],
         writers: &Writers<'_>,
-    ) -> Result<Snapshot, NoSnapshot> {
+    ) -> Result<Vec<Snapshot>, NoSnapshot> {
         let volumes = VolumeRoot::below(&self.shared.config.data_dir);
-        snapshot::take((volumes.root(), directory), writers, &*self.shared).await
+        snapshot::take((volumes.root(), directories), writers, &*self.shared).await
     }
 
-    /// Writes the differences that bring a copy up to a point-in-time state of the directory. The replicas that write
-    /// to it are frozen for a few seconds at most.
+    /// Writes the differences that bring copies up to one point in time, which it returns too. The replicas that write
+    /// to the directories are frozen for a few seconds at most.
     pub async fn differences(
         &self,
-        source: Source,
+        sources: Vec<Source>,
         writers: &Writers<'_>,
-    ) -> Result<Spool, NoSnapshot> {
+    ) -> Result<(Vec<Spool>, u64), NoSnapshot> {
         let volumes = VolumeRoot::below(&self.shared.config.data_dir);
-        transfer::spool(volumes.root(), source, writers, &*self.shared).await
+        transfer::spool(volumes.root(), sources, writers, &*self.shared).await
     }
 
     /// Whether a replica is a host process, and so uses the host's file system.

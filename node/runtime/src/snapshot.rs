@@ -14,7 +14,7 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use dunlin_core::io::WorkloadId;
 use futures::future::BoxFuture;
@@ -63,9 +63,15 @@ pub enum NoSnapshot {
 pub struct Snapshot {
     directory: PathBuf,
     paused: Duration,
+    at: u64,
 }
 
 impl Snapshot {
+    /// When the original had this content, in milliseconds since the Unix epoch.
+    pub fn at(&self) -> u64 {
+        self.at
+    }
+
     pub fn directory(&self) -> &Path {
         &self.directory
     }
@@ -110,27 +116,60 @@ pub(crate) trait Follows: Send + 'static {
     }
 }
 
-/// Copies a directory to a new one beside the volumes, below `root`.
+/// Copies directories, as they are at one moment, to new ones beside the volumes, below `root`.
 pub(crate) async fn take(
-    (root, from): (&Path, &Path),
+    (root, from): (&Path, &[PathBuf]),
     writers: &Writers<'_>,
     runtimes: &impl Freezes,
-) -> Result<Snapshot, NoSnapshot> {
+) -> Result<Vec<Snapshot>, NoSnapshot> {
     let (root, from) = (root.to_owned(), from.to_owned());
     let begun = spawn_blocking(move || {
-        let snapshot = Snapshot {
-            directory: scratch(&root)?,
-            paused: Duration::ZERO,
-        };
-        let room = FreeSpace::find(&from, &snapshot.directory)?;
-        let copy = LiveCopy::new(&from, &snapshot.directory, &room)?;
-        Ok::<_, io::Error>(Taking { copy, snapshot })
+        let all = from.iter().map(|from| {
+            let snapshot = Snapshot {
+                directory: scratch(&root)?,
+                paused: Duration::ZERO,
+                at: 0,
+            };
+            let room = FreeSpace::find(from, &snapshot.directory)?;
+            let copy = LiveCopy::new(from, &snapshot.directory, &room)?;
+            Ok(Taking { copy, snapshot })
+        });
+        all.collect::<io::Result<_>>()
     });
     let begun = begun.await.map_err(io::Error::other)??;
-    let (taken, paused) = follow(begun, writers, runtimes).await?;
-    let mut snapshot = taken.snapshot;
-    snapshot.paused = paused;
-    Ok(snapshot)
+    let (Set { copies, at }, paused) = follow(Set::new(begun), writers, runtimes).await?;
+    let taken = copies.into_iter().map(|Taking { mut snapshot, .. }| {
+        (snapshot.paused, snapshot.at) = (paused, at);
+        snapshot
+    });
+    Ok(taken.collect())
+}
+
+/// Copies that share one pause.
+pub(crate) struct Set<F> {
+    pub(crate) copies: Vec<F>,
+    /// When the last round began, in milliseconds since the Unix epoch.
+    pub(crate) at: u64,
+}
+
+impl<F> Set<F> {
+    pub(crate) fn new(copies: Vec<F>) -> Self {
+        Self { copies, at: 0 }
+    }
+}
+
+impl<F: Follows> Follows for Set<F> {
+    fn update(&mut self, frozen: bool, limit: &Limit) -> io::Result<()> {
+        self.at =
+            u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        self.copies
+            .iter_mut()
+            .try_for_each(|copy| copy.update(frozen, limit))
+    }
+
+    fn goes_on(&self) -> bool {
+        self.copies.iter().all(F::goes_on)
+    }
 }
 
 /// A copy in progress and its directory, which is deleted only after writing has stopped.

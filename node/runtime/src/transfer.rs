@@ -22,7 +22,7 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-pub use copies::{Copies, CopyError, CopyState};
+pub use copies::{Copies, CopyError, CopyState, InUse};
 pub use source::{Differences, Source};
 pub use spool::Spool;
 pub(crate) use spool::spool;

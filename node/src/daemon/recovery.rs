@@ -8,7 +8,8 @@ use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::host;
 use dunlin_core::engine::{Engine, StartError};
 use dunlin_core::io::{Effect, NodeConfig, Recovered};
-use dunlin_runtime::RuntimesHandle;
+use dunlin_runtime::archive::Exchange;
+use dunlin_runtime::{OpenError, RuntimesHandle, VolumeRoot};
 use dunlin_state::model::{Facts, NodeId, VipRange};
 use tokio::sync::mpsc;
 
@@ -31,6 +32,9 @@ pub(super) fn recover(
 ) -> Result<(Store, Engine, Vec<Effect>, Vec<String>), UpError> {
     let attempt = || -> Result<(Store, Engine, Vec<Effect>), UpError> {
         let (store, mut recovered) = Store::open(&config.data_dir, written.clone())?;
+        let path = VolumeRoot::below(&config.data_dir).root().to_owned();
+        Exchange::recover(&path, &recovered.volumes)
+            .map_err(|source| OpenError::DataDir { path, source })?;
         found::complete(&mut recovered, &config.data_dir, returns);
         recovered.rules = Some(me.belonging.rules());
         let (engine, first) = engine(config, me, runtimes, vips, recovered, clock)?;

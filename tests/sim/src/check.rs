@@ -256,6 +256,7 @@ pub(super) fn stop_is_justified(
     match reason {
         Reason::None if isolation::may_stop(world, host, &id.slot) => {}
         Reason::None if world.moves_data(host, &id.slot) => {}
+        Reason::None if volumes::is_superseded(&world.hosts[host], &id.slot) => {}
         Reason::None => world.violation(format!(
             "I2: n{host} stops {} epoch {} for no reason",
             id.slot, id.epoch

@@ -276,6 +276,7 @@ fn of_wire() -> Vec<Vec<u8>> {
             },
             sent: 7,
             counts: Some(9),
+            voters: None,
         }),
         PeerMessage::Secrets(secrets::Message::Want {
             secret,

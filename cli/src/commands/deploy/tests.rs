@@ -61,6 +61,7 @@ fn volumes() -> Vec<Volume> {
         copies: vec![copy],
         standbys: Vec::new(),
         used_by: Vec::new(),
+        protection: None,
     }]
 }
 

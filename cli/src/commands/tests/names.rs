@@ -173,6 +173,7 @@ async fn data_of_a_project_that_is_on_the_node_does_not_move() {
             used_by: vec!["shop/web".parse().unwrap()],
             copies: vec![copy("n1", true), copy("n2", false)],
             standbys: Vec::new(),
+            protection: None,
         });
         match line.split('?').next() {
             Some("GET /v1/volumes") => Answer::json(&serde_json::json!({ "volumes": volumes })),

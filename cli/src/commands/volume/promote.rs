@@ -21,12 +21,18 @@ pub struct PromoteArgs {
     /// Proceed even if the node with the data is reachable; its changes since the copy are not used
     #[arg(short, long)]
     pub force: bool,
+    /// Use the copy with this id from `dunlin volume history`
+    #[arg(long, value_name = "ID", conflicts_with = "node")]
+    pub at: Option<String>,
 }
 
 pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exit, Failure> {
     let known = context.client.volumes(&VolumeQuery::default()).await?;
     let names = known.iter().map(|known| known.volume.clone()).collect();
-    let mut volumes = backup::named(&args.name.volume, &names, context).await?;
+    let mut volumes = match args.at {
+        Some(_) => vec![super::history::volume(&args.name.volume, context).await?],
+        None => backup::named(&args.name.volume, &names, context).await?,
+    };
     let answers = |volume: &VolumeId| {
         let copies = known.iter().filter(|known| known.volume == *volume);
         copies
@@ -40,6 +46,7 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
     let target = VolumeTarget {
         node: args.node.clone(),
         force: args.force,
+        copy: args.at.clone(),
         ..VolumeTarget::default()
     };
     let mut all: Vec<VolumePromoted> = Vec::new();
@@ -68,8 +75,11 @@ fn report(promoted: &VolumePromoted, context: &mut Context) -> Result<(), Failur
         None => format!("{volumes}: the data on {node} is in use again"),
     };
     context.out.line(text)?;
+    if promoted.lost.is_empty() || promoted.lost == *node {
+        return Ok(());
+    }
     let text = format!(
-        "{} keeps its changes since then; `dunlin volume ls` lists that data when the node returns",
+        "{} keeps its changes since then; `dunlin volume history` lists that data",
         promoted.lost
     );
     context.out.note(text)?;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::Service;
+use crate::desired::validate::SpecFault;
 use crate::model::{NodeId, ServiceKey, ServiceSpec};
 
 fn voters(spec: &ServiceSpec) -> BTreeSet<NodeId> {
@@ -15,7 +16,13 @@ fn voters(spec: &ServiceSpec) -> BTreeSet<NodeId> {
 /// guarantee applies during that transition.
 pub(super) fn check(key: &ServiceKey, now: &Service, then: &ServiceSpec) -> Result<(), Rejection> {
     let both = now.spec.policy.is_strict() && then.policy.is_strict();
-    match now.running && both && voters(&now.spec) != voters(then) {
+    // The engine replaces one chosen voter at a time, once the others have stopped counting on it.
+    let differ = voters(&now.spec)
+        .symmetric_difference(&voters(then))
+        .count();
+    let is_replacement =
+        now.spec.policy.chooses_voters && then.policy.chooses_voters && differ == 2;
+    match now.running && both && !is_replacement && voters(&now.spec) != voters(then) {
         true => Err(Rejection::VotersInUse(key.clone())),
         false => Ok(()),
     }
@@ -27,4 +34,12 @@ pub(super) fn keep(mut spec: ServiceSpec, now: &Service) -> ServiceSpec {
         spec.policy.voters.clone_from(&now.spec.policy.voters);
     }
     spec
+}
+
+/// The engine leaves the voters empty if too few nodes answer.
+pub(super) fn check_chosen(spec: &ServiceSpec) -> Result<(), SpecFault> {
+    match spec.policy.chooses_voters && spec.policy.voters.is_empty() {
+        true => Err(SpecFault::FewVoters),
+        false => Ok(()),
+    }
 }

@@ -74,7 +74,8 @@ pub(super) fn check_policy(policy: &Policy) -> Result<(), SpecFault> {
         if !is_good {
             return Err(SpecFault::BadStandby);
         }
-        if standby.failover == Failover::Auto && count < Standby::LEAST_VOTERS {
+        let is_to_choose = policy.chooses_voters && count == 0;
+        if standby.failover == Failover::Auto && count < Standby::LEAST_VOTERS && !is_to_choose {
             return Err(SpecFault::FewVoters);
         }
     }

@@ -1,9 +1,8 @@
 //! The requests that open a stream, and the closed table of the rights that they need.
 
 use dunlin_api::{Backup, ExecStart, Right};
-use dunlin_runtime::archive::KeptData;
 use dunlin_runtime::transfer::CopyState;
-use dunlin_state::model::{NodeId, ServiceKey, SlotId, VolumeId};
+use dunlin_state::model::{KeptData, NodeId, ServiceKey, SlotId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use crate::Caller;

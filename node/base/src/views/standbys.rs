@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use dunlin_api::VolumeStandby;
+use dunlin_core::data::history;
 use dunlin_core::engine::Engine;
-use dunlin_core::liveness::NodeHealth;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{ServiceKey, Slot, SlotId, VolumeId};
 
@@ -13,17 +13,14 @@ use crate::clock::wall_millis;
 
 /// A volume's standby copies, newest first.
 pub fn of(engine: &Engine, volume: &VolumeId) -> Vec<VolumeStandby> {
-    let me = engine.me().node;
-    let found = engine.observed().filter_map(|register| {
-        let copies = &register.report.copies;
-        let copy = copies.iter().find(|copy| copy.volume == *volume)?;
-        Some(VolumeStandby {
-            node: register.node,
-            node_name: register.report.name.clone(),
-            reachable: register.node == me || engine.health(register.node) == NodeHealth::Alive,
-            at: copy.at,
-        })
-    });
+    let found = history::standbys(engine, volume)
+        .into_iter()
+        .map(|standby| VolumeStandby {
+            node: standby.node,
+            node_name: standby.copy.place,
+            reachable: standby.is_reachable,
+            at: standby.copy.at,
+        });
     let mut found: Vec<VolumeStandby> = found.collect();
     found.sort_by_key(|standby| (Reverse(standby.at), standby.node));
     found

@@ -177,6 +177,10 @@ pub const STANDBY: Section = Section {
             "bytes per second for each copy, at least `64k`; default `32m`",
         ),
         yes(
+            "max_age",
+            "`auto` takes no older copy, `5s` to `7d`; default ten times `every`, at least `10m`",
+        ),
+        yes(
             "failover",
             "when the node with the data is lost, `ask` (the default): the service waits for `dunlin volume promote`; `auto`: it [switches to the newest copy](../guides/standby.md#standby-copies) automatically; `never`: no copy is offered",
         ),

@@ -9,6 +9,7 @@
 //! They bind the slot for as long as their node is alive. After that the slot starts with empty volumes elsewhere,
 //! which is reported.
 
+pub(crate) mod copies;
 pub(crate) mod files;
 mod known;
 mod standby;
@@ -20,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use dunlin_state::model::{
-    BackupMark, HeldVolume, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, Version, VolumeId,
-    VolumeScope,
+    BackupMark, HeldVolume, KeptData, Lineage, NodeId, NodeRegister, ServiceKey, ServiceSpec, Slot,
+    SlotId, Version, VolumeId, VolumeScope,
 };
 use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
@@ -31,8 +32,8 @@ use crate::cluster::liveness::NodeHealth;
 pub use files::path_of_files;
 pub(crate) use known::{KnownData, known_data, needs_confirmation, stamp, successor};
 pub use standby::Spare;
-pub(crate) use standby::age;
-pub use together::Together;
+pub(crate) use standby::{age, setting};
+pub use together::{Together, sets};
 
 /// Tracks which node holds a copy of which volume.
 #[derive(Debug, Default)]
@@ -41,6 +42,8 @@ pub(crate) struct Atlas {
     copies: BTreeMap<VolumeId, BTreeMap<NodeId, HeldVolume>>,
     /// Anonymous volumes, by the slot that uses them.
     unnamed: BTreeMap<SlotId, BTreeSet<VolumeId>>,
+    /// Removed and replaced data, of the nodes that have any.
+    removed: BTreeMap<NodeId, Vec<KeptData>>,
 }
 
 #[derive(Debug)]
@@ -53,6 +56,45 @@ struct Entry {
 }
 
 impl Atlas {
+    /// Stores all that a register says about data, unless a newer one is known. Returns whether anything has changed.
+    pub(crate) fn learn(&mut self, register: &NodeRegister) -> bool {
+        let NodeRegister {
+            node,
+            version,
+            report,
+        } = register;
+        if self
+            .nodes
+            .get(node)
+            .is_some_and(|known| known.version > *version)
+        {
+            return false;
+        }
+        let differs = self.removed.get(node).map_or(&[][..], Vec::as_slice) != report.kept;
+        if report.kept.is_empty() {
+            self.removed.remove(node);
+        } else if differs {
+            self.removed.insert(*node, report.kept.clone());
+        }
+        self.set(*node, *version, &report.name, &report.volumes) || differs
+    }
+
+    pub(crate) fn removed(&self) -> impl Iterator<Item = (NodeId, &KeptData)> {
+        self.removed
+            .iter()
+            .flat_map(|(node, all)| all.iter().map(|kept| (*node, kept)))
+    }
+
+    /// Whether a user has removed the volume since this line, so that its copies are leftovers.
+    pub(crate) fn has_ended(&self, volume: &VolumeId, line: &Lineage) -> bool {
+        self.removed()
+            .any(|(_, kept)| kept.volume == *volume && kept.ends(line))
+    }
+
+    pub(crate) fn held_by(&self, volume: &VolumeId, node: NodeId) -> Option<&HeldVolume> {
+        self.copies.get(volume)?.get(&node)
+    }
+
     /// Stores a node's report, unless a newer one is known. Returns whether anything has changed.
     pub(crate) fn set(
         &mut self,
@@ -65,7 +107,7 @@ impl Atlas {
         if known.is_some_and(|known| known.version > version) {
             return false;
         }
-        if known.is_none() && volumes.is_empty() {
+        if known.is_none() && volumes.is_empty() && !self.removed.contains_key(&node) {
             return false;
         }
         let new: BTreeSet<VolumeId> = volumes.iter().map(|held| held.volume.clone()).collect();
@@ -102,7 +144,7 @@ impl Atlas {
         for volume in &volumes {
             self.remove(volume, node);
         }
-        !volumes.is_empty()
+        self.removed.remove(&node).is_some() || !volumes.is_empty()
     }
 
     fn remove(&mut self, volume: &VolumeId, node: NodeId) {
@@ -156,11 +198,15 @@ impl Atlas {
         }
     }
 
-    /// The highest generation that any copy has, or is about to have; zero when there is none.
+    /// The highest generation that any copy has, had, or is about to have; zero when there is none.
     pub(crate) fn generation(&self, volume: &VolumeId) -> u64 {
         let copies = self.copies.get(volume).into_iter().flatten();
         let known = copies.map(|(_, held)| held.generation.max(standby_rank(held)));
-        known.max().unwrap_or(0)
+        let removed = self.removed().filter(|(_, kept)| kept.volume == *volume);
+        known
+            .chain(removed.map(|(_, kept)| kept.generation))
+            .max()
+            .unwrap_or(0)
     }
 
     /// Like [`Self::generation`], but ignores the copy on `node` and copies that were handed over.

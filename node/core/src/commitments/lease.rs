@@ -32,11 +32,12 @@ use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::volumes::KnownData;
+use crate::cluster::voters::VACANT;
 pub use given::{Grant, Memory, Part, Try};
 
 /// Milliseconds for which a vote binds the voter. Long enough for a holder to ask five times, and about the downtime of
 /// a singleton when its host dies.
-const VOTE_MS: u64 = 12_000;
+pub(crate) const VOTE_MS: u64 = 12_000;
 
 /// Milliseconds for which a holder relies on a vote, counted from its request. Shorter than `VOTE_MS` by the clock
 /// drift and by the time that it takes to kill a process.
@@ -80,6 +81,9 @@ pub enum Message {
         /// Set if the voter's last vote is still valid: the number of its last [`Message::Forgot`], or 0.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         counts: Option<u64>,
+        /// The stamp of the voters that the holder counts, if they can change while it runs.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        voters: Option<u64>,
     },
     /// Voter to holder: this voter has just started. If its last vote is still valid, ask again with this number.
     Forgot {
@@ -95,6 +99,9 @@ pub enum Message {
         /// The stamp of the holder's data for the slot, as recorded on the voter's disk.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         noted: Option<u64>,
+        /// The stamp of the voters that this voter counts.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        voters: Option<u64>,
     },
     /// Voter to holder: the vote is denied.
     Denied { slot: SlotId },
@@ -159,9 +166,13 @@ struct Lease {
     numbers: BTreeMap<NodeId, u64>,
     /// The stamp of this node's data that each voter has recorded.
     noted: BTreeMap<NodeId, u64>,
+    /// The stamp of the voters in each voter's last vote.
+    counted: BTreeMap<NodeId, Option<u64>>,
     /// This node's knowledge of its own data, in its role as a voter.
     data: KnownData,
     ask_at: u64,
+    /// By then the votes for a lost predecessor have expired.
+    eager_until: u64,
     /// Since when the lease has had no majority.
     lacking: u64,
     /// Whether another node seems to have votes.
@@ -178,6 +189,7 @@ impl Lease {
             slot: slot.clone(),
             sent: now,
             counts: counts.then(number),
+            voters: self.data.voters,
         }
     }
 
@@ -223,16 +235,35 @@ impl Leases {
         self.held.is_empty()
     }
 
+    pub(crate) fn slots(&self) -> impl Iterator<Item = &SlotId> {
+        self.held.keys()
+    }
+
+    /// Whether the lease is valid, and each of these voters has confirmed that it counts the same voters.
+    pub(crate) fn all_agree(&self, slot: &SlotId, voters: &[NodeId], now: u64) -> bool {
+        self.held.get(slot).is_some_and(|lease| {
+            let agrees = |voter| lease.counted.get(voter) == Some(&lease.data.voters);
+            lease.is_valid(now) && voters.iter().all(agrees)
+        })
+    }
+
     /// Sets the slots that need a lease, each with its voters.
     pub(crate) fn want(&mut self, wanted: BTreeMap<SlotId, Vec<NodeId>>, now: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         let me = self.me;
         self.held.retain(|slot, lease| {
-            let kept = wanted.get(slot) == Some(&lease.voters);
-            if !kept {
+            let Some(voters) = wanted.get(slot) else {
                 effects.extend(lease.release(slot, now));
+                return false;
+            };
+            if *voters != lease.voters {
+                // The promises of those that stay still hold, so the replica runs on.
+                lease.voters.clone_from(voters);
+                lease.granted.retain(|voter, _| voters.contains(voter));
+                lease.noted.retain(|voter, _| voters.contains(voter));
+                lease.ask_at = now;
             }
-            kept
+            true
         });
         for (slot, voters) in wanted {
             self.held.entry(slot).or_insert(Lease {
@@ -241,8 +272,10 @@ impl Leases {
                 granted: BTreeMap::new(),
                 numbers: BTreeMap::new(),
                 noted: BTreeMap::new(),
+                counted: BTreeMap::new(),
                 data: KnownData::default(),
                 ask_at: now,
+                eager_until: now.saturating_add(VOTE_MS),
                 lacking: now,
                 denied: false,
                 valid: false,
@@ -332,7 +365,15 @@ impl Leases {
         now: u64,
     ) -> Option<Message> {
         match message {
-            Message::Ask { slot, sent, counts } => {
+            Message::Ask {
+                slot,
+                sent,
+                counts,
+                voters,
+            } => {
+                let disagrees = voters
+                    .zip(data.voters)
+                    .is_some_and(|(theirs, own)| theirs != own);
                 self.votes.retain(|_, vote| vote.until > now);
                 let known = self.votes.get(&slot);
                 let taken = known.is_some_and(|vote| vote.holder != from);
@@ -340,7 +381,7 @@ impl Leases {
                 let forgetful = known.is_none() && now < self.started.saturating_add(VOTE_MS);
                 // While a vote is valid, no other node can have taken over with other data.
                 let had_vote = known.is_some() || forgetful && counts.is_some();
-                if taken || full || data.outdated && !had_vote {
+                if taken || full || disagrees || data.outdated && !had_vote {
                     return Some(Message::Denied { slot });
                 }
                 if forgetful && counts != Some(self.number) {
@@ -356,8 +397,13 @@ impl Leases {
                     until,
                 };
                 self.votes.insert(slot.clone(), vote);
-                let noted = data.noted;
-                Some(Message::Granted { slot, sent, noted })
+                let KnownData { noted, voters, .. } = data;
+                Some(Message::Granted {
+                    slot,
+                    sent,
+                    noted,
+                    voters,
+                })
             }
             Message::Release { slot, sent } => {
                 let is_meant = |vote: &Vote| sent.is_none_or(|sent| vote.latest.sent <= sent);
@@ -377,13 +423,19 @@ impl Leases {
     /// Handles a message to this node as a holder.
     fn count(&mut self, from: NodeId, message: Message, now: u64, effects: &mut Vec<Effect>) {
         match message {
-            Message::Granted { slot, sent, noted } => {
+            Message::Granted {
+                slot,
+                sent,
+                noted,
+                voters,
+            } => {
                 let Some(lease) = self.held.get_mut(&slot) else {
                     return;
                 };
                 if !lease.voters.contains(&from) || sent < lease.begun {
                     return;
                 }
+                lease.counted.insert(from, voters);
                 lease.noted.extend(noted.map(|noted| (from, noted)));
                 // Clamp the time, so that a voter cannot extend the lease by echoing a later one.
                 let until = sent.min(now).saturating_add(HOLD_MS);
@@ -431,6 +483,11 @@ impl Leases {
                 continue;
             }
             let slot = slot.clone();
+            // A successor that all voters refuse blocks no competitor, and should ask soon after their promises end.
+            let awaits_expiry = lease.denied && now < lease.eager_until && !lease.valid;
+            if awaits_expiry && lease.granted.is_empty() {
+                lease.lacking = now;
+            }
             if !lease.valid && now.saturating_sub(lease.lacking) >= CONTEST_MS {
                 let pause = self.rng.next_u64() % MAX_PAUSE_MS;
                 lease.lacking = now.saturating_add(pause);
@@ -442,7 +499,7 @@ impl Leases {
                 }
                 continue;
             }
-            lease.ask_at = now.saturating_add(ASK_MS);
+            lease.ask_at = now.saturating_add(if awaits_expiry { NOTED_MS } else { ASK_MS });
             let questions = lease.voters.iter().map(|voter| Effect::Send {
                 to: *voter,
                 message: lease.ask(&slot, voter, now),
@@ -475,6 +532,7 @@ impl Leases {
         for effect in effects {
             match effect {
                 Effect::Send { to, message } if to == self.me => own.push(message),
+                Effect::Send { to, .. } if to == VACANT => {}
                 Effect::Send { .. } | Effect::Changed(_) => others.push(effect),
             }
         }

@@ -1,6 +1,6 @@
 //! The reasons for refusing to move, promote or create a volume.
 
-use dunlin_state::model::{ServiceKey, SlotId, VolumeId};
+use dunlin_state::model::{CopyKind, DataCopy, MAX_VOLUMES, ServiceKey, SlotId, VolumeId};
 use dunlin_state::windows::in_words;
 use thiserror::Error;
 
@@ -43,10 +43,37 @@ pub enum VolumeError {
     PrimaryAlive(VolumeId, NodeName),
     #[error("{1} has the data of volume {0}, and may answer again")]
     PrimarySuspect(VolumeId, NodeName),
-    #[error("no node that answers has a copy of volume {0}")]
+    #[error("no node that answers has a standby copy of volume {0}")]
     NoStandby(VolumeId, NodeName),
     #[error("{1} has no copy of volume {0}")]
     MissingCopy(VolumeId, NodeName),
+    #[error(
+        "on {1}, the copies of volume {0} and of the volumes that belong with it are of different times"
+    )]
+    MixedSet(VolumeId, NodeName),
+    #[error("the copies of volume {0} have different histories, so none is chosen: {all}", all = list(.1))]
+    Diverged(VolumeId, Vec<DataCopy>),
+    #[error("'{1}' does not name one copy of volume {0} on a node")]
+    NoSuchCopy(VolumeId, String),
+    #[error("this command does not take that copy of volume {0}: {copy}", copy = describe(.1))]
+    OtherCommand(VolumeId, Box<DataCopy>),
+    #[error("the data of volume {0} is on {1}, which does not answer")]
+    CopyAway(VolumeId, NodeName),
+    #[error("the removed data of volume {0} has been deleted for good")]
+    Deleted(VolumeId),
+    #[error("{1} has other data of volume {0} in the place of that copy")]
+    Occupied(VolumeId, NodeName),
+    #[error("{0} has the data of {MAX_VOLUMES} volumes, and takes no further one")]
+    Full(NodeName),
+
+    #[error("{1} has no data of volume {0}")]
+    NoDataOn(VolumeId, NodeName),
+    #[error("volume {0} is used by {1}")]
+    Mounted(VolumeId, ServiceKey),
+    #[error(
+        "the standby copy on {1} may be the last of volume {0}, and cannot be kept for a rollback"
+    )]
+    LastCopy(VolumeId, NodeName),
 
     #[error("{1} has data of volume {0}")]
     ExistingData(VolumeId, NodeName),
@@ -63,11 +90,49 @@ pub enum VolumeError {
     UnreadableTarget { volume: String, fault: String },
 }
 
+fn describe(copy: &DataCopy) -> String {
+    format!(
+        "{} ({}, {}, {})",
+        copy.id,
+        copy.kind.name(),
+        copy.place,
+        in_words(copy.at)
+    )
+}
+
+fn list(copies: &[DataCopy]) -> String {
+    copies
+        .iter()
+        .take(8)
+        .map(describe)
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// The command that makes a copy active.
+fn command(volume: &VolumeId, copy: &DataCopy) -> String {
+    let words = match copy.kind {
+        CopyKind::Active | CopyKind::Standby | CopyKind::Moved | CopyKind::Superseded => {
+            "volume promote --force"
+        }
+        CopyKind::Removed | CopyKind::Replaced | CopyKind::RolledBack | CopyKind::Discarded => {
+            "rollback"
+        }
+        CopyKind::Backup | CopyKind::SafetyBackup => "backup restore",
+    };
+    format!("`dunlin {words} {volume} --at {}`", copy.id)
+}
+
 impl VolumeError {
+    pub fn diverged(volume: &VolumeId, choices: Vec<&DataCopy>) -> Self {
+        Self::Diverged(volume.clone(), choices.into_iter().cloned().collect())
+    }
+
     /// What the user can do about it.
     pub fn hint(&self) -> Option<String> {
         let hint: &str = match self {
-            Self::SameNode(..) | Self::NoData(_) => return None,
+            Self::SameNode(..) => return None,
+            Self::NoData(_) => "`dunlin volume ls` lists the volumes of all namespaces",
             Self::NotLocal(_) => "try again",
             Self::AllowsEmpty(..) => {
                 "`dunlin drain`, or constraints, bring them elsewhere without it"
@@ -87,10 +152,34 @@ impl VolumeError {
                 "`dunlin volume move {volume} --node NODE` brings it to another node with nothing lost"
             ),
             Self::PrimarySuspect(..) => "try again in a few seconds, when it is known to be lost",
-            Self::NoStandby(_, lost) => {
-                &format!("wait for {lost}, or bring the data with `dunlin volume import --force`")
+            Self::NoStandby(volume, lost) => &format!(
+                "wait for {lost}; `dunlin volume history {volume}` lists older copies and backups"
+            ),
+            Self::MissingCopy(volume, _)
+            | Self::NoDataOn(volume, _)
+            | Self::Occupied(volume, _) => {
+                &format!("`dunlin volume history {volume}` lists all copies")
             }
-            Self::MissingCopy(..) => "`dunlin volume ls` shows which nodes have one",
+            Self::NoSuchCopy(volume, _) => &format!(
+                "`dunlin volume history {volume}` lists the ids; `dunlin backup restore` takes those of backups"
+            ),
+            Self::MixedSet(volume, _) => &format!(
+                "a database may not start on them; --at with an id from `dunlin volume history {volume}` takes them anyway"
+            ),
+            Self::Diverged(volume, choices) => &format!(
+                "name one, as in {}; `dunlin volume history {volume}` shows where each comes from",
+                command(volume, choices.first()?)
+            ),
+            Self::OtherCommand(volume, copy) => &format!("use {}", command(volume, copy)),
+            Self::CopyAway(volume, name) => {
+                &format!("wait for {name}; `dunlin volume history {volume}` lists other copies")
+            }
+            Self::Deleted(volume) => &format!(
+                "`dunlin volume history {volume}` lists other copies; `dunlin volume create {volume}` begins with an empty one"
+            ),
+            Self::Full(_) => "`dunlin volume rm` deletes unused ones, or name another node",
+            Self::Mounted(_, user) => &format!("remove the service first: `dunlin rm {user}`"),
+            Self::LastCopy(..) => "--now deletes it for good",
             Self::ExistingData(volume, name) => &format!(
                 "`dunlin volume export {volume}` and `import --node` bring it elsewhere; with \
                  --force an empty volume is used, and what {name} has stays there unused"

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{NodeId, VolumeId};
+use dunlin_state::model::{Cause, Choice, CopyKind, NodeId, VolumeId};
 
-use super::{VolumeError, active_on, node_name, standby_on};
+use super::switch::Content;
+use super::{VolumeError, active_on, history, node_name, standby_on};
 use crate::cluster::liveness::NodeHealth;
-use crate::cluster::volumes::Together;
+use crate::cluster::volumes::{Together, copies};
 use crate::engine::{Engine, VolumeCopy};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -28,6 +29,7 @@ pub fn lost_primary(
     let primary = copies.find(|copy| copy.held.volume == *volume && copy.counts);
     let primary = primary.ok_or_else(|| VolumeError::NoData(volume.clone()))?;
     let error = match primary.health {
+        _ if history::active(engine, volume).is_none() => return Ok(primary),
         NodeHealth::Alive if !force && primary.held.given.is_none() => VolumeError::PrimaryAlive,
         NodeHealth::Suspect if !force => VolumeError::PrimarySuspect,
         _ => return Ok(primary),
@@ -35,47 +37,176 @@ pub fn lost_primary(
     Err(error(primary.held.volume, primary.name))
 }
 
-/// Plans to replace a [`lost_primary`] with the copies on `node`, by default the node with the newest copy.
-pub fn plan(
-    engine: &Engine,
-    lost: &VolumeCopy,
-    node: Option<NodeId>,
-) -> Result<Promotion, VolumeError> {
-    let volume = &lost.held.volume;
-    let mut there = active_on(engine, lost.node);
-    there.retain(|volume| !volume.is_files());
-    let mut volumes = Together::find(engine.desired(), volume, &there).volumes;
-    // The slot recreates anonymous volumes.
-    volumes.retain(|volume| !volume.is_anonymous());
-    let to = node.or_else(|| newest(engine, volume));
-    let to = to.ok_or_else(|| VolumeError::NoStandby(volume.clone(), lost.name.clone()))?;
-    let mut older = engine.volumes();
-    older.retain(|copy| copy.node == to);
-    for volume in volumes.iter().cloned() {
-        let has_older = older.iter().any(|copy| copy.held.volume == volume);
-        if !has_older && standby_on(engine, to, &volume).is_none() {
-            return Err(VolumeError::MissingCopy(volume, node_name(engine, to)));
+/// The copy that a user has asked for.
+#[derive(Debug, Clone, Copy)]
+pub enum Pick<'a> {
+    Newest,
+    On(NodeId),
+    Id(&'a str),
+}
+
+/// Plans to replace a [`lost_primary`].
+pub fn plan(engine: &Engine, lost: &VolumeCopy, pick: Pick<'_>) -> Result<Promotion, VolumeError> {
+    let (cluster, volume) = (engine.cluster(), &lost.held.volume);
+    let volumes = set(engine, volume, lost.node);
+    let to = match pick {
+        Pick::On(node) => node,
+        Pick::Newest => newest(engine, lost, &volumes)?,
+        Pick::Id(id) => {
+            let all = history::on_nodes(engine, volume, 0);
+            let found = history::find(&all, volume, id)?;
+            match found.copy.kind {
+                CopyKind::Standby if has_older(engine, found.node, volume) => {
+                    return Err(VolumeError::Occupied(
+                        volume.clone(),
+                        found.copy.place.clone(),
+                    ));
+                }
+                CopyKind::Active | CopyKind::Standby | CopyKind::Moved | CopyKind::Superseded => {
+                    found.node
+                }
+                _ => {
+                    return Err(VolumeError::OtherCommand(
+                        volume.clone(),
+                        Box::new(found.copy.clone()),
+                    ));
+                }
+            }
         }
+    };
+    if cluster.health(to) != NodeHealth::Alive {
+        return Err(VolumeError::CopyAway(volume.clone(), node_name(engine, to)));
     }
-    let copies = volumes.iter().filter_map(|v| standby_on(engine, to, v));
-    let at = copies.map(|copy| copy.at).min();
+    check_set(engine, &volumes, to, matches!(pick, Pick::Id(_)))?;
+    let copied = volumes
+        .iter()
+        .filter(|volume| !has_older(engine, to, volume));
+    let at = copied
+        .filter_map(|volume| Some(standby_on(engine, to, volume)?.at))
+        .min();
     Ok(Promotion { volumes, to, at })
 }
 
-/// The reachable node with the newest copy.
-fn newest(engine: &Engine, volume: &VolumeId) -> Option<NodeId> {
-    let copies = engine.reachable().filter_map(|register| {
-        let copy = standby_on(engine, register.node, volume)?;
-        Some((copy.generation, copy.at, register.node))
-    });
-    copies.max().map(|(.., node)| node)
+/// The volume, and all others on its node that its services need.
+fn set(engine: &Engine, volume: &VolumeId, home: NodeId) -> BTreeSet<VolumeId> {
+    let mut there = active_on(engine, home);
+    there.retain(|volume| !volume.is_files());
+    let mut volumes = Together::find(engine.desired(), volume, &there).volumes;
+    // The slot recreates anonymous volumes.
+    volumes.retain(|other| !other.is_anonymous() || other == volume);
+    volumes
 }
 
-/// Whether this node promotes its older data in place of a standby copy, and the generation that either supersedes.
-pub fn local_source(engine: &Engine, volume: &VolumeId) -> (bool, u64) {
-    let (me, mut copies) = (engine.me().node, engine.volumes());
-    copies.retain(|copy| copy.held.volume == *volume);
-    let is_here = copies.iter().any(|copy| copy.node == me && copy.held.used);
-    let generations = copies.iter().map(|copy| copy.held.generation);
-    (is_here, generations.max().unwrap_or(0))
+fn has_older(engine: &Engine, node: NodeId, volume: &VolumeId) -> bool {
+    engine
+        .cluster()
+        .atlas()
+        .held_by(volume, node)
+        .is_some_and(|held| held.used)
+}
+
+/// Checks that a node has copies of all the volumes and, unless a user has named the copy, that they fit together.
+fn check_set(
+    engine: &Engine,
+    volumes: &BTreeSet<VolumeId>,
+    node: NodeId,
+    is_named: bool,
+) -> Result<(), VolumeError> {
+    let cluster = engine.cluster();
+    let (older, copied): (Vec<_>, Vec<_>) = volumes
+        .iter()
+        .partition(|volume| has_older(engine, node, volume));
+    for volume in copied.iter().copied() {
+        let active = history::active(engine, volume);
+        let line = standby_on(engine, node, volume).map(|copy| copies::line_of(cluster, copy));
+        if !line.is_some_and(|line| {
+            is_named || active.is_some_and(|active| copies::is_of(&active, &line))
+        }) {
+            return Err(VolumeError::MissingCopy(
+                volume.clone(),
+                node_name(engine, node),
+            ));
+        }
+    }
+    let fit = older.is_empty() && copies::is_one_moment(cluster, node, copied.iter().copied());
+    match copied.first() {
+        Some(&volume) if !fit && !is_named => Err(VolumeError::MixedSet(
+            volume.clone(),
+            node_name(engine, node),
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn newest(
+    engine: &Engine,
+    lost: &VolumeCopy,
+    volumes: &BTreeSet<VolumeId>,
+) -> Result<NodeId, VolumeError> {
+    let volume = &lost.held.volume;
+    let mut all = copies::standbys(engine.cluster(), volume);
+    all.retain(|standby| standby.is_reachable && !has_older(engine, standby.node, volume));
+    // Without a whole set anywhere, the error names what the best node lacks.
+    let is_whole =
+        |standby: &history::NodeCopy| check_set(engine, volumes, standby.node, false).is_ok();
+    if all.iter().any(is_whole) {
+        all.retain(is_whole);
+    }
+    match copies::successor(&lost.held.lineage_on(lost.node), &all) {
+        Choice::One(copy) => Ok(history::find(&all, volume, &copy.id)?.node),
+        Choice::Diverged(choices) => Err(VolumeError::diverged(volume, choices)),
+        Choice::Nothing => Err(VolumeError::NoStandby(volume.clone(), lost.name.clone())),
+    }
+}
+
+/// The changes by which this node promotes its copy of a volume, with the rest of its set. None if it is active already.
+pub fn locally(
+    engine: &Engine,
+    volume: &VolumeId,
+) -> Result<Vec<(VolumeId, Content)>, VolumeError> {
+    let (me, cluster) = (engine.me().node, engine.cluster());
+    if is_done(engine, volume, me) {
+        return Ok(Vec::new());
+    }
+    let volumes = set(
+        engine,
+        volume,
+        cluster.atlas().home(volume).map_or(me, |(home, _)| home),
+    );
+    check_set(engine, &volumes, me, true)?;
+    let changes = volumes.into_iter().map(|volume| {
+        let copy = standby_on(engine, me, &volume).filter(|_| !has_older(engine, me, &volume));
+        let parent = copy.map(|copy| (copies::line_of(cluster, copy), Some(copy.at)));
+        (
+            volume,
+            parent.map_or(Content::Same, |parent| {
+                Content::Active(Cause::Promote, Some(parent))
+            }),
+        )
+    });
+    Ok(changes.collect())
+}
+
+/// Whether a node's copy is active, and no other node is about to take its place.
+pub fn is_done(engine: &Engine, volume: &VolumeId, node: NodeId) -> bool {
+    let atlas = engine.cluster().atlas();
+    let Some((_, held)) = atlas.home(volume).filter(|(home, _)| *home == node) else {
+        return false;
+    };
+    let mut announced = atlas.said_of(volume).filter_map(|other| other.succeeds);
+    held.used
+        && held.given.is_none()
+        && history::active(engine, volume).is_some()
+        && announced.all(|lost| lost.generation.saturating_add(1) < held.generation)
+}
+
+/// Plans to bring a volume back of which only a standby copy is left.
+pub fn orphan(engine: &Engine, volume: &VolumeId, id: &str) -> Result<Promotion, VolumeError> {
+    let all = history::standbys(engine, volume);
+    let found = history::find(&all, volume, id)?;
+    Ok(Promotion {
+        volumes: BTreeSet::from([volume.clone()]),
+        to: found.node,
+        at: Some(found.copy.at),
+    })
 }

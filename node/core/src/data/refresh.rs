@@ -1,7 +1,7 @@
 //! Schedules the refreshes of the standby copies of this node's volumes.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::membership::Distance;
 use dunlin_state::model::{NodeId, Standby, VolumeId};
@@ -12,20 +12,37 @@ use crate::engine::Engine;
 const MAX_TRANSFERS: usize = 2;
 /// Least time between two refreshes over a metered link.
 const METERED_EVERY_MS: u64 = 3_600_000;
+const MAX_STAND_INS: usize = 2;
 const MAX_BACKOFF_MS: u64 = 600_000;
 /// Fewer failures in a row are not worth reporting.
 const STALE_AFTER: u32 = 3;
 
-/// A volume, and the node that keeps a copy of it.
-pub type CopyId = (VolumeId, NodeId);
+/// A set of volumes, and the node that keeps copies of them.
+pub type CopyId = (BTreeSet<VolumeId>, NodeId);
 
-/// The copies to refresh at this hour: those behind a metered link wait for the night.
-pub fn wanted(engine: &Engine, is_night: impl FnOnce() -> bool) -> BTreeMap<CopyId, Standby> {
+/// The copies to refresh at this hour: those behind a metered link wait for the night. A further node stands in for
+/// each copy that is [failing](RefreshSchedule::failing).
+pub fn wanted(
+    engine: &Engine,
+    failing: &BTreeSet<CopyId>,
+    is_night: impl FnOnce() -> bool,
+) -> BTreeMap<CopyId, Standby> {
     // The daemon reads its time zone from disk, which most clusters never need.
     let is_night = LazyCell::new(is_night);
     let mut wanted = BTreeMap::new();
     for copied in engine.copied() {
-        for node in copied.nodes {
+        let mut missing = copied.standby.copies;
+        // If the fault is on this node, more attempts only pause the writers more often.
+        for node in copied
+            .nodes
+            .into_iter()
+            .take(missing as usize + MAX_STAND_INS)
+        {
+            if missing == 0 {
+                break;
+            }
+            let id = (copied.volumes.clone(), node);
+            missing -= u32::from(!failing.contains(&id));
             let mut standby = copied.standby;
             match engine.distance(node) {
                 Some(Distance::Metered) if !*is_night => continue,
@@ -34,7 +51,7 @@ pub fn wanted(engine: &Engine, is_night: impl FnOnce() -> bool) -> BTreeMap<Copy
                 }
                 _ => {}
             }
-            wanted.insert((copied.volume.clone(), node), standby);
+            wanted.insert(id, standby);
         }
     }
     wanted
@@ -51,6 +68,14 @@ struct Entry {
 }
 
 impl RefreshSchedule {
+    pub fn failing(&self) -> BTreeSet<CopyId> {
+        let failing = self
+            .0
+            .iter()
+            .filter(|(_, entry)| entry.failures >= STALE_AFTER);
+        failing.map(|(id, _)| id.clone()).collect()
+    }
+
     /// The transfers to start now, each with its limit in bytes per second. Each must be [finished](Self::finish).
     pub fn start(&mut self, wanted: BTreeMap<CopyId, Standby>, now: u64) -> Vec<(CopyId, u64)> {
         self.0.retain(|id, e| e.is_busy || wanted.contains_key(id));
@@ -84,7 +109,10 @@ mod tests {
     use super::*;
 
     fn id(node: u8) -> CopyId {
-        ("shop/data".parse().unwrap(), NodeId::from_bytes([node; 32]))
+        (
+            ["shop/data".parse().unwrap()].into(),
+            NodeId::from_bytes([node; 32]),
+        )
     }
 
     fn start(schedule: &mut RefreshSchedule, copies: u8, seconds: u64) -> Vec<CopyId> {

@@ -210,6 +210,7 @@ impl Controller {
             volumes.report_outdated(&self.view, out);
         }
         self.services.follow_files(&self.view, now, out);
+        self.services.replace_voters(&self.view, now, out);
         self.replicas.review_keys(&self.view, now, out);
         self.replicas.review_votes(&self.view, now, out);
         debug_assert!(self.is_within_capacity(), "more committed than there is");
@@ -294,6 +295,9 @@ impl Controller {
     fn take_register(&mut self, register: &Arc<NodeRegister>, now: Now) -> bool {
         let is_own = register.node == self.view.me();
         self.note_register(register, now);
+        if !register.report.nominees.is_empty() {
+            self.services.voters.changed();
+        }
         let ask_roomier = is_own || self.auctioneer.has_unplaced();
         let change = self.view.cluster.set_register(register, ask_roomier);
         self.dirty.extend(change.services);
@@ -472,6 +476,8 @@ impl Controller {
 /// This node's report, without its claims.
 fn host(config: &NodeConfig, now: Now) -> NodeReport {
     NodeReport {
+        kept: Vec::new(),
+        nominees: BTreeMap::new(),
         name: config.name.clone(),
         dunlin_version: config.dunlin_version.clone(),
         address: Some(config.member.address),

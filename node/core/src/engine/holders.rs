@@ -76,15 +76,15 @@ impl Holders {
 
     fn take(&mut self, register: &Arc<Register>, needs: Needs<'_>, now: u64) -> Insertion {
         let node = register.node();
-        let volumes = &register.view().report.volumes;
+        let report = &register.view().report;
         // Of two registers with the same version the first wins; otherwise they would circulate forever.
-        let is_known = self.kept.get(node).map_or(volumes.is_empty(), |known| {
-            known.version() >= register.version() || known.view().report.volumes == *volumes
+        let is_known = self.kept.get(node).map_or(!report.has_data(), |known| {
+            known.version() >= register.version() || known.view().report.has_same_data(report)
         });
         if is_known {
             return Insertion::Known;
         }
-        if volumes.is_empty() {
+        if !report.has_data() {
             self.kept.remove(node);
             self.changed(node, now);
             return Insertion::Changed(Vec::new());
@@ -286,15 +286,15 @@ impl Engine {
         };
         let node = register.node();
         let is_new = self.take_holder(&register, out);
-        let volumes = &register.view().report.volumes;
+        let report = &register.view().report;
         let kept = self.holders.kept.get(node);
-        if kept.is_some_and(|kept| kept.view().report.volumes == *volumes) {
+        if kept.is_some_and(|kept| kept.view().report.has_same_data(report)) {
             self.holders.queue.heard_from(from, node);
         }
         if !is_new {
             return;
         }
-        if volumes.is_empty() {
+        if !report.has_data() {
             self.forget_volumes(node, out);
         } else {
             let requests = self.controller.learn_volumes(register.view(), self.now);

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dunlin_gossip::membership::MemberEvent;
-use dunlin_gossip::{membership, overlay, replication};
+use dunlin_gossip::membership::{self, MemberEvent};
+use dunlin_gossip::{overlay, replication};
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Rules};
 use dunlin_state::model::{ClosedPort, Load, NodeId, ServiceKey, StandbyCopy};
 
 use super::{Engine, FORGET_GONE_MS, FORGET_LEFT_MS, OWN_PERSIST, STALL_MS, note};
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::voters;
 use crate::handover;
 use crate::io::{Effect, Input, VolumeEvent, Write};
 use crate::secrets::Answer;
@@ -206,7 +207,9 @@ impl Engine {
 
     fn on_volume(&mut self, of_volume: VolumeEvent, out: &mut Vec<Effect>) {
         let requests = match of_volume {
-            VolumeEvent::Put(volume) => self.controller.put_volume(volume, 0, self.now),
+            VolumeEvent::Locked(volumes) => self.controller.lock_volumes(volumes, self.now),
+            VolumeEvent::Switched(lines) => self.controller.switch_volumes(lines, self.now),
+            VolumeEvent::Kept(kept) => self.controller.kept_changed(kept, self.now),
             VolumeEvent::Taken(volume, generation) => {
                 self.controller.put_volume(volume, generation, self.now)
             }
@@ -270,6 +273,7 @@ impl Engine {
     fn with_proofs(&self, commands: Vec<Command>) -> Vec<Command> {
         let mut all = Vec::with_capacity(commands.len());
         for mut command in commands {
+            voters::fill(&mut command, self.cluster(), self.desired());
             if let Command::Deploy {
                 service,
                 spec,

@@ -18,6 +18,7 @@ use dunlin_state::route::RouteTable;
 use dunlin_trust::Credential;
 
 use super::{Engine, VolumeCopy};
+use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::io::{NodeConfig, WorkloadId};
 use crate::planning::explain::Explanation;
@@ -39,6 +40,15 @@ pub struct Member {
 }
 
 impl Engine {
+    pub(crate) fn cluster(&self) -> &Cluster {
+        self.controller.cluster()
+    }
+
+    /// Whether the list of this node's volumes is on disk.
+    pub fn are_volumes_saved(&self) -> bool {
+        self.controller.are_volumes_saved()
+    }
+
     pub fn config(&self) -> &NodeConfig {
         &self.config
     }

@@ -1,7 +1,7 @@
 //! Chooses the nodes that keep standby copies of this node's data.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Desired;
 use dunlin_state::model::route::ZONE_LABEL;
@@ -10,15 +10,16 @@ use dunlin_state::model::{Availability, HeldVolume, NodeId, ServiceKey, Standby,
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
+use crate::cluster::volumes::{copies, sets};
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::placement::{NodeView, matches_constraints};
 
-/// A volume of this node that should have standby copies.
+/// Volumes of this node that are copied together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copied {
-    pub volume: VolumeId,
+    pub volumes: BTreeSet<VolumeId>,
     pub standby: Standby,
-    /// The nodes for the copies, in order of preference.
+    /// The nodes that can keep the copies, in order of preference.
     pub nodes: Vec<NodeId>,
 }
 
@@ -33,23 +34,33 @@ pub(crate) fn wanted<'a>(
         let home = cluster.atlas().home(&held.volume);
         held.used && held.given.is_none() && home.is_some_and(|(home, _)| home == me)
     };
-    let wanted = own.filter(counts).filter_map(|held| {
-        let volume = &held.volume;
-        let (service, standby) = setting(desired, volume)?;
-        let nodes = places(cluster, desired, me, volume, &service);
-        let most = usize::try_from(standby.copies).unwrap_or(usize::MAX);
-        Some(Copied {
-            volume: volume.clone(),
-            standby,
-            nodes: nodes.into_iter().take(most).collect(),
-        })
+    let settings = own
+        .filter(counts)
+        .filter_map(|held| Some((held.volume.clone(), setting(desired, &held.volume)?)));
+    let settings = settings.filter(|(volume, (_, standby))| {
+        standby.copies > 0 && copies::active(cluster, volume).is_some()
     });
+    let settings: BTreeMap<_, _> = settings.collect();
+    let wanted = sets(desired, &settings.keys().cloned().collect())
+        .into_iter()
+        .filter_map(|volumes| {
+            let said = || volumes.iter().filter_map(|volume| settings.get(volume));
+            let (service, mut standby) =
+                said().min_by_key(|(_, standby)| standby.every_ms)?.clone();
+            standby.copies = said().map(|(_, standby)| standby.copies).max()?;
+            let nodes = places(cluster, desired, me, &volumes, &service);
+            Some(Copied {
+                volumes,
+                standby,
+                nodes,
+            })
+        });
     wanted.collect()
 }
 
 /// A volume's standby setting, and the first service that sets it. Of several settings, the one with the shortest time
 /// wins.
-fn setting(desired: &Desired, volume: &VolumeId) -> Option<(ServiceKey, Standby)> {
+pub(crate) fn setting(desired: &Desired, volume: &VolumeId) -> Option<(ServiceKey, Standby)> {
     let services = desired.services.iter();
     let said = services.filter_map(|(key, service)| {
         let mut standbys = service.spec.policy.standby.iter();
@@ -65,11 +76,11 @@ fn setting(desired: &Desired, volume: &VolumeId) -> Option<(ServiceKey, Standby)
 
 /// The nodes that can keep a copy, best first: nodes that already have one, then nodes in another zone unless the link
 /// is metered, then by a hash.
-fn places(
+pub(crate) fn places(
     cluster: &Cluster,
     desired: &Desired,
     me: NodeId,
-    volume: &VolumeId,
+    volumes: &BTreeSet<VolumeId>,
     service: &ServiceKey,
 ) -> Vec<NodeId> {
     let Some(known) = desired.services.get(service) else {
@@ -86,7 +97,10 @@ fn places(
             .is_some_and(|of| is_metered(desired, of))
     };
     // Skip nodes with other data of the volume, which must not be overwritten.
-    let taken: BTreeSet<NodeId> = cluster.atlas().kept_on(volume).collect();
+    let taken: BTreeSet<NodeId> = volumes
+        .iter()
+        .flat_map(|volume| cluster.atlas().kept_on(volume))
+        .collect();
     // Hash the service, so that all its volumes are copied to the same node and it can fail over there.
     let hash = text_hash(&service.to_string());
     let mut places: Vec<_> = cluster
@@ -100,8 +114,11 @@ fn places(
             let takes = report.disk_ok && view.availability == Availability::Active;
             (takes && matches_constraints(&known.spec, service, &view)).then(|| {
                 let mut given = report.volumes.iter().filter(|held| held.given.is_some());
-                let has_one = report.copies.iter().any(|copy| copy.volume == *volume)
-                    || given.any(|held| held.volume == *volume);
+                let has_one = report
+                    .copies
+                    .iter()
+                    .any(|copy| volumes.contains(&copy.volume))
+                    || given.any(|held| volumes.contains(&held.volume));
                 let is_apart = zone(node) != own_zone;
                 (
                     Reverse(has_one),

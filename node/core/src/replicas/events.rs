@@ -1,9 +1,11 @@
 //! Routes events from the runtimes, the voters and the disk to the affected replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
-use dunlin_state::model::{BadOutputs, Endpoint, ExitReport, NodeId, Outputs, SlotId, VolumeId};
+use dunlin_state::model::{
+    BadOutputs, Endpoint, ExitReport, Lineage, NodeId, Outputs, ServiceKey, SlotId, VolumeId,
+};
 use dunlin_state::observed::MAX_ENDPOINTS;
 
 use super::handovers::ForReplicas;
@@ -178,6 +180,35 @@ impl Reconciler {
         self.start_waiting(view, now, out);
     }
 
+    pub(crate) fn lock_volumes(
+        &mut self,
+        volumes: BTreeSet<VolumeId>,
+        view: &ClusterView,
+        now: Now,
+        out: &mut Outbox,
+    ) {
+        self.shared.volumes.lock(volumes);
+        self.start_waiting(view, now, out);
+    }
+
+    pub(crate) fn switch_volume(
+        &mut self,
+        volume: VolumeId,
+        line: Option<Lineage>,
+        view: &ClusterView,
+        out: &mut Outbox,
+    ) {
+        let Shared {
+            handovers, volumes, ..
+        } = &mut self.shared;
+        handovers.abandon(&volume, volumes, out);
+        volumes.switch(volume, line, view);
+    }
+
+    pub(crate) fn nominees(&self) -> &BTreeMap<ServiceKey, (NodeId, NodeId)> {
+        &self.shared.votes.nominees
+    }
+
     /// Starts the replicas that waited for a volume, if they may start.
     fn start_waiting(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
         for slot in self.slots_with(LocalReplica::awaits_volume) {
@@ -325,6 +356,7 @@ impl Reconciler {
         let votes = &mut self.shared.votes;
         let claims = || self.commitments.claims();
         let effects = votes.review(claims, view, now);
+        self.shared.changes.report |= votes.nominate(view, now);
         self.on_votes(effects, view, now, out);
         if let Some(memory) = self.shared.votes.parts.take_unwritten(now.mono) {
             out.push(Request::Save(Write::Parts(memory)));

@@ -32,6 +32,23 @@ pub(super) enum ForReplicas {
 }
 
 impl Handovers {
+    /// Ends the move of a volume whose data was replaced. The destination must not make its copy active any more.
+    pub(super) fn abandon(&mut self, volume: &VolumeId, volumes: &mut Volumes, out: &mut Outbox) {
+        for (id, handover) in self
+            .all
+            .extract_if(.., |_, handover| handover.order.volumes.contains(volume))
+        {
+            // No command promotes these, and the slot would wait for them.
+            let mut unnamed = handover.order.volumes;
+            unnamed.retain(|volume| volume.is_anonymous() || volume.is_files());
+            volumes.mark_given(&unnamed, None);
+            let result = Err(format!(
+                "the data of volume {volume} was replaced or removed meanwhile"
+            ));
+            out.effect(Effect::Handover(Task::End { id, result }));
+        }
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<u64> {
         self.all.values().filter_map(Handover::due).min()
     }

@@ -13,6 +13,7 @@ use dunlin_state::desired::Desired;
 use dunlin_state::model::{NodeId, ServiceKey, SlotId, VolumeId};
 
 use crate::cluster::ClusterView;
+use crate::cluster::volumes::{age, copies, setting};
 use crate::handover::Task;
 use crate::io::{Effect, Outbox};
 
@@ -77,6 +78,11 @@ pub(super) fn obstacle(
              {by_hand}"
         ));
     }
+    if let Some(age) = too_old(slot, (volume, from), view) {
+        return Some(format!(
+            "the copy of volume {volume} was {age} old when {name} stopped answering, more than its max_age; {by_hand}"
+        ));
+    }
     let other = other_user(&view.desired, volume, &slot.service)?;
     Some(format!(
         "{other} uses volume {volume} too, and may still write to it on {name}; {by_hand}"
@@ -95,4 +101,15 @@ fn other_user<'a>(
         is_shared && volume.is_used_by(key, &other.spec.volumes)
     });
     users.next().map(|(key, _)| key)
+}
+
+fn too_old(
+    slot: &SlotId,
+    (volume, from): (&VolumeId, NodeId),
+    view: &ClusterView,
+) -> Option<String> {
+    let spec = &view.desired.services.get(&slot.service)?.spec;
+    let copy = copies::standby_on(&view.cluster, view.me(), volume)?;
+    let lost = view.cluster.silent_since(from)?.saturating_sub(copy.at);
+    (lost > setting(volume, &slot.service, spec)?.max_age()).then(|| age(lost))
 }

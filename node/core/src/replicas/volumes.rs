@@ -8,19 +8,20 @@
 //! their record is on disk, the runtime reports them again when it finds the replica.
 
 mod succession;
+pub(super) mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
 use dunlin_state::model::{
-    BackupMark, ContainerOptions, Given, HeldVolume, MAX_VOLUMES, NodeId, NodeReport, ServiceKey,
-    ServiceSpec, Slot, SlotId, VolumeId,
+    BackupMark, Cause, ContainerOptions, Given, HeldVolume, Lineage, MAX_VOLUMES, NodeId,
+    NodeReport, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
 };
 
 use super::handovers::Handovers;
 use super::replica::LocalReplica;
-use crate::cluster::volumes::files;
-use crate::cluster::{ClusterView, volumes};
+use crate::cluster::ClusterView;
+use crate::cluster::volumes::{self, copies, files};
 use crate::io::{Effect, Event, NeededFiles, Outbox};
 
 /// Milliseconds between reserving a volume and starting a replica that writes to it: ten times the time for a register
@@ -42,6 +43,10 @@ pub(crate) struct Volumes {
     rivals: BTreeMap<VolumeId, (NodeId, u64)>,
     /// Volumes for which the local copy was authoritative.
     counted: BTreeSet<VolumeId>,
+    /// The daemon is exchanging their directories.
+    locked: BTreeSet<VolumeId>,
+    /// Whether the list on disk may still have a volume that is gone.
+    has_unsaved_removal: bool,
     has_changed: bool,
 }
 
@@ -145,6 +150,7 @@ impl Volumes {
 
     /// Marks all records as saved to disk.
     pub(super) fn set_written(&mut self) {
+        self.has_unsaved_removal = false;
         for own in self.own.values_mut() {
             own.written = true;
         }
@@ -196,26 +202,38 @@ impl Volumes {
             Slot::Node(_) => 1,
         };
         let settled_at = now.mono.saturating_add(settles_ms);
-        self.insert(volume, (generation, false), settled_at, view, now);
+        let cause = if volume.is_anonymous() {
+            Cause::Unknown
+        } else {
+            Cause::Create
+        };
+        let line = Lineage::begin(&volume, view.me(), generation, now.wall, cause);
+        self.insert(volume, (line, false), settled_at, view);
     }
 
-    /// Adds a volume. It inherits the newest known backup of the data that it replaces.
+    /// Adds a volume. It inherits the newest known backup of the data that it continues.
     fn insert(
         &mut self,
         volume: VolumeId,
-        (generation, used): (u64, bool),
+        (line, used): (Lineage, bool),
         settled_at: u64,
         view: &ClusterView,
-        now: Now,
     ) {
+        let continues = copies::active(&view.cluster, &volume)
+            .is_some_and(|active| active.identity == line.identity);
         let held = HeldVolume {
-            backup: view.cluster.atlas().newest_backup(&volume),
+            backup: view
+                .cluster
+                .atlas()
+                .newest_backup(&volume)
+                .filter(|_| continues),
             volume: volume.clone(),
-            generation,
+            generation: line.generation,
             used,
-            since: now.wall,
+            since: line.since,
             given: None,
             succeeds: None,
+            lineage: (line.cause != Cause::Unknown).then_some(line),
         };
         let own = Own {
             held,
@@ -249,7 +267,14 @@ impl Volumes {
             return Some(Lack::Lost(volume, home));
         }
         let wait = |why, until| Some(Lack::Wait { why, until });
-        if let Some(why) = self.goes_away(slot, spec, handovers, view) {
+        let is_mounted = |volume: &&VolumeId| {
+            volumes::is_unnamed_of(volume, slot) || volume.is_used_by(service, &spec.volumes)
+        };
+        if let Some(volume) = self.locked.iter().find(is_mounted) {
+            return wait(format!("its volume {volume} is being replaced"), None);
+        }
+        let obstacle = writers::obstacle(slot, spec, view);
+        if let Some(why) = obstacle.or_else(|| self.goes_away(slot, spec, handovers, view)) {
             return wait(why, None);
         }
         for volume in spec.volumes.iter().filter_map(|mount| mount.volume(slot)) {
@@ -332,7 +357,14 @@ impl Volumes {
                 continue;
             }
             let known = view.cluster.atlas().generation(&volume);
-            self.insert(volume, (known.saturating_add(1), true), 0, view, now);
+            let line = Lineage::begin(
+                &volume,
+                view.me(),
+                known.saturating_add(1),
+                now.wall,
+                Cause::Unknown,
+            );
+            self.insert(volume, (line, true), 0, view);
         }
     }
 
@@ -390,7 +422,7 @@ impl Volumes {
             .collect()
     }
 
-    /// Records data that was brought from elsewhere or that a user started empty. It supersedes all known copies and
+    /// Records data that a move has brought. It supersedes all known copies and
     /// any copy of this `generation`. Beyond the volume limit it is not reported, since no node accepts a longer list.
     pub(crate) fn put(
         &mut self,
@@ -413,7 +445,34 @@ impl Volumes {
         }
         let known = view.cluster.atlas().generation(&volume);
         let known = known.max(generation);
-        self.insert(volume, (known.saturating_add(1), true), 0, view, now);
+        let mut line = Lineage::begin(
+            &volume,
+            view.me(),
+            known.saturating_add(1),
+            now.wall,
+            Cause::Move,
+        );
+        if let Some((from, held)) = view.cluster.atlas().home(&volume) {
+            line = line.after(&held.lineage_on(from), None);
+        }
+        self.insert(volume, (line, true), 0, view);
+    }
+
+    pub(super) fn lock(&mut self, volumes: BTreeSet<VolumeId>) {
+        self.locked = volumes;
+    }
+
+    /// Records the line that is in a volume's directory now, or that none is.
+    pub(super) fn switch(&mut self, volume: VolumeId, line: Option<Lineage>, view: &ClusterView) {
+        self.counted.remove(&volume);
+        match line {
+            Some(line) => self.insert(volume, (line, true), 0, view),
+            None => self.has_unsaved_removal |= self.remove(&volume),
+        }
+    }
+
+    pub(crate) fn are_saved(&self) -> bool {
+        !self.has_unsaved_removal && self.own.values().all(|own| own.written)
     }
 
     /// Records which node the data is handed over to, or that it stays.

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use dunlin_state::Now;
-use dunlin_state::model::{Claim, NodeId, Phase, ServiceSpec, Slot, SlotId};
+use dunlin_state::model::{Claim, NodeId, Phase, ServiceKey, ServiceSpec, Slot, SlotId};
 
-use crate::cluster::ClusterView;
+use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{self, KnownData};
+use crate::cluster::{ClusterView, voters};
 use crate::commitments::lease::parts::{self, Grants, Wanted};
 use crate::commitments::lease::{self, Leases, Memory, Message, Part};
 
@@ -18,6 +19,7 @@ pub(crate) struct Votes {
     pub(super) parts: Grants,
     /// Whether any service is a strict singleton.
     any_strict: bool,
+    pub(super) nominees: BTreeMap<ServiceKey, (NodeId, NodeId)>,
 }
 
 /// An effect of a change of votes.
@@ -50,6 +52,7 @@ impl Votes {
             leases: Leases::new(me, seed ^ 3, now),
             parts: Grants::new(seed ^ 5, parts),
             any_strict: false,
+            nominees: BTreeMap::new(),
         }
     }
 
@@ -124,7 +127,12 @@ impl Votes {
         if self.any_strict || !self.leases.is_idle() {
             let wanted = claims().filter_map(|claim| {
                 let service = view.desired.services.get(&claim.slot.service)?;
-                let voters = || (claim.slot.clone(), service.spec.policy.voters.clone());
+                let voters = || {
+                    (
+                        claim.slot.clone(),
+                        voters::counted(&service.spec.policy, &view.desired),
+                    )
+                };
                 service.is_single().then(voters)
             });
             let wanted: BTreeMap<SlotId, Vec<NodeId>> = wanted.collect();
@@ -141,6 +149,38 @@ impl Votes {
             effects.extend(self.parts_due(view, now));
         }
         effects
+    }
+
+    /// Nominates a node in place of a voter that is gone, once all other voters count the same votes as this holder.
+    /// From then on they refuse whoever still counts the old voter, so an old and a new majority always share one of
+    /// them. Returns whether the nominees have changed.
+    pub(super) fn nominate(&mut self, view: &ClusterView, now: Now) -> bool {
+        let ClusterView {
+            cluster, desired, ..
+        } = view;
+        let first = self
+            .leases
+            .slots()
+            .filter(|slot| slot.slot == Slot::Replica(0));
+        let nominees = first.filter_map(|slot| {
+            let key = &slot.service;
+            let policy = Some(&desired.services.get(key)?.spec.policy)
+                .filter(|policy| policy.chooses_voters)?;
+            let (gone, others): (Vec<NodeId>, Vec<NodeId>) = policy
+                .voters
+                .iter()
+                .partition(|voter| voters::is_gone(**voter, cluster, desired));
+            let old = *gone
+                .first()
+                .filter(|_| self.leases.all_agree(slot, &others, now.mono))?;
+            let same = self.nominees.get(key).map(|(_, new)| *new);
+            let same = same
+                .filter(|new| cluster.health(*new) == NodeHealth::Alive && !others.contains(new));
+            let new = same.or_else(|| voters::next(key, &others, cluster, desired))?;
+            Some((key.clone(), (old, new)))
+        });
+        let nominees: BTreeMap<_, _> = nominees.collect();
+        std::mem::replace(&mut self.nominees, nominees) != self.nominees
     }
 
     /// Records the job parts that this node holds and must not start without a grant from the voters.
@@ -226,7 +266,13 @@ fn known_data(slot: &SlotId, node: NodeId, view: &ClusterView) -> KnownData {
     let service = view.desired.services.get(&slot.service);
     service.map_or_else(KnownData::default, |service| {
         let (_, spec) = service.target(slot.slot);
-        volumes::known_data(&view.cluster, spec, slot, node)
+        let policy = &service.spec.policy;
+        KnownData {
+            voters: policy
+                .chooses_voters
+                .then(|| voters::stamp(&voters::counted(policy, &view.desired))),
+            ..volumes::known_data(&view.cluster, spec, slot, node)
+        }
     })
 }
 

@@ -169,6 +169,7 @@ mod tests {
             backup: None,
             given: None,
             succeeds: None,
+            lineage: None,
         }
     }
 
@@ -282,6 +283,7 @@ mod tests {
                     at: now,
                     due: Some(due.at),
                     target: "offsite".to_owned(),
+                    node: None,
                 };
                 copies.get_mut(&home).unwrap().backup = Some(mark);
             }

@@ -1,15 +1,18 @@
 //! Asks the nodes about the data that they keep of removed volumes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dunlin_api::SILENCE;
+use dunlin_api::{SILENCE, VolumeRemoval};
 use dunlin_base::nodes::place;
 use dunlin_base::streams::frames::Frames;
 use dunlin_base::streams::{BackupRequest, Destination, StreamRequest, unreachable};
 use dunlin_base::{Caller, Failure};
+use dunlin_core::data::rollback::Kept;
+use dunlin_core::data::{history, node_name};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use dunlin_state::model::VolumeId;
+use dunlin_state::model::{KeptData, NodeId, VolumeId};
 use serde::de::DeserializeOwned;
 
 use crate::Data;
@@ -25,22 +28,79 @@ pub(super) fn alive(engine: &Engine) -> impl Iterator<Item = Destination> {
     alive.map(|register| place(engine, register.node, &register.report.name))
 }
 
-/// Deletes the data that nodes kept of a removed volume. Returns the names of the nodes that had any.
-pub(crate) async fn forget(
+/// A node, and whether it answers.
+pub(super) fn destination(engine: &Engine, node: NodeId) -> (Destination, bool) {
+    (
+        place(engine, node, &node_name(engine, node)),
+        engine.health(node) == NodeHealth::Alive,
+    )
+}
+
+/// What all nodes keep of these namespaces. Those that answer are asked, since their registers may lag or be cut short.
+pub(super) async fn list(
     context: &Data,
-    volume: &VolumeId,
+    namespaces: &BTreeSet<String>,
     caller: &Caller,
-) -> Result<Vec<String>, Failure> {
-    let nodes: Vec<Destination> = context.engine.ask(|engine| alive(engine).collect()).await?;
-    let mut had = Vec::new();
-    for node in nodes {
-        let request = BackupRequest::Forget(volume.clone());
-        // Older releases keep no removed volumes.
-        if ask(context, caller, &node, request).await.unwrap_or(false) {
-            had.push(node.name);
+) -> Result<Vec<Kept>, Failure> {
+    let known = context.engine.ask(|engine| {
+        (
+            alive(engine).collect(),
+            history::kept(engine)
+                .map(|(node, kept)| (node, kept.clone()))
+                .collect(),
+        )
+    });
+    let (nodes, mut all): (Vec<Destination>, Vec<Kept>) = known.await?;
+    for to in &nodes {
+        for namespace in namespaces {
+            let request = BackupRequest::Removed {
+                namespace: namespace.clone(),
+            };
+            if let Ok(listed) = ask::<Vec<KeptData>>(context, caller, to, request).await {
+                all.retain(|(node, kept)| {
+                    *node != to.node || kept.deleted || kept.volume.namespace() != namespace
+                });
+                all.extend(listed.into_iter().map(|kept| (to.node, kept)));
+            }
         }
     }
-    Ok(had)
+    all.retain(|(_, kept)| namespaces.contains(kept.volume.namespace()));
+    Ok(all)
+}
+
+/// Deletes the data that all nodes, or one, keep of a volume, and adds them to `removal`.
+pub(super) async fn forget(
+    context: &Data,
+    (volume, only): (&VolumeId, Option<NodeId>),
+    caller: &Caller,
+    removal: &mut VolumeRemoval,
+) -> Result<(), Failure> {
+    let mut kept = list(
+        context,
+        &BTreeSet::from([volume.namespace().to_owned()]),
+        caller,
+    )
+    .await?;
+    kept.retain(|(node, kept)| {
+        kept.volume == *volume && !kept.deleted && only.is_none_or(|only| only == *node)
+    });
+    for node in kept.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>() {
+        let (to, is_alive) = context
+            .engine
+            .ask(move |engine| destination(engine, node))
+            .await?;
+        let names = match is_alive {
+            true => {
+                ask::<bool>(context, caller, &to, BackupRequest::Forget(volume.clone())).await?;
+                &mut removal.removed
+            }
+            false => &mut removal.unreachable,
+        };
+        if !names.contains(&to.name) {
+            names.push(to.name);
+        }
+    }
+    Ok(())
 }
 
 /// Sends a request to a node and reads the whole response.

@@ -1,28 +1,24 @@
 //! Restores removed services, with their secrets, configs and data.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use dunlin_api::{ErrorBody, ErrorCode, UndoRequest, Undone, op};
-use dunlin_base::streams::{BackupRequest, Destination};
+use dunlin_base::streams::BackupRequest;
 use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::data::{history, rollback};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::PROJECT_LABEL;
-use dunlin_runtime::archive::KeptData;
 use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
-use dunlin_state::model::{ProjectFiles, ServiceKey, VolumeId};
-use tokio::time::{Instant, sleep};
+use dunlin_state::model::{CopyKind, ProjectFiles, ServiceKey, VolumeId};
+use dunlin_state::windows::in_words;
 
-use super::backups;
-use super::kept::{alive, ask};
+use super::volumes::heard;
+use super::{backups, kept};
 use crate::Data;
 
 /// Services of a project that were removed within this many milliseconds of each other count as one removal. A
 /// project's services are removed one after the other.
 const TOGETHER: u64 = 10 * 60_000;
-/// Time for this node to learn that another node has restored a volume.
-const HEARD: Duration = Duration::from_secs(10);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
     let (caller, request) = (call.caller, call.body);
@@ -32,15 +28,10 @@ pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
         caller.may_write(namespace)?;
     }
 
-    let volumes = put_back(context, &found, &caller).await?;
-    if found.services.is_empty() && volumes.is_empty() {
+    let mut undone = put_back(context, &found, &caller).await?;
+    if found.services.is_empty() && undone == Undone::default() {
         return Err(Failure(found.nothing()));
     }
-    heard(context, &volumes).await?;
-    let mut undone = Undone {
-        volumes,
-        ..Undone::default()
-    };
     let mut commands = Vec::new();
     for RemovedItem { kind, item, new } in found.items {
         undone.items.push(format!("{kind} {item}"));
@@ -63,14 +54,16 @@ struct Found {
     /// The volume, if the request names one directly.
     volume: Option<VolumeId>,
     namespaces: BTreeSet<String>,
-    nodes: Vec<Destination>,
-    /// Volumes that have data.
-    present: BTreeSet<VolumeId>,
+    /// The id of that volume's copy.
+    copy: Option<String>,
 }
 
 fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
     let removed = engine.removed();
-    let services = choose(removed.services, request)?;
+    let services = match request.copy {
+        Some(_) => Vec::new(),
+        None => choose(removed.services, request)?,
+    };
     let desired = engine.desired();
     let is_needed = |item: &RemovedItem| {
         services.iter().any(|removed| {
@@ -95,12 +88,9 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
     let spaces = spaces.chain(items.iter().map(|item| item.item.namespace()));
     let spaces = spaces.chain(volume.iter().map(VolumeId::namespace));
     let namespaces: BTreeSet<String> = spaces.map(str::to_owned).collect();
-    let present = engine.volumes().into_iter().filter(|copy| copy.held.used);
     Ok(Found {
         name: request.name.clone(),
-        nodes: alive(engine).collect(),
-
-        present: present.map(|copy| copy.held.volume).collect(),
+        copy: request.copy.clone(),
         services,
         items,
         volume,
@@ -111,7 +101,9 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
 /// Selects the service with this name, or the most recent removal from the project with this name.
 fn choose(
     removed: Vec<RemovedService>,
-    UndoRequest { name, namespace }: &UndoRequest,
+    UndoRequest {
+        name, namespace, ..
+    }: &UndoRequest,
 ) -> Result<Vec<RemovedService>, Failure> {
     let is_here = |key: &ServiceKey| namespace.as_ref().is_none_or(|n| n == key.namespace());
     let is_it = |removed: &&RemovedService| {
@@ -174,8 +166,7 @@ impl Found {
         ErrorBody::new(ErrorCode::NoSuchService, text).with_hint(hint)
     }
 
-    /// Whether a volume is to be restored: it is named directly, or it belongs to one of the services and has no data
-    /// now.
+    /// Whether a volume is to be restored: it is named directly, or it belongs to one of the services.
     fn wants(&self, volume: &VolumeId) -> bool {
         if let Some(named) = &self.volume {
             return named == volume;
@@ -192,59 +183,77 @@ impl Found {
                 None => is_mounted,
             }
         };
-        !self.present.contains(volume) && self.services.iter().any(is_of)
+        self.services.iter().any(is_of)
     }
 }
 
-/// Asks nodes to restore the data that they kept of removed volumes. Among several copies, picks the one that was
-/// active last.
-async fn put_back(
-    context: &Data,
-    found: &Found,
-    caller: &Caller,
-) -> Result<Vec<VolumeId>, Failure> {
-    let mut kept: BTreeMap<VolumeId, (KeptData, &Destination)> = BTreeMap::new();
-    for node in &found.nodes {
-        for namespace in &found.namespaces {
-            let purpose = BackupRequest::Removed {
-                namespace: namespace.clone(),
-            };
-            let asked = ask(context, caller, node, purpose);
-            // Older releases keep no removed volumes.
-            let listed: Vec<KeptData> = asked.await.unwrap_or_default();
-            for data in listed.into_iter().filter(|data| found.wants(&data.volume)) {
-                let known = kept.get(&data.volume);
-                if known.is_none_or(|(known, _)| *known < data) {
-                    kept.insert(data.volume.clone(), (data, node));
-                }
-            }
-        }
-    }
-    let mut volumes = Vec::new();
-    for (volume, (data, node)) in kept {
-        let purpose = BackupRequest::PutBack(data);
-        ask::<()>(context, caller, node, purpose).await?;
-        volumes.push(volume);
-    }
-    Ok(volumes)
-}
-
-/// Waits until this node knows where the volumes are. A service that is placed earlier could create them empty on
-/// another node.
-async fn heard(context: &Data, volumes: &[VolumeId]) -> Result<(), Failure> {
-    let until = Instant::now() + HEARD;
-    loop {
-        let asked = volumes.to_vec();
-        let known = context.engine.ask(move |engine| {
-            let known = engine.volumes();
-            let is_known = |volume: &VolumeId| known.iter().any(|copy| copy.held.volume == *volume);
-            asked.iter().all(is_known)
+/// Has nodes restore the data that they kept. Nothing is changed unless all of it is within reach.
+async fn put_back(context: &Data, found: &Found, caller: &Caller) -> Answer<Undone> {
+    let all = kept::list(context, &found.namespaces, caller).await?;
+    let volumes = all
+        .iter()
+        .map(|(_, kept)| &kept.volume)
+        .chain(&found.volume);
+    let volumes: BTreeSet<_> = volumes
+        .filter(|volume| found.wants(volume))
+        .cloned()
+        .collect();
+    let (is_named, id, known) = (found.volume.is_some(), found.copy.clone(), all.clone());
+    let chosen = context.engine.ask(move |engine| {
+        let chosen = volumes.iter().map(|volume| match is_named {
+            true => rollback::for_volume(engine, volume, id.as_deref(), &known),
+            false => rollback::for_service(engine, volume, &known),
         });
-        if known.await? || until <= Instant::now() {
-            return Ok(());
+        let located = chosen.filter_map(Result::transpose).map(|chosen| {
+            chosen.map(|(node, data)| {
+                (
+                    kept::destination(engine, node).0,
+                    history::active(engine, &data.volume),
+                    data,
+                )
+            })
+        });
+        located.collect::<Result<Vec<_>, _>>()
+    });
+    let mut undone = Undone::default();
+    for (to, before, data) in chosen.await?? {
+        let (volume, name) = (data.volume.clone(), &to.name);
+        if undone.volumes.contains(&volume) {
+            continue;
         }
-        sleep(LOOK_AGAIN).await;
+        kept::ask::<()>(context, caller, &to, BackupRequest::PutBack(data.clone())).await?;
+        if data.kind == CopyKind::Discarded {
+            undone.notes.push(format!(
+                "the older copy of {volume} is back on {name}, and stays unused"
+            ));
+            continue;
+        }
+        let there: Vec<_> = all
+            .iter()
+            .filter(|(node, _)| *node == to.node)
+            .map(|(_, kept)| kept.clone())
+            .collect();
+        undone.volumes.extend(
+            rollback::locally(&data, &there)
+                .into_iter()
+                .map(|(kept, _)| kept.volume),
+        );
+        undone.notes.push(format!(
+            "{volume} is as it was on {name} at {}",
+            in_words(data.at)
+        ));
+        undone.notes.extend(
+            before
+                .as_ref()
+                .map(|_| format!("the data that it had is kept: `dunlin volume history {volume}`")),
+        );
+        // A service that is placed earlier could create the volume empty on another node.
+        heard(context, move |engine| {
+            history::active(engine, &volume) != before
+        })
+        .await?;
     }
+    Ok(undone)
 }
 
 #[cfg(test)]
@@ -281,6 +290,7 @@ mod tests {
             let request = UndoRequest {
                 name: name.to_owned(),
                 namespace: namespace.map(str::to_owned),
+                copy: None,
             };
             let found = choose(all(), &request).ok()?;
             let names: Vec<String> = found.iter().map(|f| f.service.to_string()).collect();

@@ -1,13 +1,14 @@
 //! Volume routes: locating, creating, moving and deleting data. This node relays archives to and from the node that has
 //! the data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{
     ErrorBody, ErrorCode, ExecFrame, SILENCE, Volume, VolumeCopy, VolumeCreated, VolumeList,
-    VolumePromoted, VolumeRemoval, VolumeTarget, op,
+    VolumePromoted, VolumeProtection, VolumeRemoval, VolumeTarget, op,
 };
+use dunlin_base::clock::wall_millis;
 use dunlin_base::nodes::{self, place};
 use dunlin_base::streams::frames::{Frames, write};
 use dunlin_base::streams::relay::converse;
@@ -15,7 +16,8 @@ use dunlin_base::streams::{Destination, StreamRequest, VolumeAct};
 use dunlin_base::views::standbys;
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::create::{self, Creation};
-use dunlin_core::data::{VolumeError, promote};
+use dunlin_core::data::promote::{self, Pick};
+use dunlin_core::data::{VolumeError, protection, remove};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::{NodeId, VolumeId};
@@ -28,14 +30,25 @@ use crate::Data;
 const REMOVE: Duration = Duration::from_secs(300);
 /// Within this time a suspect node either answers again or is marked down.
 const SETTLED: Duration = Duration::from_secs(10);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 pub async fn list(context: &Data, call: Call<op::Volumes>) -> Answer<VolumeList> {
     let (caller, query) = (call.caller, call.query);
     if let Some(namespace) = &query.namespace {
         caller.may_read(namespace)?;
     }
-    let mut volumes = context.engine.ask(all).await?;
+    let mut volumes = context
+        .engine
+        .ask(|engine| {
+            let mut volumes: Vec<_> = all(engine)
+                .into_iter()
+                .map(|volume| with_protection(engine, volume))
+                .collect();
+            volumes.extend(only_copied(engine, &volumes));
+            volumes.sort_by(|a, b| a.volume.cmp(&b.volume));
+            volumes
+        })
+        .await?;
     volumes.retain(|v| {
         let namespace = v.volume.namespace();
         caller.sees(namespace) && query.namespace.as_ref().is_none_or(|n| n == namespace)
@@ -45,7 +58,9 @@ pub async fn list(context: &Data, call: Call<op::Volumes>) -> Answer<VolumeList>
 
 pub async fn inspect(context: &Data, call: Call<op::Volume>) -> Answer<Volume> {
     let volume = call.target;
-    let found = context.engine.ask(move |engine| find(engine, &volume));
+    let found = context
+        .engine
+        .ask(move |engine| Ok(with_protection(engine, find(engine, &volume)?)));
     found.await?
 }
 
@@ -53,42 +68,61 @@ pub async fn inspect(context: &Data, call: Call<op::Volume>) -> Answer<Volume> {
 pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<VolumeRemoval> {
     let (caller, volume, target) = (call.caller, call.target, call.query);
     let (asked, now) = (volume.clone(), target.now);
-    let plan = context
-        .engine
-        .ask(move |engine| plan_removal(engine, &asked, &target));
-    let plan = plan.await?;
-
-    let mut removal = VolumeRemoval::default();
-    if let Err(failure) = &plan
-        && now
-        && failure.0.code == ErrorCode::NoSuchItem
-    {
+    let planned = context.engine.ask(move |engine| {
+        let only = named_node(engine, &target)?;
+        let places = |nodes: Vec<NodeId>| -> Vec<_> {
+            nodes
+                .into_iter()
+                .map(|node| kept::destination(engine, node))
+                .collect()
+        };
+        let plan = remove::plan(engine, &asked, only, now);
+        Answer::Ok((
+            only,
+            plan.map(|plan| (places(plan.holders), places(plan.standbys))),
+        ))
+    });
+    let (only, plan) = planned.await??;
+    let (holders, standbys) = match plan.clone() {
         // The volume may have been removed earlier, with its data still kept for an undo.
-        removal.removed = kept::forget(context, &volume, &caller).await?;
-        if !removal.removed.is_empty() {
-            return Ok(removal);
+        Err(VolumeError::NoData(_) | VolumeError::NoDataOn(..)) if now => Default::default(),
+        plan => plan?,
+    };
+    let mut removal = VolumeRemoval::default();
+    for (to, is_alive) in holders {
+        let removed = match is_alive {
+            true => act_there(context, &caller, &to, act_on(&volume, VolumeAct::Remove)).await,
+            false => Err(VolumeError::CopyAway(volume.clone(), to.name.clone()).into()),
+        };
+        match removed {
+            Err(failure) if failure.0.code == ErrorCode::PeerUnreachable => {
+                removal.unreachable.push(to.name)
+            }
+            removed => {
+                removed?;
+                let (gone, node) = (volume.clone(), to.node);
+                heard(context, move |engine| remove::is_done(engine, &gone, node)).await?;
+                removal.removed.push(to.name);
+            }
         }
     }
-    let holders = plan?;
-    for (to, reachable) in holders {
-        let name = to.name.clone();
-        if !reachable {
-            removal.unreachable.push(name);
-            continue;
-        }
-        let opening = act_on(&volume, VolumeAct::Remove);
-        match act_there(context, &caller, &to, opening).await {
-            Ok(()) => removal.removed.push(name),
-            Err(failure) if failure.0.code == ErrorCode::PeerUnreachable => {
-                removal.unreachable.push(name);
-            }
-            Err(failure) => return Err(failure),
+    for (to, _) in standbys {
+        // A node that misses this deletes its copy when it learns of the removal.
+        if removal.unreachable.is_empty()
+            && act_there(context, &caller, &to, act_on(&volume, VolumeAct::Remove))
+                .await
+                .is_ok()
+        {
+            removal.removed.push(to.name);
         }
     }
     if now {
-        kept::forget(context, &volume, &caller).await?;
+        kept::forget(context, (&volume, only), &caller, &mut removal).await?;
     }
-    Ok(removal)
+    match plan {
+        Err(nothing) if removal == VolumeRemoval::default() => Err(nothing.into()),
+        _ => Ok(removal),
+    }
 }
 
 /// Creates an empty volume, unless it already exists.
@@ -206,9 +240,18 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
         let planned = context.engine.ask(move |engine| {
             let lost = match promote::lost_primary(engine, &volume, target.force) {
                 Err(VolumeError::PrimarySuspect(..)) if !is_last => return Ok(None),
+                Err(VolumeError::NoData(_)) if let Some(id) = &target.copy => {
+                    let plan = promote::orphan(engine, &volume, id)?;
+                    return Ok(Some((place(engine, plan.to, ""), plan, String::new())));
+                }
                 lost => lost?,
             };
-            let plan = promote::plan(engine, &lost, named_node(engine, &target)?)?;
+            let pick = match (&target.copy, named_node(engine, &target)?) {
+                (Some(id), _) => Pick::Id(id),
+                (None, Some(node)) => Pick::On(node),
+                (None, None) => Pick::Newest,
+            };
+            let plan = promote::plan(engine, &lost, pick)?;
             Answer::Ok(Some((place(engine, plan.to, ""), plan, lost.name)))
         });
         match planned.await?? {
@@ -217,10 +260,18 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
         }
     };
 
+    // The first request promotes the whole set, except on a node with release 0.1.0.
     for volume in &plan.volumes {
         let opening = act_on(volume, VolumeAct::Promote);
         act_there(context, &caller, &to, opening).await?;
     }
+    let (volumes, node) = (plan.volumes.clone(), plan.to);
+    heard(context, move |engine| {
+        volumes
+            .iter()
+            .all(|volume| promote::is_done(engine, volume, node))
+    })
+    .await?;
     Ok(VolumePromoted {
         volumes: plan.volumes.into_iter().collect(),
         node_name: to.name,
@@ -259,7 +310,8 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
     for copy in engine.volumes() {
         let volume = copy.held.volume;
         let entry = volumes.entry(volume.clone()).or_insert_with(|| Volume {
-            used_by: users(engine, &volume),
+            used_by: remove::users(engine, &volume),
+            protection: None,
             standbys: standbys::of(engine, &volume),
             volume,
             copies: Vec::new(),
@@ -279,14 +331,6 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
         volume.copies.sort_by_key(|copy| (!copy.counts, copy.node));
     }
     volumes.into_values().collect()
-}
-
-fn users(engine: &Engine, volume: &VolumeId) -> Vec<dunlin_state::model::ServiceKey> {
-    let services = engine.desired().services.iter();
-    let users = services.filter(|(key, service)| {
-        service.jobs.run.is_none() && volume.is_used_by(key, &service.spec.volumes)
-    });
-    users.map(|(key, _)| key.clone()).collect()
 }
 
 fn find(engine: &Engine, volume: &VolumeId) -> Result<Volume, Failure> {
@@ -367,43 +411,63 @@ fn named_node(engine: &Engine, target: &VolumeTarget) -> Answer<Option<NodeId>> 
     name.map(|name| nodes::resolve(engine, name)).transpose()
 }
 
-type Plan = Vec<(Destination, bool)>;
-
-/// Selects the copies to delete. Fails while a service needs them.
-fn plan_removal(
-    engine: &Engine,
-    volume: &VolumeId,
-    target: &VolumeTarget,
-) -> Result<Plan, Failure> {
-    let found = find(engine, volume)?;
-    let only = named_node(engine, target)?;
-    let copies: Vec<&VolumeCopy> = found
-        .copies
-        .iter()
-        .filter(|copy| only.is_none_or(|node| node == copy.node))
-        .collect();
-    if copies.is_empty() {
-        let text = format!("that node has no data of volume {volume}");
-        return Err(Failure::new(ErrorCode::NoSuchItem, text));
-    }
-    // No service uses a superseded copy.
-    if let Some(user) = found.used_by.first()
-        && copies.iter().any(|copy| copy.counts)
-    {
-        let text = format!("volume {volume} is used by {user}");
-        let hint = format!("remove the service first: `dunlin rm {user}`");
-        return Err(Failure(
-            ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
-        ));
-    }
-    let holders = copies.into_iter().map(|copy| {
-        let to = place(engine, copy.node, &copy.node_name);
-        (to, copy.reachable)
-    });
-    Ok(holders.collect())
-}
-
 fn act_on(volume: &VolumeId, act: VolumeAct) -> StreamRequest {
     let volume = volume.clone();
     StreamRequest::Volume { volume, act }
+}
+
+fn with_protection(engine: &Engine, mut volume: Volume) -> Volume {
+    volume.protection =
+        protection::of(engine, &volume.volume, wall_millis()).map(|found| VolumeProtection {
+            safe_at: found.safe_at,
+            loss: found.loss,
+            lapses: found.lapses,
+            is_copying: found.is_copying,
+        });
+    volume
+}
+
+/// The volumes of which reachable nodes have a standby copy, and that are not among the sorted ones with data.
+fn only_copied(engine: &Engine, held: &[Volume]) -> Vec<Volume> {
+    let copied = engine
+        .reachable()
+        .flat_map(|register| &register.report.copies)
+        .map(|copy| &copy.volume);
+    let copied: BTreeSet<_> = copied
+        .filter(|volume| {
+            held.binary_search_by(|known| known.volume.cmp(volume))
+                .is_err()
+        })
+        .collect();
+    copied
+        .into_iter()
+        .map(|volume| Volume {
+            volume: volume.clone(),
+            used_by: remove::users(engine, volume),
+            copies: Vec::new(),
+            standbys: standbys::of(engine, volume),
+            protection: None,
+        })
+        .collect()
+}
+
+/// Waits until this node's view shows what another node has done. Commands that follow decide on that view.
+pub(super) async fn heard(
+    context: &Data,
+    is_known: impl Fn(&Engine) -> bool + Clone + Send + 'static,
+) -> Answer<()> {
+    let until = Instant::now() + SETTLED;
+    while !context.engine.ask(is_known.clone()).await? {
+        if until <= Instant::now() {
+            let body = ErrorBody::new(
+                ErrorCode::Unavailable,
+                "the node has made the change, but the cluster does not show it",
+            );
+            return Err(Failure(
+                body.with_hint("`dunlin volume history` shows which copy is active"),
+            ));
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use dunlin_base::handle::{EngineHandle, Unanswered};
 use dunlin_base::host::night::is_night;
 use dunlin_core::data::refresh::{CopyId, RefreshSchedule, wanted};
 use dunlin_runtime::transfer::Copies;
-use dunlin_state::model::{StandbyCopy, VolumeId};
+use dunlin_state::model::StandbyCopy;
 use futures::FutureExt as _;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::send::{Pace, Sender, destination};
 use crate::Data;
+use crate::copies::names;
 
 /// Interval between checks for due updates.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -31,15 +32,16 @@ pub(crate) async fn run(server: Data, sender: Sender, stop: CancellationToken) {
             () = stop.cancelled() => return,
             Some(Ok((key, result))) = working.join_next() => {
                 if schedule.finish(&key, result.is_ok()) {
-                    record(&server, &key.0, &result);
+                    record(&server, &names(&key.0), &result);
                 }
                 continue;
             }
             _ = looking.tick() => {}
         }
+        let failing = schedule.failing();
         let asked = server
             .engine
-            .ask(|engine| wanted(engine, || is_night(wall_millis())));
+            .ask(move |engine| wanted(engine, &failing, || is_night(wall_millis())));
         let Ok(wanted) = asked.await else { continue };
         for (key, limit) in schedule.start(wanted, clock.now().mono) {
             let (engine, sender) = (server.engine.clone(), sender.clone());
@@ -59,10 +61,10 @@ async fn bring(
     key: &CopyId,
     limit: u64,
 ) -> Result<(), String> {
-    let (volume, node) = key.clone();
+    let (volumes, node) = (Vec::from_iter(key.0.iter().cloned()), key.1);
     let to = engine.ask(move |engine| destination(engine, node)).await;
     let to = to.map_err(|error| error.to_string())?;
-    let sent = sender.bring(&to, &volume, Pace::Paused, Some(limit)).await;
+    let sent = sender.bring(&to, &volumes, Pace::Paused, Some(limit)).await;
     let name = &to.name;
     sent.map(drop).map_err(|body| match body.hint {
         Some(hint) => format!("{name}: {}; {hint}", body.message),
@@ -70,7 +72,7 @@ async fn bring(
     })
 }
 
-fn record(server: &Data, volume: &VolumeId, result: &Result<(), String>) {
+fn record(server: &Data, volume: &str, result: &Result<(), String>) {
     let text = match result {
         Err(why) => format!("the copy of volume {volume} grows old: {why}"),
         Ok(()) => format!("the copy of volume {volume} is up to date again"),
@@ -90,6 +92,7 @@ pub(crate) async fn report(engine: &EngineHandle, copies: &Copies) -> Result<(),
             from: state.from,
             generation: state.generation,
             at: state.at?,
+            lineage: state.lineage,
         })
     });
     engine.copies(whole.take(dunlin_state::model::MAX_VOLUMES).collect())

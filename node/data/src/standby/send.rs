@@ -1,6 +1,7 @@
 //! Updates standby copies on other nodes.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,7 +19,7 @@ use dunlin_runtime::{Rate, RuntimesHandle, VolumeRoot};
 use dunlin_state::model::{HeldVolume, NodeId, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Listed, folders};
@@ -32,6 +33,9 @@ const MAX_KEPT: usize = 64;
 /// Time to wait for another transfer to end, and the poll interval.
 const BUSY: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
+
+/// Time for the answer of a peer that has ended a transfer.
+const REASON: Duration = Duration::from_secs(2);
 
 /// How the data is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +52,7 @@ pub(crate) enum Pace {
 /// The cached listing and state of a copy.
 #[derive(Debug)]
 struct Kept {
+    volume: VolumeId,
     source: Source,
     state: CopyState,
     /// Whether its node can rename files.
@@ -92,18 +97,23 @@ impl Sender {
         answer(&mut frames).await
     }
 
-    /// Updates a copy at no more than `limit` bytes per second. It may first wait for another transfer to that copy.
+    /// Updates the copies of a set at no more than `limit` bytes per second. It may first wait for another transfer.
     /// Returns the bytes sent.
     pub(crate) async fn bring(
         &self,
         to: &Destination,
-        volume: &VolumeId,
+        volumes: &[VolumeId],
         pace: Pace,
         limit: Option<u64>,
     ) -> Result<u64, ErrorBody> {
         let until = Instant::now() + BUSY;
         loop {
-            match self.try_bring(to, volume, pace, limit).await {
+            let is_known = volumes
+                .iter()
+                .any(|volume| self.lock().contains_key(&(volume.clone(), to.node)));
+            match self.try_bring(to, volumes, pace, limit).await {
+                // A copy has changed since it was listed.
+                Err(body) if is_known && body.code == ErrorCode::Conflict => {}
                 Err(body) if body.code == ErrorCode::Busy && Instant::now() < until => {
                     sleep(LOOK_AGAIN).await;
                 }
@@ -115,42 +125,47 @@ impl Sender {
     async fn try_bring(
         &self,
         to: &Destination,
-        volume: &VolumeId,
+        volumes: &[VolumeId],
         pace: Pace,
         limit: Option<u64>,
     ) -> Result<u64, ErrorBody> {
-        let key = (volume.clone(), to.node);
-        let known = self.lock().remove(&key);
-        let is_known = known.is_some();
-        let known = match known {
-            Some(known) => known,
-            None => self.list(to, volume).await?,
-        };
-        let mut before = 0;
-        let known = match pace {
+        let cached: Vec<_> = volumes
+            .iter()
+            .map(|volume| self.lock().remove(&(volume.clone(), to.node)))
+            .collect();
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        for (volume, known) in volumes.iter().zip(cached) {
+            let mut one = vec![match known {
+                Some(known) => known,
+                None => self.list(to, volume).await?,
+            }];
             // Send most of a new copy live, so that it need not be staged on this disk.
-            Pace::Paused if known.state.at.is_none() => {
-                let (known, sent) = self.send(to, volume, known, (Pace::Live, limit)).await?;
-                before = sent;
-                known
+            if pace != Pace::Still && one[0].state.at.is_none() {
+                bytes += self.send(to, &mut one, Pace::Live, limit).await?;
             }
-            Pace::Live | Pace::Paused | Pace::Still => known,
-        };
-        let sent = match self.send(to, volume, known, (pace, limit)).await {
-            // The copy has changed since it was listed.
-            Err(body) if is_known && body.code == ErrorCode::Conflict => {
-                let known = self.list(to, volume).await?;
-                self.send(to, volume, known, (pace, limit)).await
-            }
-            sent => sent,
-        };
-        let (known, sent) = sent?;
-        let mut kept = self.lock();
-        while kept.len() >= MAX_KEPT {
-            kept.pop_first();
+            all.append(&mut one);
         }
-        kept.insert(key, known);
-        Ok(before + sent)
+        // The receiver applies a new copy's differences at once, so they come last.
+        all.sort_by_key(|known| known.state.at.is_none());
+        let live: Vec<_> = all
+            .extract_if(.., |known| pace == Pace::Live && known.state.at.is_none())
+            .collect();
+        if !all.is_empty() {
+            let pace = if pace == Pace::Live {
+                Pace::Paused
+            } else {
+                pace
+            };
+            bytes += self.send(to, &mut all, pace, limit).await?;
+        }
+        let mut kept = self.lock();
+        for known in all.into_iter().chain(live) {
+            while kept.len() >= MAX_KEPT {
+                kept.pop_first();
+            }
+            kept.insert((known.volume.clone(), to.node), known);
+        }
+        Ok(bytes)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<(VolumeId, NodeId), Kept>> {
@@ -196,7 +211,7 @@ impl Sender {
 
     async fn list(&self, to: &Destination, volume: &VolumeId) -> Result<Kept, ErrorBody> {
         let held = self.held(volume).await?;
-        let named = self.state(held.generation, None);
+        let named = self.state(&held);
         let mut source = match volume.is_files() {
             true => {
                 let folder = folders::find(&self.engine, &self.volumes, volume).await?;
@@ -233,6 +248,7 @@ impl Sender {
             source.set_arrived(held.since);
         }
         Ok(Kept {
+            volume: volume.clone(),
             source,
             state,
             renames,
@@ -250,118 +266,144 @@ impl Sender {
         found.ok_or_else(|| failed(&format!("the data of volume {volume} is not here")))
     }
 
-    fn state(&self, generation: u64, at: Option<u64>) -> CopyState {
+    fn state(&self, held: &HeldVolume) -> CopyState {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.unwrap_or_default().as_nanos();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         CopyState {
             mark: format!("{now:x}-{number:x}"),
-            at,
-            generation,
+            at: None,
+            generation: held.generation,
             from: self.node,
+            lineage: Some(held.lineage_on(self.node)),
+            with: None,
         }
     }
 
+    /// Sends the differences of all these copies as of one moment, and updates their listings. Returns the bytes sent.
     async fn send(
         &self,
         to: &Destination,
-        volume: &VolumeId,
-        mut known: Kept,
-        (pace, limit): (Pace, Option<u64>),
-    ) -> Result<(Kept, u64), ErrorBody> {
-        let generation = self.held(volume).await?.generation;
-        // An update of a consistent copy may be replayed after a crash, so it must not use renames.
-        let renames = known.renames && known.state.at.is_none();
-        known.source.set_renames(renames);
-        let base = known.state.mark;
-        let pace = match pace {
-            Pace::Live if known.state.at.is_some() => Pace::Paused,
-            pace => pace,
-        };
-        let Reading {
-            differences,
-            source,
-            at,
-        } = self.read(volume, known.source, pace).await?;
-        let next = self.state(generation, (pace != Pace::Live).then_some(at));
-        let act = CopyAct::Update {
-            base,
-            next: next.clone(),
-        };
-        let (mut into, mut frames) = self.open(to, volume, act).await?;
-        // The peer replies early only if it fails.
-        let (sent, answered) = {
-            let mut answered = std::pin::pin!(answer(&mut frames));
-            tokio::select! {
-                answered = &mut answered => (Ok(0), answered),
-                sent = pass_on(differences, &mut into, limit) => match sent {
-                    Ok(sent) => (Ok(sent), answered.await),
-                    Err(error) => (Err(error), Ok(())),
-                },
+        set: &mut Vec<Kept>,
+        pace: Pace,
+        limit: Option<u64>,
+    ) -> Result<u64, ErrorBody> {
+        let volumes: Vec<_> = set.iter().map(|known| known.volume.clone()).collect();
+        let (mut sources, mut updates) = (Vec::new(), Vec::new());
+        for Kept {
+            volume,
+            mut source,
+            state,
+            renames,
+        } in std::mem::take(set)
+        {
+            // An update of a consistent copy may be replayed after a crash, so it must not use renames.
+            source.set_renames(renames && state.at.is_none());
+            sources.push(source);
+            updates.push((
+                self.state(&self.held(&volume).await?),
+                volume,
+                state.mark,
+                renames,
+            ));
+        }
+        let (read, at) = self.read(&volumes, sources, pace).await?;
+        for (next, volume, ..) in &updates {
+            if next.lineage != Some(self.held(volume).await?.lineage_on(self.node)) {
+                return Err(failed(&format!(
+                    "the data of volume {volume} was replaced meanwhile"
+                )));
             }
-        };
-        let source = source.await.map_err(|panic| failed(&panic))?;
-        answered?;
-        let source = source.map_err(|error| failed(&error))?;
-        let bytes = sent.map_err(|error| failed(&error))?;
-        let known = Kept {
-            source,
-            state: next,
-            renames: known.renames,
-        };
-        Ok((known, bytes))
+        }
+        let mut ring = volumes
+            .iter()
+            .cycle()
+            .skip(1)
+            .take_while(|_| volumes.len() > 1);
+        let mut bytes = 0;
+        for ((mut next, volume, base, renames), (source, spool)) in updates.into_iter().zip(read) {
+            (next.at, next.with) = ((pace != Pace::Live).then_some(at), ring.next().cloned());
+            let act = CopyAct::Update {
+                base,
+                next: next.clone(),
+            };
+            let stream = self.open(to, &volume, act).await?;
+            let (source, sent) = transmit(stream, (source, spool), pace, limit).await?;
+            bytes += sent;
+            set.push(Kept {
+                volume,
+                source,
+                state: next,
+                renames,
+            });
+        }
+        Ok(bytes)
     }
 
-    /// Starts reading the differences.
+    /// Spools the differences if that takes a pause. Returns the point in time that the copies will represent.
     async fn read(
         &self,
-        volume: &VolumeId,
-        mut source: Source,
+        volumes: &[VolumeId],
+        sources: Vec<Source>,
         pace: Pace,
-    ) -> Result<Reading, ErrorBody> {
-        let (sender, differences) = pieces();
+    ) -> Result<(Vec<(Source, Option<File>)>, u64), ErrorBody> {
         if pace != Pace::Paused {
-            let at = wall_millis();
-            let source = spawn_blocking(move || {
-                let frozen = pace == Pace::Still;
-                let sent = source.send(frozen, PieceWriter(sender.clone()));
-                ended(&sender, sent.map(|_sent| source))
-            });
-            return Ok(Reading {
-                differences,
-                source,
-                at,
-            });
+            return Ok((
+                sources.into_iter().map(|source| (source, None)).collect(),
+                wall_millis(),
+            ));
         }
         let asked = || -> futures::future::BoxFuture<'_, _> {
             Box::pin(async {
-                let writers = copies::writers(&self.engine, volume).await;
+                let writers = copies::writers(&self.engine, volumes).await;
                 writers.map_err(|body| body.message)
             })
         };
-        let spool = self.runtimes.differences(source, &asked).await;
-        let spool = spool.map_err(|error| failed(&error))?;
-        let at = spool.at.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let source = spawn_blocking(move || {
-            let poured = pour(&spool.file, PieceWriter(sender.clone()));
-            ended(&sender, poured.map(|()| spool.source))
-        });
-        Ok(Reading {
-            differences,
-            source,
-            at: u64::try_from(at.as_millis()).unwrap_or(u64::MAX),
-        })
+        let spooled = self.runtimes.differences(sources, &asked).await;
+        let (spools, at) = spooled.map_err(|error| failed(&error))?;
+        Ok((
+            spools
+                .into_iter()
+                .map(|spool| (spool.source, Some(spool.file)))
+                .collect(),
+            at,
+        ))
     }
 }
 
-/// Differences that are being read.
-struct Reading {
-    differences: mpsc::Receiver<Piece>,
-    /// Yields the copy's listing as it will be after all differences are applied.
-    source: JoinHandle<io::Result<Source>>,
-    /// The point in time that the copy will represent.
-    at: u64,
+/// Sends the differences of one copy. Returns its listing after them, and the bytes sent.
+async fn transmit(
+    (mut into, mut frames): (WriteHalf<Stream>, Frames<ReadHalf<Stream>>),
+    (mut source, spool): (Source, Option<File>),
+    pace: Pace,
+    limit: Option<u64>,
+) -> Result<(Source, u64), ErrorBody> {
+    let (sender, differences) = pieces();
+    let source = spawn_blocking(move || {
+        let to = PieceWriter(sender.clone());
+        let read = match spool {
+            Some(file) => pour(&file, to),
+            None => source.send(pace == Pace::Still, to).map(drop),
+        };
+        ended(&sender, read.map(|()| source))
+    });
+    // The peer replies early only if it fails.
+    let (sent, answered) = {
+        let mut answered = std::pin::pin!(answer(&mut frames));
+        tokio::select! {
+            answered = &mut answered => (Ok(0), answered),
+            sent = pass_on(differences, &mut into, limit) => match sent {
+                Ok(sent) => (Ok(sent), answered.await),
+                // A peer that has stopped reading says why.
+                Err(error) => (Err(error), timeout(REASON, answered).await.unwrap_or(Ok(()))),
+            },
+        }
+    };
+    let source = source.await.map_err(|panic| failed(&panic))?;
+    answered?;
+    let bytes = sent.map_err(|error| failed(&error))?;
+    Ok((source.map_err(|error| failed(&error))?, bytes))
 }
 
 /// Forwards a read error, so that the receiver does not mistake partial data for complete.
@@ -374,7 +416,7 @@ fn ended<T>(sender: &mpsc::Sender<Piece>, read: io::Result<T>) -> io::Result<T> 
     read
 }
 
-fn pour(mut file: &std::fs::File, mut to: PieceWriter) -> io::Result<()> {
+fn pour(mut file: &File, mut to: PieceWriter) -> io::Result<()> {
     let mut buffer = vec![0; PIECE];
     loop {
         match file.read(&mut buffer)? {

@@ -5,12 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use dunlin_base::clock::wall_millis;
+use dunlin_core::data::protection;
 use dunlin_core::engine::Engine;
 use dunlin_runtime::VolumeRoot;
-use dunlin_state::model::{
-    BackupPolicy, HeldVolume, LogTarget, Problem, Receiver, VolumeId, alert_text,
-};
-use dunlin_state::timetable::Timetable;
+use dunlin_state::model::{LogTarget, Problem, Receiver, VolumeId, alert_text};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -38,8 +36,8 @@ const HALF: u64 = 60;
 /// A disk with this many free bytes never counts as filling up: a tenth of a large disk is still plenty.
 const PLENTY: u64 = 100 << 30;
 
-/// Milliseconds after its due time until a backup counts as late. A large volume takes a while.
-const LATE_BACKUP_MS: u64 = 3 * 3_600_000;
+/// Milliseconds in which new data gets its first standby copy without an alert.
+const FIRST_COPY_MS: u64 = 60_000;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -91,7 +89,7 @@ async fn look(context: &Monitor, before: &[Problem], rules: &mut Rules) -> Vec<P
         let heard = secrets.any(|(key, item)| Receiver::is(key, &item.labels));
         heard.then(|| {
             let volumes: Vec<_> = volumes.collect();
-            let late = late_backups(engine, wall_millis());
+            let late = unprotected(engine, wall_millis());
             (
                 engine.report().name,
                 volumes,
@@ -121,37 +119,32 @@ async fn look(context: &Monitor, before: &[Problem], rules: &mut Rules) -> Vec<P
     found
 }
 
-/// Finds volumes on this node that have missed a scheduled backup. Superseded copies have no schedule.
-fn late_backups(engine: &Engine, now: u64) -> Vec<Problem> {
+/// Finds active volumes on this node that lack the standby copies or backups that they are set to have.
+fn unprotected(engine: &Engine, now: u64) -> Vec<Problem> {
     let me = engine.me().node;
-    let copies = engine.volumes().into_iter();
-    let own = copies.filter(|copy| copy.node == me && copy.counts && copy.held.used);
-    let late = own.filter_map(|copy| {
-        let policy = engine.backup_policy(&copy.held.volume)?;
-        late_backup(&copy.held, policy, now)
-    });
-    late.collect()
-}
-
-fn late_backup(held: &HeldVolume, policy: &BackupPolicy, now: u64) -> Option<Problem> {
-    let done = held.backup.as_ref().and_then(|backup| backup.due);
-    let missed = Timetable::of(&policy.schedule).ok()?;
-    let missed = missed.next_after(done.unwrap_or(held.since))?;
-    if missed.saturating_add(LATE_BACKUP_MS) > now {
-        return None;
-    }
-    let volume = &held.volume;
-    let text = match &held.backup {
-        Some(backup) => {
-            let hours = now.saturating_sub(backup.at) / 3_600_000;
-            format!(
-                "the newest backup of volume {volume} is {hours} hours old: the next one is late"
+    let own = engine
+        .volumes()
+        .into_iter()
+        .filter(|copy| copy.node == me && copy.counts);
+    let lapsed = own.filter_map(|copy| {
+        let volume = &copy.held.volume;
+        let found = protection::of(engine, volume, now)?;
+        let is_new = found.is_copying && now < copy.held.since.saturating_add(FIRST_COPY_MS);
+        let rule = if found.is_late {
+            "backup-late"
+        } else {
+            "volume-unprotected"
+        };
+        let text = format!("{}: {}", found.loss, found.lapses.join("; "));
+        (!found.lapses.is_empty() && !is_new).then(|| {
+            problem(
+                format!("{rule}/{volume}"),
+                Some(volume.namespace().to_owned()),
+                &text,
             )
-        }
-        None => format!("volume {volume} has no backup: the first one is late"),
-    };
-    let namespace = Some(volume.namespace().to_owned());
-    Some(problem(format!("backup-late/{volume}"), namespace, &text))
+        })
+    });
+    lapsed.collect()
 }
 
 /// Finds log targets to which this node cannot deliver.
@@ -293,7 +286,6 @@ pub(super) fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_state::model::{BackupMark, Schedule};
 
     use super::*;
 
@@ -313,38 +305,6 @@ mod tests {
         };
         assert_eq!(large.filling(false), None);
         assert_eq!(Disk { size: 0, free: 0 }.filling(false), None);
-    }
-
-    #[test]
-    fn a_backup_is_late_three_hours_after_its_time() {
-        const HOUR: u64 = 3_600_000;
-        let policy = BackupPolicy {
-            schedule: Schedule {
-                cron: "0 3 * * *".to_owned(),
-                ..Schedule::default()
-            },
-            ..BackupPolicy::default()
-        };
-        let held = |done: Option<u64>| HeldVolume {
-            volume: "shop/data".parse().unwrap(),
-            generation: 0,
-            used: true,
-            since: HOUR,
-            backup: done.map(|due| BackupMark {
-                at: due,
-                due: Some(due),
-                target: "offsite".to_owned(),
-            }),
-            given: None,
-            succeeds: None,
-        };
-        let late = |done, now| late_backup(&held(done), &policy, now).map(|problem| problem.text);
-        assert_eq!(late(None, 6 * HOUR - 1), None);
-        let text = late(None, 6 * HOUR).unwrap();
-        assert!(text.contains("shop/data has no backup"), "{text}");
-        assert_eq!(late(Some(3 * HOUR), 29 * HOUR), None);
-        let text = late(Some(3 * HOUR), 31 * HOUR).unwrap();
-        assert!(text.contains("is 28 hours old"), "{text}");
     }
 
     #[test]

@@ -97,6 +97,7 @@ mod tests {
             at: 1_700_000_000_000,
             due: None,
             target: "offsite".to_owned(),
+            node: None,
         };
         let mut text = Text::default();
         of_backups(&mut text, &[("shop/data".parse().unwrap(), mark)]);

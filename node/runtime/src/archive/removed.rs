@@ -1,67 +1,71 @@
 //! Keeps the data of removed volumes for a while, because users notice mistaken deletions late.
 //!
-//! Each copy has its own directory, and the directory's path holds all its metadata.
+//! Each copy is a directory `GENERATION-TIME`. Its record is beside it in a `.json` file, which release 0.1.0 did not
+//! write, and may outlive it.
 
-use std::fs::{self, DirBuilder, File};
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use dunlin_state::model::VolumeId;
-use serde::{Deserialize, Serialize};
+use dunlin_state::model::{CopyKind, KeptData, Lineage, VolumeId};
 
 use super::shelf::{discard, list};
+use crate::durable::write_durably;
 
 /// Starts with a dot, so that no namespace can have this name.
 const REMOVED: &str = ".removed";
+const RECORD: &str = "json";
+/// Marks a record whose data is deleted on purpose.
+const DELETED: &str = "deleted";
 
-/// The retained data of a removed volume. The greatest value in sort order is the copy that was current last.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct KeptData {
-    pub volume: VolumeId,
-    pub generation: u64,
-    /// When it was removed, in milliseconds since the Unix epoch.
-    pub at: u64,
+/// The copy's path below the root directory of all volumes.
+pub fn kept_path(root: &Path, kept: &KeptData) -> PathBuf {
+    let namespace = root.join(REMOVED).join(kept.volume.namespace());
+    namespace
+        .join(kept.volume.local_name())
+        .join(format!("{}-{}", kept.generation, kept.at))
 }
 
-impl KeptData {
-    /// The copy's path below the root directory of all volumes.
-    pub fn path(&self, root: &Path) -> PathBuf {
-        let name = format!("{}-{}", self.generation, self.at);
-        of_volume(root, &self.volume).join(name)
-    }
-
-    fn read(volume: &VolumeId, path: &Path) -> Option<Self> {
-        let (generation, at) = path.file_name()?.to_str()?.split_once('-')?;
-        Some(Self {
-            volume: volume.clone(),
-            generation: generation.parse().ok()?,
-            at: at.parse().ok()?,
-        })
-    }
-}
-
-fn of_volume(root: &Path, volume: &VolumeId) -> PathBuf {
-    let namespace = root.join(REMOVED).join(volume.namespace());
-    namespace.join(volume.local_name())
-}
-
-/// Retains a directory that no longer holds the current data of any volume.
+/// Writes a record. It counts once the data is in its [place](kept_path).
 ///
 /// # Errors
-/// When the directory cannot be moved. It then stays where it was.
-pub fn keep(root: &Path, data: &Path, as_copy: &KeptData) -> io::Result<()> {
-    let path = as_copy.path(root);
-    let parent = path.parent().unwrap_or(root);
+/// When it cannot be written.
+pub fn record_kept(root: &Path, kept: &KeptData) -> io::Result<()> {
+    let path = kept_path(root, kept).with_extension(RECORD);
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
-        .create(parent)?;
-    fs::rename(data, &path)?;
-    File::open(parent)?.sync_all()
+        .create(path.parent().unwrap_or(root))?;
+    write_durably(&path, &serde_json::to_vec(kept)?).map_err(io::Error::other)
 }
 
-/// Lists all retained copies.
+fn read(volume: &VolumeId, path: &Path) -> Option<KeptData> {
+    let (generation, at) = path.file_name()?.to_str()?.split_once('-')?;
+    let record =
+        |end| serde_json::from_slice::<KeptData>(&fs::read(path.with_extension(end)).ok()?).ok();
+    let deleted = record(DELETED);
+    let known = deleted.clone().or_else(|| record(RECORD));
+    let (kind, lineage) = known.map_or((CopyKind::Removed, Lineage::default()), |known| {
+        (known.kind, known.lineage)
+    });
+    let (generation, at, deleted) = (
+        generation.parse().ok()?,
+        at.parse().ok()?,
+        deleted.is_some(),
+    );
+    (deleted || path.exists()).then(|| KeptData {
+        volume: volume.clone(),
+        generation,
+        at,
+        kind,
+        lineage,
+        deleted,
+    })
+}
+
+/// Lists all retained copies, and the records of deleted ones.
 ///
 /// # Errors
 /// When a directory cannot be read.
@@ -72,37 +76,35 @@ pub fn kept(root: &Path) -> io::Result<Vec<KeptData>> {
             let name = volume.strip_prefix(root.join(REMOVED));
             let id = name.ok().and_then(|name| name.to_str()?.parse().ok());
             if let Some(id) = id {
-                let copies = list(&volume)?;
-                found.extend(copies.iter().filter_map(|path| KeptData::read(&id, path)));
+                let copies: BTreeSet<_> = list(&volume)?
+                    .iter()
+                    .map(|path| path.with_extension(""))
+                    .collect();
+                found.extend(copies.iter().filter_map(|path| read(&id, path)));
             }
         }
     }
     Ok(found)
 }
 
-/// Deletes all retained copies of a volume. Returns whether there were any.
+/// Deletes a copy, and its record unless that is to be remembered. This needs no free space.
 ///
 /// # Errors
 /// When some of the data cannot be deleted.
-pub fn forget(root: &Path, volume: &VolumeId) -> io::Result<bool> {
-    let path = of_volume(root, volume);
-    let was_there = fs::exists(&path)?;
+pub fn delete_kept(root: &Path, kept: &KeptData, remember: bool) -> io::Result<()> {
+    let path = kept_path(root, kept);
+    let [record, deleted] = [RECORD, DELETED].map(|end| path.with_extension(end));
+    // First, so that half-deleted data never comes back.
+    if fs::exists(&record)? {
+        fs::rename(record, &deleted)?;
+    }
     discard(&path)?;
-    Ok(was_there)
-}
-
-/// Deletes the copies that were removed before this time, in milliseconds since the Unix epoch.
-///
-/// # Errors
-/// When some of the data cannot be deleted.
-pub fn expire(root: &Path, before: u64) -> io::Result<()> {
-    for old in kept(root)?.iter().filter(|kept| kept.at < before) {
-        let path = old.path(root);
-        discard(&path)?;
-        // Remove the parent directories once they are empty.
-        for above in path.ancestors().skip(1).take(2) {
-            let _others = fs::remove_dir(above);
-        }
+    if !remember && fs::exists(&deleted)? {
+        fs::remove_file(deleted)?;
+    }
+    // Remove the parent directories once they are empty.
+    for above in path.ancestors().skip(1).take(2) {
+        let _others = fs::remove_dir(above);
     }
     Ok(())
 }
@@ -112,37 +114,37 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::archive::{put_in_place, recover, scratch, set_aside, sweep};
+    use crate::archive::{recover, sweep};
 
     #[test]
-    fn removed_data_is_kept_for_a_while_and_comes_back() {
+    fn a_record_counts_with_its_data_and_may_outlive_it() {
         let root = TempDir::new().unwrap();
         let root = root.path();
-        let volume: VolumeId = "shop/data@db.0".parse().unwrap();
-        let place = root.join("shop/data@db.0");
-        for (generation, at) in [(2, 10), (1, 30)] {
-            let new = scratch(root).unwrap();
-            fs::write(new.join("rows"), generation.to_string()).unwrap();
-            put_in_place(root, &new, &place).unwrap();
-            let aside = set_aside(root, &place).unwrap().unwrap();
-            let copy = KeptData {
-                volume: volume.clone(),
-                generation,
-                at,
-            };
-            keep(root, &aside, &copy).unwrap();
-        }
-        // A restart keeps the retained data.
+        fs::create_dir_all(root.join(".removed/shop/data@db.0/1-30")).unwrap();
+        let old = kept(root).unwrap().remove(0);
+        assert_eq!(
+            (old.generation, old.at, old.lineage.is_unknown()),
+            (1, 30, true)
+        );
+
+        let mut new = KeptData {
+            at: 40,
+            lineage: "a.b.1.5.create".parse().unwrap(),
+            ..old.clone()
+        };
+        record_kept(root, &new).unwrap();
+        assert_eq!(kept(root).unwrap().len(), 1);
+        fs::create_dir(kept_path(root, &new)).unwrap();
         recover(root).unwrap();
         sweep(root).unwrap();
-        let newest = kept(root).unwrap().into_iter().max().unwrap();
-        assert_eq!((newest.generation, newest.at), (2, 10));
-        put_in_place(root, &newest.path(root), &place).unwrap();
-        assert_eq!(fs::read_to_string(place.join("rows")).unwrap(), "2");
-        assert_eq!(kept(root).unwrap().len(), 1);
-        expire(root, 30).unwrap();
-        assert_eq!(kept(root).unwrap().len(), 1, "it is not old enough");
-        expire(root, 31).unwrap();
+        assert_eq!(kept(root).unwrap(), [old.clone(), new.clone()]);
+
+        delete_kept(root, &old, false).unwrap();
+        delete_kept(root, &new, true).unwrap();
+        new.deleted = true;
+        assert_eq!(kept(root).unwrap(), [new.clone()]);
+        assert!(!kept_path(root, &new).exists());
+        delete_kept(root, &new, false).unwrap();
         assert!(list(&root.join(REMOVED)).unwrap().is_empty());
     }
 }

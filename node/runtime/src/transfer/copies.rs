@@ -5,12 +5,13 @@
 //! | `data/` | the copy |
 //! | `state` | the copy's origin and age |
 //! | `changes`, `next` | a complete set of differences, and the state after them; applied again after a crash |
+//! | `staged` | such differences, until those of all volumes of the set have arrived |
 //! | `outside` | a link to the directory that has `data/` instead, if the copy is [of a host's folder](super::folder) |
 //! | `given` | the hashes and timestamps of this node's old data, after the volume has moved away |
 //!
 //! A complete copy stays complete, because all differences are on disk before the first is applied.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, BufWriter, Read, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, symlink};
@@ -18,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use dunlin_state::model::{NodeId, VolumeId};
+use dunlin_state::model::{Lineage, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -26,8 +27,7 @@ use super::apply::apply;
 use super::known::{Directory, Stamps};
 use super::source::{Source, list};
 use super::steps::read_all;
-use crate::archive::Tee;
-use crate::archive::{discard, sync};
+use crate::archive::{Tee, discard, sync};
 use crate::durable::write_durably;
 use crate::snapshot::Guarded;
 
@@ -36,6 +36,7 @@ const COPIES: &str = ".copies";
 const DATA: &str = "data";
 const STATE: &str = "state";
 const CHANGES: &str = "changes";
+const STAGED: &str = "staged";
 const NEXT: &str = "next";
 const OUTSIDE: &str = "outside";
 const GIVEN: &str = "given";
@@ -52,6 +53,11 @@ pub struct CopyState {
     pub generation: u64,
     /// The node that has the original.
     pub from: NodeId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
+    /// The next volume that was copied in the same pause; the last names the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub with: Option<VolumeId>,
 }
 
 /// The reason why a copy was not updated, or is now incomplete.
@@ -71,6 +77,8 @@ pub enum CopyError {
 pub struct Copies {
     root: PathBuf,
     in_use: Arc<Mutex<BTreeSet<VolumeId>>>,
+    /// Held while the staged differences of a set become valid.
+    commits: Arc<Mutex<()>>,
 }
 
 impl Copies {
@@ -78,16 +86,19 @@ impl Copies {
         Self {
             root: volumes.join(COPIES),
             in_use: Arc::default(),
+            commits: Arc::default(),
         }
     }
 
     /// All copies, ordered; those that cannot be read are left out.
     pub fn all(&self) -> Vec<(VolumeId, CopyState)> {
+        let _turn = self.commits.lock();
         let mut all = Vec::new();
         for namespace in entries(&self.root) {
             for path in entries(&namespace) {
                 let name = path.strip_prefix(&self.root).ok().and_then(Path::to_str);
                 let volume: Option<VolumeId> = name.and_then(|name| name.parse().ok());
+                let volume = volume.filter(|volume| self.commit(volume).is_ok());
                 all.extend(volume.zip(state(&path)));
             }
         }
@@ -114,6 +125,59 @@ impl Copies {
             }),
             false => Err(CopyError::Busy),
         }
+    }
+
+    /// Makes the staged differences of a volume's set valid if all have arrived, and returns their volumes. The arrival of
+    /// the last decides, so this also finishes what a crash has interrupted. The caller holds `commits`.
+    fn commit(&self, first: &VolumeId) -> io::Result<Vec<VolumeId>> {
+        let mut set: BTreeMap<VolumeId, bool> = BTreeMap::new();
+        let (mut volume, mut moment) = (first.clone(), None);
+        while !set.contains_key(&volume) {
+            let path = self.path(&volume);
+            let is_staged = fs::exists(path.join(STAGED))?;
+            let newest = if is_staged {
+                read_state(&path.join(NEXT))
+            } else {
+                state(&path)
+            };
+            let newest = newest.filter(|state| {
+                *moment.get_or_insert((state.from, state.at)) == (state.from, state.at)
+            });
+            let Some(next) = newest.and_then(|state| state.with) else {
+                return Ok(Vec::new());
+            };
+            set.insert(std::mem::replace(&mut volume, next), is_staged);
+        }
+        set.retain(|_, is_staged| *is_staged);
+        for path in set.keys().map(|volume| self.path(volume)) {
+            fs::rename(path.join(STAGED), path.join(CHANGES))?;
+            File::open(path)?.sync_all()?;
+        }
+        Ok(set.into_keys().collect())
+    }
+
+    /// Holds a copy, with all valid differences applied. Those of an incomplete set are dropped.
+    fn hold_settled(&self, volume: &VolumeId) -> Result<InUse, CopyError> {
+        let held = self.hold(volume)?;
+        let turn = self.commits.lock();
+        self.commit(volume)?;
+        if fs::exists(held.path.join(STAGED))? {
+            fs::remove_file(held.path.join(STAGED))?;
+            File::open(&held.path)?.sync_all()?;
+        }
+        drop(turn);
+        settle(&held.path)?;
+        Ok(held)
+    }
+
+    /// Holds a complete copy, for a caller that moves its [data](InUse::data) away.
+    ///
+    /// # Errors
+    /// When the copy is incomplete or in use.
+    pub fn claim(&self, volume: &VolumeId) -> Result<(InUse, CopyState), CopyError> {
+        let held = self.hold_settled(volume)?;
+        let whole = state(&held.path).filter(|state| state.at.is_some());
+        Ok((held, whole.ok_or(CopyError::Unknown)?))
     }
 
     /// The time since a copy was last listed or updated.
@@ -190,11 +254,10 @@ impl Copies {
         seed: Option<&Path>,
         to: impl io::Write,
     ) -> Result<bool, CopyError> {
-        let held = self.hold(volume)?;
+        let held = self.hold_settled(volume)?;
         let data = data(&held.path);
         let mut make = DirBuilder::new();
         make.recursive(true).mode(0o700).create(&held.path)?;
-        settle(&held.path)?;
         let is_there = fs::exists(&data)?;
         if !is_there {
             match seed {
@@ -229,23 +292,30 @@ impl Copies {
         next: &CopyState,
         from: impl Read,
     ) -> Result<(), CopyError> {
-        let held = self.hold(volume)?;
+        let held = self.hold_settled(volume)?;
         let path = &held.path;
-        settle(path)?;
         let before = state(path).filter(|state| state.mark == base);
         let before = before.ok_or(CopyError::Unknown)?;
         if before.at.is_some() {
             keep(path, next, from)?;
-            return Ok(settle(path)?);
+        } else {
+            let unnamed = CopyState {
+                mark: String::new(),
+                ..before
+            };
+            write_state(path, &unnamed)?;
+            let data = data(path);
+            apply(from, &data)?.sync(&data)?;
+            write_state(path, next)?;
         }
-        let unnamed = CopyState {
-            mark: String::new(),
-            ..before
-        };
-        write_state(path, &unnamed)?;
-        let data = data(path);
-        apply(from, &data)?.sync(&data)?;
-        Ok(write_state(path, next)?)
+        let turn = self.commits.lock();
+        let set = self.commit(volume)?;
+        drop(turn);
+        // The next user of a busy copy applies its differences.
+        for other in set.iter().filter_map(|other| self.hold(other).ok()) {
+            settle(&other.path)?;
+        }
+        Ok(settle(path)?)
     }
 
     /// Passes a complete copy to `put`, which moves it away. Does nothing if it was already moved before a crash. The
@@ -258,11 +328,8 @@ impl Copies {
         volume: &VolumeId,
         put: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<(), CopyError> {
-        let held = self.hold(volume)?;
-        settle(&held.path)?;
-        let whole = state(&held.path).filter(|state| state.at.is_some());
-        whole.ok_or(CopyError::Unknown)?;
-        let data = data(&held.path);
+        let (held, _) = self.claim(volume)?;
+        let data = held.data();
         match fs::exists(&data)? {
             true => Ok(put(&data)?),
             false => Ok(()),
@@ -304,10 +371,17 @@ fn take_given(path: &Path) -> Option<Directory> {
 }
 
 /// Exclusive use of a copy.
-struct InUse {
+#[derive(Debug)]
+pub struct InUse {
     copies: Copies,
     volume: VolumeId,
     path: PathBuf,
+}
+
+impl InUse {
+    pub fn data(&self) -> PathBuf {
+        data(&self.path)
+    }
 }
 
 impl Drop for InUse {
@@ -329,7 +403,11 @@ fn state(path: &Path) -> Option<CopyState> {
         true => NEXT,
         false => STATE,
     };
-    serde_json::from_slice(&fs::read(path.join(name)).ok()?).ok()
+    read_state(&path.join(name))
+}
+
+fn read_state(file: &Path) -> Option<CopyState> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok()
 }
 
 fn write_state(path: &Path, state: &CopyState) -> io::Result<()> {
@@ -352,7 +430,10 @@ fn keep(path: &Path, next: &CopyState, from: impl Read) -> io::Result<()> {
         return Err(error);
     }
     write_durably(&path.join(NEXT), &serde_json::to_vec(next)?).map_err(io::Error::other)?;
-    fs::rename(part, path.join(CHANGES))?;
+    fs::rename(
+        part,
+        path.join(if next.with.is_some() { STAGED } else { CHANGES }),
+    )?;
     File::open(path)?.sync_all()
 }
 

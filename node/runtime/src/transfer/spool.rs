@@ -3,13 +3,12 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
 
 use tokio::task::spawn_blocking;
 
 use super::Source;
 use crate::archive::{discard, scratch};
-use crate::snapshot::{Follows, Freezes, Guarded, Limit, NoSnapshot, Writers, follow};
+use crate::snapshot::{Follows, Freezes, Guarded, Limit, NoSnapshot, Set, Writers, follow};
 
 /// The differences that bring a copy up to a point-in-time state of its original.
 #[derive(Debug)]
@@ -19,15 +18,10 @@ pub struct Spool {
     /// The differences, from the beginning. They use disk space until this value is dropped.
     pub file: File,
     pub bytes: u64,
-    /// The point in time.
-    pub at: SystemTime,
-    /// How long replicas were frozen.
-    pub paused: Duration,
 }
 
 impl Follows for Spool {
     fn update(&mut self, frozen: bool, limit: &Limit) -> io::Result<()> {
-        self.at = SystemTime::now();
         let begin = self.file.stream_position()?;
         let mut to = BufWriter::new(Guarded::new(&self.file));
         let written = self.source.write(frozen, limit, &mut to);
@@ -52,34 +46,34 @@ impl Follows for Spool {
     }
 }
 
-/// Writes the differences for a directory's copy to an unlinked file below `root`.
+/// Writes the differences for the copies of directories to unlinked files below `root`. Returns them with their common
+/// time, in milliseconds since the Unix epoch.
 pub(crate) async fn spool(
     root: &Path,
-    source: Source,
+    sources: Vec<Source>,
     writers: &Writers<'_>,
     runtimes: &impl Freezes,
-) -> Result<Spool, NoSnapshot> {
+) -> Result<(Vec<Spool>, u64), NoSnapshot> {
     let root = root.to_owned();
     let begun = spawn_blocking(move || {
-        let directory = scratch(&root)?;
-        let mut options = File::options();
-        let options = options.read(true).write(true).create_new(true);
-        let file = options.open(directory.join("differences"));
-        discard(&directory)?;
-        Ok::<_, io::Error>(Spool {
-            source,
-            file: file?,
-            bytes: 0,
-            at: SystemTime::now(),
-            paused: Duration::ZERO,
-        })
+        let all = sources.into_iter().map(|source| {
+            let directory = scratch(&root)?;
+            let mut options = File::options();
+            let options = options.read(true).write(true).create_new(true);
+            let file = options.open(directory.join("differences"));
+            discard(&directory)?;
+            Ok(Spool {
+                source,
+                file: file?,
+                bytes: 0,
+            })
+        });
+        all.collect::<io::Result<_>>()
     });
     let begun = begun.await.map_err(io::Error::other)??;
-    let (mut spool, paused) = follow(begun, writers, runtimes).await?;
-    spool
-        .file
-        .seek(SeekFrom::Start(0))
-        .map_err(NoSnapshot::Io)?;
-    spool.paused = paused;
-    Ok(spool)
+    let (mut set, _paused) = follow(Set::new(begun), writers, runtimes).await?;
+    for spool in &mut set.copies {
+        spool.file.rewind()?;
+    }
+    Ok((set.copies, set.at))
 }

@@ -212,6 +212,8 @@ fn named(mark: &str, at: Option<u64>) -> CopyState {
         at,
         generation: 1,
         from: NodeId::from_bytes([1; 32]),
+        lineage: None,
+        with: None,
     }
 }
 
@@ -334,9 +336,58 @@ fn a_node_knows_whether_its_old_data_is_as_it_was_given() {
             at: None,
             generation: 2,
             from: NodeId::from_bytes([1; 32]),
+            lineage: None,
+            with: None,
         };
         let list = |seed| copies.list(&volume, &state, seed, io::sink()).unwrap();
         assert_eq!(list(Some(lab.from.path())), !is_changed);
         assert!(!list(None), "an update may have changed the copy");
     }
+}
+
+#[test]
+fn the_copies_of_a_set_change_together_or_not_at_all() {
+    let (root, from) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let set: [VolumeId; 2] = ["shop/data", "shop/log"].map(|name| name.parse().unwrap());
+    // Each step is that of a new daemon.
+    let copies = || Copies::below(root.path());
+    let send = |index: usize, at: u64| {
+        fs::write(from.path().join("rows"), at.to_string()).unwrap();
+        let (mut source, mut listed) = (Source::new(from.path()), Vec::new());
+        copies()
+            .list(&set[index], &named("base", None), None, &mut listed)
+            .unwrap();
+        source.learn(&*listed).unwrap();
+        let next = CopyState {
+            with: Some(set[1 - index].clone()),
+            ..named("next", Some(at))
+        };
+        copies()
+            .update(&set[index], "base", &next, &*changes(&mut source))
+            .unwrap();
+    };
+    let times = || -> Vec<_> {
+        copies()
+            .all()
+            .iter()
+            .filter_map(|(_, state)| state.at)
+            .collect()
+    };
+    let rows = || {
+        set.each_ref().map(|volume| {
+            fs::read_to_string(copies().claim(volume).unwrap().0.data().join("rows")).unwrap()
+        })
+    };
+    for (index, at) in [(0, 1), (1, 1), (0, 2)] {
+        send(index, at);
+    }
+    assert_eq!(times(), [1, 1]);
+    send(1, 3);
+    assert_eq!(rows(), ["1", "1"], "each pause has arrived only in part");
+    send(0, 4);
+    send(1, 4);
+    assert_eq!(
+        (times(), rows()),
+        (vec![4, 4], ["4", "4"].map(str::to_owned))
+    );
 }

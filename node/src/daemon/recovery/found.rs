@@ -31,6 +31,7 @@ pub(super) fn complete(recovered: &mut Recovered, data_dir: &Path, returns: bool
         backup: None,
         given: None,
         succeeds: None,
+        lineage: None,
     }));
 }
 
@@ -69,6 +70,7 @@ mod tests {
             backup: None,
             given: None,
             succeeds: None,
+            lineage: None,
         });
         let root = VolumeRoot::below(data_dir.path());
         for held in &reserved[..2] {

@@ -96,3 +96,16 @@ pub(super) fn admits(world: &Simulation, host: &Host, service: &Service, slot: &
     let mut counting = copies.iter().filter(|copy| copy.counts);
     counting.all(|copy| !pinned.contains(&copy.held.volume) || copy.node == host.id)
 }
+
+/// Whether a host knows that the active copy of one of the slot's volumes is on another.
+pub(super) fn is_superseded(host: &Host, slot: &SlotId) -> bool {
+    host.engine.iter().any(|engine| {
+        let service = engine.desired().services.get(&slot.service);
+        let mounts = service.iter().flat_map(|service| &service.spec.volumes);
+        let pinned: Vec<_> = mounts.filter_map(|mount| mount.pinning(slot)).collect();
+        engine
+            .volumes()
+            .iter()
+            .any(|copy| copy.counts && copy.node != host.id && pinned.contains(&copy.held.volume))
+    })
+}

@@ -65,6 +65,7 @@ impl Runtime {
             backup: None,
             given: None,
             succeeds: None,
+            lineage: None,
         })
     }
 

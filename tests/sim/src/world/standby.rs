@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::data::promote;
+use dunlin_core::data::promote::{self, Pick};
+use dunlin_core::data::switch::{self, Content};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Input, VolumeEvent};
 use dunlin_state::model::{HeldVolume, NodeId, StandbyCopy, VolumeId};
@@ -23,7 +24,7 @@ struct Copy {
 pub(crate) struct Copies {
     /// Standby copies, by host and volume.
     kept: BTreeMap<(usize, VolumeId), Copy>,
-    unanswered: Vec<Promotion>,
+
     /// Whether refreshes follow the daemon's schedule. Otherwise they happen as often as any setting allows, so that
     /// more of them meet a fault.
     pub(crate) is_scheduled: bool,
@@ -39,28 +40,21 @@ impl Copies {
     }
 }
 
-/// A user's command to promote copies, which is answered when the host has recorded all of them on disk.
-#[derive(Debug)]
-struct Promotion {
-    host: usize,
-    /// The volumes, each with the generation that its copy replaces.
-    volumes: Vec<(VolumeId, u64)>,
-}
-
 impl Simulation {
     /// Reports the standby copies, after refreshing them unless a schedule does that.
     pub(crate) fn keep_copies(&mut self) {
-        for promotion in std::mem::take(&mut self.standby.unanswered) {
-            self.await_answer(promotion);
-        }
         for host in 0..self.hosts.len() {
             let engine = self.hosts[host].engine.as_ref();
             let copied = engine
                 .filter(|_| !self.standby.is_scheduled)
                 .map(Engine::copied);
             for copied in copied.into_iter().flatten() {
-                for node in copied.nodes {
-                    self.refresh(host, &copied.volume, node);
+                for node in copied
+                    .nodes
+                    .into_iter()
+                    .take(copied.standby.copies as usize)
+                {
+                    self.refresh(host, &copied.volumes, node);
                 }
             }
         }
@@ -80,12 +74,23 @@ impl Simulation {
         own.map(|copy| copy.held)
     }
 
-    /// Refreshes a copy, and returns whether that worked. Some transfers fail at random.
-    pub(super) fn refresh(&mut self, from: usize, volume: &VolumeId, to: NodeId) -> bool {
+    /// Refreshes the copies of a set, and returns whether that worked. Some transfers fail at random.
+    pub(super) fn refresh(
+        &mut self,
+        from: usize,
+        volumes: &BTreeSet<VolumeId>,
+        to: NodeId,
+    ) -> bool {
         let to = self.host_of(to).filter(|to| self.reaches(from, *to));
-        let Some(to) = to.filter(|_| self.rng.random_bool(0.8)) else {
-            return false;
-        };
+        let to = to.filter(|_| self.rng.random_bool(0.8));
+        to.is_some_and(|to| {
+            volumes
+                .iter()
+                .all(|volume| self.refresh_one(from, volume, to))
+        })
+    }
+
+    fn refresh_one(&mut self, from: usize, volume: &VolumeId, to: usize) -> bool {
         let sender = &self.hosts[from];
         let (Some(original), Some(data)) = (self.held(from, volume), sender.runtime.data(volume))
         else {
@@ -96,6 +101,7 @@ impl Simulation {
             from: sender.id,
             generation: original.generation,
             at: sender.now(self.now).wall,
+            lineage: Some(original.lineage_on(sender.id)),
         };
         let data = data.clone();
         match self.held(to, volume) {
@@ -133,7 +139,7 @@ impl Simulation {
         let plans = copies.filter_map(|((host, volume), copy)| {
             let engine = self.responsive_engine(*host)?;
             let lost = promote::lost_primary(engine, volume, false).ok()?;
-            let plan = promote::plan(engine, &lost, Some(engine.me().node)).ok()?;
+            let plan = promote::plan(engine, &lost, Pick::On(engine.me().node)).ok()?;
             (lost.node == copy.reported.from).then_some((copy.reported.at, *host, plan.volumes))
         });
         if let Some((_, host, volumes)) = plans.max() {
@@ -146,7 +152,10 @@ impl Simulation {
         let accepted = self.standby.kept.keys().find_map(|(_, volume)| {
             let engine = self.responsive_engine(host)?;
             let lost = promote::lost_primary(engine, volume, false).ok()?;
-            Some((volume.clone(), promote::plan(engine, &lost, None).ok()?))
+            Some((
+                volume.clone(),
+                promote::plan(engine, &lost, Pick::Newest).ok()?,
+            ))
         });
         if let Some((volume, plan)) = accepted
             && let Some(to) = self.host_of(plan.to).filter(|to| self.reaches(host, *to))
@@ -157,54 +166,31 @@ impl Simulation {
     }
 
     fn promote_on(&mut self, host: usize, volumes: BTreeSet<VolumeId>) {
-        let promoted = volumes.into_iter().map_while(|volume| {
-            let (is_here, _) = promote::local_source(self.responsive_engine(host)?, &volume);
-            if !is_here {
-                let data = self.standby.remove(host, &volume)?;
+        let planned = self.responsive_engine(host).and_then(|engine| {
+            let changes = promote::locally(engine, volumes.first()?).ok()?;
+            Some((
+                switch::plan(engine, &changes, self.hosts[host].now(self.now).wall).ok()?,
+                changes,
+            ))
+        });
+        let Some((switches, changes)) = planned else {
+            return;
+        };
+        for (volume, content) in changes {
+            if content != Content::Same
+                && let Some(data) = self.standby.remove(host, &volume)
+            {
                 self.hosts[host].runtime.put_data(volume.clone(), data);
             }
             self.outcome.promoted += 1;
-            Some((volume.clone(), self.promote_one(host, volume)))
-        });
-        let volumes = promoted.collect();
-        self.standby.unanswered.push(Promotion { host, volumes });
+            self.note(format!("a user promotes {volume} on n{host}"));
+            check::accept_loss(self, host, &volume);
+        }
+        let lines = switches
+            .into_iter()
+            .map(|switch| (switch.volume, switch.line));
+        self.deliver(host, Input::Volume(VolumeEvent::Switched(lines.collect())));
         self.report_copies(host);
-    }
-
-    /// If the host failed after it had recorded only some of the volumes, the user promotes the others again.
-    fn await_answer(&mut self, promotion: Promotion) {
-        let there = &self.hosts[promotion.host];
-        let engine = there.engine.as_ref();
-        let Some(engine) = engine.filter(|_| there.stalled_until <= self.now) else {
-            return self.standby.unanswered.push(promotion);
-        };
-        let mut own = engine.volumes();
-        own.retain(|copy| copy.node == there.id);
-        let is_lost = |(volume, replaced): &&(VolumeId, u64)| {
-            let mut held = own.iter().map(|copy| &copy.held);
-            !held.any(|held| held.volume == *volume && held.generation > *replaced)
-        };
-        let lost: Vec<_> = promotion.volumes.iter().filter(is_lost).cloned().collect();
-        let is_saved = |(volume, _): &(VolumeId, u64)| engine.is_volume_saved(volume);
-        if lost.len() == promotion.volumes.len()
-            || promotion.volumes.iter().all(is_saved) && lost.is_empty()
-        {
-            return;
-        }
-        for (volume, _) in lost {
-            self.promote_one(promotion.host, volume);
-        }
-        self.standby.unanswered.push(promotion);
-    }
-
-    /// Makes the data that is in place active. Returns the generation that it replaces.
-    fn promote_one(&mut self, host: usize, volume: VolumeId) -> u64 {
-        self.note(format!("a user promotes {volume} on n{host}"));
-        check::accept_loss(self, host, &volume);
-        let engine = self.hosts[host].engine.as_ref();
-        let generation = engine.map_or(0, |engine| promote::local_source(engine, &volume).1);
-        self.deliver(host, Input::Volume(VolumeEvent::Taken(volume, generation)));
-        generation
     }
 
     /// Whether this host takes its own data of the volume for the current one.

@@ -27,9 +27,10 @@ impl Simulation {
             };
             let timers = &mut there.timers;
             if self.standby.is_scheduled {
-                let due = timers
-                    .refreshes
-                    .start(refresh::wanted(engine, || true), now);
+                let due = timers.refreshes.start(
+                    refresh::wanted(engine, &timers.refreshes.failing(), || true),
+                    now,
+                );
                 timers.transfers.extend(due.into_iter().map(|(id, _)| id));
             }
             if let Some((plan, to)) = timers.drain.next_move(engine, now) {

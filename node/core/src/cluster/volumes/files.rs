@@ -211,6 +211,7 @@ mod tests {
             backup: None,
             given: None,
             succeeds: None,
+            lineage: None,
         };
         for (n, name) in (1..).zip(names) {
             let report = NodeReport {
@@ -278,6 +279,7 @@ mod tests {
             backup: None,
             given: to.map(|to| Given { to: id(to), at: 9 }),
             succeeds: None,
+            lineage: None,
         };
         let register = NodeRegister {
             node: id(node),

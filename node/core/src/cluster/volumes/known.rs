@@ -21,6 +21,8 @@ pub(crate) struct KnownData {
     pub(crate) outdated: bool,
     /// The stamp of that node's data as recorded on the voter's disk.
     pub(crate) noted: Option<u64>,
+    /// The stamp of the voters that this node counts, if Dunlin chooses and replaces them.
+    pub(crate) voters: Option<u64>,
 }
 
 /// This voter's knowledge of the data that `node`, which may be the voter itself, has for the slot.
@@ -40,6 +42,7 @@ pub(crate) fn known_data(
     KnownData {
         outdated: pinning().any(|volume| is_outdated(atlas, &volume, node)),
         noted: stamp(cluster, spec, slot, node).filter(|_| is_saved && !is_contested),
+        voters: None,
     }
 }
 
@@ -153,6 +156,7 @@ mod tests {
             backup: None,
             given: None,
             succeeds: succeeds.then_some(Succession { generation, at }),
+            lineage: None,
         }
     }
 

@@ -1,9 +1,12 @@
 //! Copies of volumes on nodes other than the one with the data.
 
-use dunlin_state::model::{Failover, NodeId, ServiceKey, ServiceSpec, SlotId, Standby, VolumeId};
+use dunlin_state::model::{
+    Choice, Failover, NodeId, ServiceKey, ServiceSpec, SlotId, Standby, VolumeId,
+};
 use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
 
+use super::copies;
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 
@@ -42,12 +45,20 @@ pub(crate) fn age(ms: u64) -> String {
 
 /// The failover policy that a service sets for one of its volumes.
 fn said(volume: &VolumeId, service: &ServiceKey, spec: &ServiceSpec) -> Option<Failover> {
+    setting(volume, service, spec).map(|standby| standby.failover)
+}
+
+pub(crate) fn setting(
+    volume: &VolumeId,
+    service: &ServiceKey,
+    spec: &ServiceSpec,
+) -> Option<Standby> {
     let is_it = |source: &str| {
         ServiceKey::place_of(service.namespace(), source) == (volume.namespace(), volume.name())
     };
     let mut standbys = spec.policy.standby.iter();
     let (_, standby) = standbys.find(|(source, _)| is_it(source))?;
-    Some(standby.failover)
+    Some(*standby)
 }
 
 /// The newest copy on a live node.
@@ -59,19 +70,14 @@ pub(super) fn spare(
     if said(volume, service, spec) == Some(Failover::Never) {
         return None;
     }
-    let alive = cluster
-        .nodes()
-        .filter(|(_, known)| known.health == NodeHealth::Alive);
-    let copies = alive.filter_map(|(node, known)| {
-        let report = &known.register.as_ref()?.report;
-        let copy = report.copies.iter().find(|copy| copy.volume == *volume)?;
-        Some((copy.generation, copy.at, node, &report.name))
-    });
-    let (_, at, node, name) = copies.max()?;
+    let all = copies::standbys(cluster, volume);
+    let Choice::One(copy) = copies::successor(&copies::active(cluster, volume)?, &all) else {
+        return None;
+    };
     Some(Spare {
-        node,
-        name: name.clone(),
-        at,
+        node: all.iter().find(|standby| standby.copy == *copy)?.node,
+        name: copy.place.clone(),
+        at: copy.at,
     })
 }
 
@@ -106,11 +112,14 @@ pub(super) fn heir(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Opti
         let copy = |volume: &VolumeId| {
             let latest = cluster.atlas().generation_beside(volume, node);
             let mut copies = copies.iter().filter(|copy| copy.volume == *volume);
-            copies.find(|copy| copy.generation == latest)
+            let active = copies::active(cluster, volume)?;
+            copies.find(|copy| {
+                copy.generation == latest && copies::line_of(cluster, copy).line == active.line
+            })
         };
         let ages = lost.iter().map(|volume| Some(copy(volume)?.at));
         let oldest = ages.collect::<Option<Vec<_>>>()?.into_iter().min()?;
-        Some((oldest, node))
+        copies::is_one_moment(cluster, node, &lost).then_some((oldest, node))
     });
     ages.max().map(|(_, node)| node)
 }
@@ -169,6 +178,7 @@ mod tests {
                 backup: None,
                 given: None,
                 succeeds: None,
+                lineage: None,
             });
             let copies = copies.iter().filter(|(at, ..)| *at == node);
             let copies = copies.map(|(_, volume, at)| StandbyCopy {
@@ -176,6 +186,7 @@ mod tests {
                 from: id(1),
                 generation: 1,
                 at: *at,
+                lineage: None,
             });
             let report = NodeReport {
                 volumes: held.into_iter().filter(|_| node == 1).collect(),

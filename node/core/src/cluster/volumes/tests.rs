@@ -13,6 +13,7 @@ fn held(generation: u64, used: bool) -> HeldVolume {
         backup: None,
         given: None,
         succeeds: None,
+        lineage: None,
     }
 }
 

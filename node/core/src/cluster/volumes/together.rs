@@ -1,7 +1,7 @@
 //! Finds the slots and volumes that must be on one node: a slot needs all its data on its node, and all slots that
 //! share a volume run on that volume's node. The same holds for the files of bind mounts, which services share by path.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{Mode, ServiceKey, Slot, SlotId, VolumeId};
@@ -107,6 +107,48 @@ fn needed(service: &Service, slot: &SlotId, here: &BTreeSet<VolumeId>) -> BTreeS
     needed
 }
 
+/// Groups these volumes so that those of one replica are in one set. A set is copied in one pause.
+pub fn sets(desired: &Desired, volumes: &BTreeSet<VolumeId>) -> Vec<BTreeSet<VolumeId>> {
+    let mut sets: Vec<_> = volumes
+        .iter()
+        .map(|volume| BTreeSet::from([volume.clone()]))
+        .collect();
+    let mut set_of: BTreeMap<VolumeId, usize> = volumes.iter().cloned().zip(0..).collect();
+    let mut of_slots: BTreeMap<SlotId, Vec<VolumeId>> = BTreeMap::new();
+    for volume in volumes {
+        if let Some(slot) = super::owner(volume) {
+            of_slots.entry(slot).or_default().push(volume.clone());
+        }
+    }
+    let services = desired.services.iter().take_while(|_| volumes.len() > 1);
+    for (key, service) in services.filter(|(_, service)| !service.spec.volumes.is_empty()) {
+        for index in 0..service.replicas.max(1) {
+            let slot = super::slot_id(key, Slot::Replica(index));
+            let mounted = service
+                .spec
+                .volumes
+                .iter()
+                .filter_map(|mount| mount.volume(&slot));
+            of_slots
+                .entry(slot.clone())
+                .or_default()
+                .extend(mounted.filter(|volume| volumes.contains(volume)));
+        }
+    }
+    for pair in of_slots.values().flat_map(|used| used.windows(2)) {
+        let (mut into, mut from) = (set_of[&pair[0]], set_of[&pair[1]]);
+        if sets[into].len() < sets[from].len() {
+            std::mem::swap(&mut into, &mut from);
+        }
+        if into != from {
+            let joining = std::mem::take(&mut sets[from]);
+            set_of.extend(joining.iter().map(|volume| (volume.clone(), into)));
+            sets[into].extend(joining);
+        }
+    }
+    sets.retain(|set| !set.is_empty());
+    sets
+}
 #[cfg(test)]
 mod tests {
     use dunlin_state::model::{ServiceSpec, VolumeMount, VolumeScope};

@@ -201,6 +201,7 @@ fn a_late_question_of_a_previous_holder_gets_no_vote() {
         slot: slot(),
         sent: 0,
         counts: Some(0),
+        voters: None,
     };
     let answers = voter.handle(id(3), late, KnownData::default(), 100);
     let [
@@ -217,6 +218,7 @@ fn a_late_question_of_a_previous_holder_gets_no_vote() {
         slot: slot(),
         sent: 0,
         counts: Some(*number),
+        voters: None,
     };
     let answers = voter.handle(id(3), proven, KnownData::default(), 200);
     assert!(matches!(
@@ -234,11 +236,13 @@ fn a_voter_votes_for_outdated_data_only_while_it_has_done_so() {
     let outdated = KnownData {
         outdated: true,
         noted: None,
+        voters: None,
     };
     let ask = |sent| Message::Ask {
         slot: slot(),
         sent,
         counts: None,
+        voters: None,
     };
     let answer = |effects: Vec<Effect>| match effects.into_iter().next() {
         Some(Effect::Send { message, .. }) => message,
@@ -250,11 +254,13 @@ fn a_voter_votes_for_outdated_data_only_while_it_has_done_so() {
     let current = KnownData {
         outdated: false,
         noted: Some(9),
+        voters: None,
     };
     let granted = |sent, noted| Message::Granted {
         slot: slot(),
         sent,
         noted,
+        voters: None,
     };
     let first = voter.handle(id(4), ask(2), current, VOTE_MS + 1);
     assert_eq!(answer(first), granted(2, Some(9)));
@@ -272,6 +278,7 @@ fn what_a_majority_has_noted_is_known() {
             slot: slot(),
             sent: 100,
             noted,
+            voters: None,
         };
         let _ = leases.handle(id(voter), granted, KnownData::default(), 100);
         assert_eq!(leases.is_noted(&slot(), 9, 100), known);
@@ -287,6 +294,7 @@ fn a_forged_answer_lengthens_nothing() {
             slot: slot(),
             sent: u64::MAX,
             noted: None,
+            voters: None,
         };
         let _ = leases.handle(id(voter), forged, KnownData::default(), 100);
     }
@@ -295,6 +303,7 @@ fn a_forged_answer_lengthens_nothing() {
         slot: slot(),
         sent: 0,
         noted: None,
+        voters: None,
     };
     let _ = leases.handle(id(4), outsider, KnownData::default(), 100);
     assert_eq!(leases.held[&slot()].granted.len(), 2);
@@ -391,4 +400,32 @@ fn a_release_that_arrives_after_a_later_request_frees_no_vote() {
     let (to, message) = (id(3), Message::Denied { slot: slot() });
     let answer = voter.handle(to, request, KnownData::default(), now);
     assert_eq!(answer, [Effect::Send { to, message }]);
+}
+
+/// With the vote of a removed node, a holder could have an old majority beside a new one.
+#[test]
+fn a_voter_refuses_a_holder_that_counts_other_voters() {
+    for (voters, is_granted) in [(Some(1), false), (Some(2), true), (None, true)] {
+        let ask = Message::Ask {
+            slot: slot(),
+            sent: 1,
+            counts: None,
+            voters,
+        };
+        let own = KnownData {
+            voters: Some(2),
+            ..KnownData::default()
+        };
+        let answer = Leases::new(id(0), 7, 0).handle(id(3), ask, own, VOTE_MS);
+        assert_eq!(
+            matches!(
+                answer[..],
+                [Effect::Send {
+                    message: Message::Granted { .. },
+                    ..
+                }]
+            ),
+            is_granted
+        );
+    }
 }

@@ -1,7 +1,7 @@
 //! The controller's inputs.
 
 use std::cell::OnceCell;
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use dunlin_gossip::membership::MemberEvent;
 use dunlin_state::Now;
 use dunlin_state::desired::{Desired, PublishedPorts, Rules, Service};
 use dunlin_state::model::{
-    BackupMark, ClosedPort, HostPort, Load, NodeId, NodeRegister, NodeReport, ServiceKey,
-    ServiceSpec, SlotId, StandbyCopy, VolumeId,
+    BackupMark, ClosedPort, HostPort, KeptData, Lineage, Load, MAX_KEPT, NodeId, NodeRegister,
+    NodeReport, ServiceKey, ServiceSpec, SlotId, StandbyCopy, VolumeId,
 };
 use dunlin_state::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
 
@@ -19,15 +19,48 @@ use super::Controller;
 use crate::auction::Message;
 use crate::cluster::liveness::Heard;
 use crate::commitments::lease;
-use crate::handover;
 use crate::io::{Effect, Event, Outbox, RuntimeEvent};
 use crate::placement::Reason;
-use crate::secrets;
+use crate::{handover, secrets};
 
 /// Milliseconds before a failed write of the volume list is retried.
 const WRITE_AGAIN_MS: u64 = 5_000;
 
 impl Controller {
+    pub fn lock_volumes(&mut self, volumes: BTreeSet<VolumeId>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.replicas
+            .lock_volumes(volumes, &self.view, now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn switch_volumes(&mut self, lines: Vec<(VolumeId, Option<Lineage>)>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        for (volume, line) in lines {
+            self.replicas
+                .switch_volume(volume, line, &self.view, &mut out);
+        }
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn kept_changed(&mut self, mut kept: Vec<KeptData>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        kept.sort_by_cached_key(|kept| {
+            (
+                kept.volume.is_anonymous(),
+                Reverse(kept.at),
+                kept.volume.clone(),
+            )
+        });
+        kept.truncate(MAX_KEPT);
+        self.view.host.kept = kept;
+        self.publish_own(now);
+        self.settle(now, &mut out);
+        out
+    }
+
     /// Handles an auction message.
     pub fn message(&mut self, from: NodeId, message: Message, now: Now) -> Outbox {
         let mut out = self.outbox();

@@ -12,6 +12,7 @@ use dunlin_state::route::{self, RouteTable};
 
 use super::Controller;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::{Cluster, voters};
 use crate::io::WorkloadId;
 use crate::planning::explain::{Explanation, Sources, explain};
 use crate::planning::plan::{Plan, plan};
@@ -33,6 +34,14 @@ pub struct VolumeCopy {
 }
 
 impl Controller {
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.view.cluster
+    }
+
+    pub fn are_volumes_saved(&self) -> bool {
+        self.replicas.volumes().are_saved()
+    }
+
     /// Desired state after job runs, autoscaling and pausing are applied.
     pub fn desired(&self) -> &Arc<Desired> {
         &self.view.desired
@@ -44,6 +53,7 @@ impl Controller {
             preempted: self.replicas.commitments.evictions.preempted().to_vec(),
             volumes: self.replicas.volumes().held().cloned().collect(),
             failed_starts: self.replicas.failed_starts(),
+            nominees: self.replicas.nominees().clone(),
             ..self.view.host.clone()
         };
         self.services.scaling.add_to(&mut report);
@@ -224,7 +234,11 @@ impl Controller {
 
     /// Dry-runs commands. Returns the same error that a real run would.
     pub fn plan(&self, commands: &[Command]) -> Result<Plan, Rejection> {
-        plan(&self.view.cluster, &self.view.desired, commands)
+        let mut commands = commands.to_vec();
+        for command in &mut commands {
+            voters::fill(command, &self.view.cluster, &self.view.desired);
+        }
+        plan(&self.view.cluster, &self.view.desired, &commands)
     }
 
     pub fn rebalance_forecast(&self) -> Forecast {

@@ -1,12 +1,18 @@
 //! The decisions about volumes and images, on the views of whole engines.
 
+use std::collections::BTreeSet;
+
 use dunlin_state::desired::{Command, RolloutChange};
-use dunlin_state::model::{Availability, StandbyCopy, VolumeId, VolumeMount};
+use dunlin_state::model::{
+    Availability, BackupPolicy, Cause, Failover, Lineage, NodeId, Policy, Standby, StandbyCopy,
+    VolumeId, VolumeMount,
+};
 
 use super::net::{Net, deploy, key, node_id};
 use crate::data::create::{self, Creation};
 use crate::data::drain::Drain;
-use crate::data::{VolumeError, moves, promote};
+use crate::data::promote::{self, Pick};
+use crate::data::{VolumeError, history, moves, protection, refresh};
 use crate::engine::Engine;
 use crate::images::tags;
 use crate::io::{Input, VolumeEvent};
@@ -21,10 +27,19 @@ fn engine(net: &Net, index: u8) -> &Engine {
 
 /// Three nodes. The first runs a replica with the volumes `data` and `log`.
 fn cluster() -> Net {
-    let (mut net, mut command) = (Net::new(3), deploy(1, "1"));
+    cluster_with(3, |_| {})
+}
+
+fn cluster_with(nodes: u8, set: impl Fn(&mut Policy)) -> Net {
+    let (mut net, mut command) = (Net::new(nodes), deploy(1, "1"));
     for name in ["data", "log"] {
-        net.input(node_id(0), Input::Volume(VolumeEvent::Put(volume(name))));
+        let line = Lineage::begin(&volume(name), node_id(0), 1, 0, Cause::Create);
+        net.input(
+            node_id(0),
+            Input::Volume(VolumeEvent::Switched(vec![(volume(name), Some(line))])),
+        );
         if let Command::Deploy { spec, .. } = &mut command {
+            set(&mut spec.policy);
             spec.volumes.push(VolumeMount {
                 source: name.into(),
                 target: format!("/{name}"),
@@ -44,6 +59,7 @@ fn report_copies(net: &mut Net, index: u8, copies: &[(&str, u64)]) {
         from: node_id(0),
         generation: 1,
         at: *at,
+        lineage: None,
     });
     net.input(node_id(index), Input::Copies(copies.collect()));
     net.run(2_000);
@@ -95,10 +111,10 @@ fn a_promotion_needs_a_lost_node_and_copies_of_all_volumes() {
     net.run(10_000);
     let lost = promote::lost_primary(engine(&net, 2), &data, false).unwrap();
     let plan = |node| promote::plan(engine(&net, 2), &lost, node);
-    let newest = plan(None).unwrap();
+    let newest = plan(Pick::Newest).unwrap();
     assert_eq!((newest.to, newest.at), (node_id(1), Some(10)));
     let missing = VolumeError::MissingCopy(volume("log"), "n2".into());
-    assert_eq!(plan(Some(node_id(2))), Err(missing));
+    assert_eq!(plan(Pick::On(node_id(2))), Err(missing));
 }
 
 #[test]
@@ -150,4 +166,168 @@ fn a_tag_does_not_bring_back_an_image_that_was_rolled_back() {
     let service = &engine(&net, 0).desired().services[&key()];
     let updates = [1, 2, 3].map(|n| tags::update(service, "web:1", &digest(n), &[]).is_some());
     assert_eq!(updates, [false, false, true]);
+}
+
+fn auto(policy: &mut Policy) {
+    let standby = Standby {
+        failover: Failover::Auto,
+        ..Standby::default()
+    };
+    policy.standby = [("data".into(), standby), ("log".into(), standby)].into();
+    policy.chooses_voters = true;
+}
+
+fn voters(net: &Net) -> Vec<NodeId> {
+    engine(net, 0).desired().services[&key()]
+        .spec
+        .policy
+        .voters
+        .clone()
+}
+
+#[test]
+fn a_voter_that_leaves_is_replaced_while_the_replica_runs_but_a_silent_one_is_not() {
+    let mut net = cluster_with(5, auto);
+    let (before, running) = (voters(&net), net.host(0).running.clone());
+    assert_eq!((before.len(), running.len()), (3, 1));
+    let voter = (1..5)
+        .find(|index| before.contains(&node_id(*index)))
+        .unwrap();
+    net.kill(voter);
+    net.run(60_000);
+    assert_eq!(voters(&net), before);
+    net.boot(voter);
+    net.run(20_000);
+    net.input(node_id(voter), Input::Leave);
+    net.run_until(60_000, |net| voters(net) != before).unwrap();
+    net.run(30_000);
+    let stayed: Vec<_> = before
+        .iter()
+        .filter(|old| voters(&net).contains(old))
+        .collect();
+    assert!(stayed.len() == 2 && !stayed.contains(&&node_id(voter)));
+    assert_eq!(net.host(0).running, running);
+}
+
+#[test]
+fn two_nodes_cannot_fail_over_automatically() {
+    let (mut net, mut command) = (Net::new(2), deploy(1, "1"));
+    if let Command::Deploy { spec, .. } = &mut command {
+        auto(&mut spec.policy);
+    }
+    net.propose(0, command);
+    net.run(1_000);
+    let refusal = net.host(0).answers.remove(0).unwrap_err().to_string();
+    assert!(refusal.contains("at least 3 nodes"), "{refusal}");
+}
+
+#[test]
+fn a_copy_beyond_its_maximum_age_waits_for_a_user() {
+    let mut net = cluster_with(3, auto);
+    let old = net.time().wall - 3_600_000;
+    report_copies(&mut net, 1, &[("data", old), ("log", old)]);
+    net.kill(0);
+    let says_why = |net: &Net| {
+        engine(net, 1)
+            .report()
+            .claims
+            .iter()
+            .flat_map(|claim| &claim.message)
+            .any(|text| text.contains("max_age"))
+    };
+    net.run_until(60_000, says_why).unwrap();
+}
+
+#[test]
+fn copies_of_two_moments_are_promoted_only_by_id() {
+    let (mut net, data) = (cluster(), volume("data"));
+    let copies = [("data", 30), ("log", 10)].map(|(name, at)| StandbyCopy {
+        volume: volume(name),
+        from: node_id(0),
+        generation: 1,
+        at,
+        lineage: history::active(engine(&net, 0), &volume(name)),
+    });
+    net.input(node_id(1), Input::Copies(copies.into()));
+    let engine = engine(&net, 1);
+    let lost = promote::lost_primary(engine, &data, true).unwrap();
+    assert!(matches!(
+        promote::plan(engine, &lost, Pick::Newest),
+        Err(VolumeError::MixedSet(..))
+    ));
+    let id = history::standbys(engine, &data).remove(0).copy.id;
+    assert_eq!(
+        promote::plan(engine, &lost, Pick::Id(&id)).unwrap().to,
+        node_id(1)
+    );
+}
+
+#[test]
+fn another_node_stands_in_for_a_copy_that_fails() {
+    let net = cluster_with(3, auto);
+    let wanted = |failing| -> BTreeSet<_> {
+        refresh::wanted(engine(&net, 0), failing, || true)
+            .into_keys()
+            .collect()
+    };
+    let none = BTreeSet::new();
+    let first = wanted(&none);
+    assert_eq!(
+        first.iter().map(|(set, _)| set.len()).collect::<Vec<_>>(),
+        [2]
+    );
+    assert_eq!(wanted(&first).difference(&first).count(), 1);
+}
+
+#[test]
+fn protection_lapses_when_copies_grow_old_or_backups_are_late() {
+    const HOUR: u64 = 3_600_000;
+    let mut net = cluster_with(3, |policy| {
+        auto(policy);
+        let mut backup = BackupPolicy::default();
+        backup.schedule.cron = "0 3 * * *".into();
+        policy.backups.insert("log".into(), backup);
+    });
+    let at = |net: &Net, name, wall| protection::of(engine(net, 2), &volume(name), wall).unwrap();
+    assert_eq!(
+        at(&net, "data", 0).loss,
+        "a loss of n0 costs all of default/data"
+    );
+    report_copies(&mut net, 1, &[("data", 1_000), ("log", 1_000)]);
+    let fresh = at(&net, "data", 21_000);
+    assert_eq!(
+        fresh.loss,
+        "a loss of n0 costs the last 20 s of default/data (standby copy on n1)"
+    );
+    assert!(fresh.lapses.is_empty(), "{fresh:?}");
+    assert!(at(&net, "data", HOUR).lapses[0].starts_with("0 of 1 standby copies"));
+    assert!(at(&net, "log", 21_000).lapses[0].contains("there is no target"));
+    assert_eq!(
+        [6 * HOUR - 1, 6 * HOUR].map(|wall| at(&net, "log", wall).is_late),
+        [false, true]
+    );
+}
+
+#[test]
+fn successors_from_two_files_do_not_share_a_volume() {
+    for (co_writers, running) in [(vec![], 1), (vec!["web".to_owned()], 2)] {
+        let mut net = cluster_with(3, |policy| policy.co_writers = Some(Vec::new()));
+        let mut spec = Box::new(
+            engine(&net, 0).desired().services[&key()]
+                .spec
+                .as_ref()
+                .clone(),
+        );
+        spec.policy.co_writers = Some(co_writers);
+        net.propose(
+            1,
+            Command::Deploy {
+                service: "other".parse().unwrap(),
+                spec,
+                replicas: Some(1),
+            },
+        );
+        net.run(20_000);
+        assert_eq!(net.running_count(), running);
+    }
 }

@@ -198,6 +198,7 @@ fn said(node: NodeId, seq: u64, volume: &str, claims: u32) -> Bytes {
             backup: None,
             given: None,
             succeeds: None,
+            lineage: None,
         }],
         ..NodeReport::default()
     };

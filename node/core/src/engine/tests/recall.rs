@@ -54,6 +54,7 @@ fn forget(net: &mut Net, host: u8, held: &HeldVolume) {
             backup: None,
             given: None,
             succeeds: None,
+            lineage: None,
         }],
         ..Recovered::default()
     };

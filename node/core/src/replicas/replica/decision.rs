@@ -9,11 +9,11 @@ use dunlin_state::windows::in_words;
 
 use super::waits::Bar;
 use super::{LocalReplica, Stage, surge};
-use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
-use crate::cluster::volumes;
+use crate::cluster::{ClusterView, volumes};
 use crate::commitments::Evicted;
 use crate::placement::{NodeView, Reason, Verdict, judge, matches_constraints};
+use crate::replicas::volumes::writers;
 use crate::replicas::votes::Votes;
 use crate::services::depend::Gate;
 use crate::services::rollout::Rollout;
@@ -44,6 +44,11 @@ impl LocalReplica {
         now: Now,
         node: impl Fn() -> NodeView,
     ) -> Decision {
+        if let Some(spec) = self.spec.as_deref().filter(|_| self.may_run())
+            && let Some(why) = writers::superseded(&self.claim.slot, spec, view)
+        {
+            return Decision::Halt(why, true);
+        }
         let decision = match self.gives_up_move(view) {
             Some(why) => Decision::Stop(why),
             None => decide(self, evicted, view, node),

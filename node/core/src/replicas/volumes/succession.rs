@@ -2,10 +2,13 @@
 //! anything is written. Also reports local data that another node's takeover has superseded.
 
 use dunlin_state::Now;
-use dunlin_state::model::{HeldVolume, NodeId, ServiceSpec, SlotId, Succession, VolumeId};
+use dunlin_state::model::{
+    Cause, HeldVolume, Lineage, NodeId, ServiceSpec, SlotId, Succession, VolumeId,
+};
 
 use super::{Own, Volumes, most};
-use crate::cluster::{ClusterView, volumes};
+use crate::cluster::ClusterView;
+use crate::cluster::volumes::{self, copies};
 use crate::io::{Effect, Event, Outbox};
 
 impl Volumes {
@@ -37,6 +40,7 @@ impl Volumes {
                     backup: None,
                     given: None,
                     succeeds: None,
+                    lineage: None,
                 },
                 settled_at: 0,
                 written: false,
@@ -77,6 +81,16 @@ impl Volumes {
         };
         own.held.generation = lost.generation.saturating_add(1);
         own.held.since = lost.at;
+        let line = Lineage::begin(
+            volume,
+            view.me(),
+            own.held.generation,
+            lost.at,
+            Cause::Failover,
+        );
+        let copy = copies::standby_on(&view.cluster, view.me(), volume);
+        own.held.lineage =
+            copy.map(|copy| line.after(&copies::line_of(&view.cluster, copy), Some(copy.at)));
         own.held.used = true;
         own.held.given = None;
         own.held.succeeds = None;

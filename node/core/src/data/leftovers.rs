@@ -1,0 +1,75 @@
+//! Finds the copies on this node that have outlived their purpose. A copy of unknown origin is never among them.
+
+use dunlin_state::model::{CopyKind, KeptData, VolumeId};
+
+use super::history;
+use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::copies;
+use crate::engine::Engine;
+use crate::planning::standby::setting;
+
+/// Milliseconds for which data is kept that was removed, replaced or moved, or whose copy is not refreshed any more.
+pub const KEEP_MS: u64 = 24 * 3_600_000;
+/// Milliseconds for which a removal is remembered, for nodes that were away and for rollbacks of services.
+const REMEMBER_MS: u64 = 30 * KEEP_MS;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Leftovers {
+    /// Standby copies to delete.
+    pub standbys: Vec<VolumeId>,
+    /// What moves have left of volumes that were removed since. It is removed as well.
+    pub moved: Vec<VolumeId>,
+}
+
+/// `wall` is the time in milliseconds since the Unix epoch.
+pub fn find(engine: &Engine, wall: u64) -> Leftovers {
+    let (me, cluster) = (engine.me().node, engine.cluster());
+    let (Some(own), atlas) = (cluster.register(me), cluster.atlas()) else {
+        return Leftovers::default();
+    };
+    let standbys = own.report.copies.iter().filter(|copy| {
+        let (volume, line) = (&copy.volume, copies::line_of(cluster, copy));
+        if line.is_unknown() {
+            return false;
+        }
+        let home = atlas
+            .home(volume)
+            .filter(|(home, held)| copies::is_of(&held.lineage_on(*home), &line));
+        let Some((home, held)) = home.filter(|(_, held)| held.generation >= line.generation) else {
+            return atlas.has_ended(volume, &line);
+        };
+        let has_enough = || {
+            let wanted = setting(engine.desired(), volume).map_or(0, |(_, standby)| standby.copies);
+            let newer = history::standbys(engine, volume)
+                .into_iter()
+                .filter(|other| other.is_reachable && other.copy.at > copy.at);
+            newer.count() >= wanted as usize
+        };
+        copy.at.saturating_add(KEEP_MS) < wall
+            && cluster.health(home) == NodeHealth::Alive
+            && held.given.is_none()
+            && has_enough()
+    });
+    let moved = own.report.volumes.iter().filter(|held| {
+        held.given.is_some()
+            && !held.volume.is_files()
+            && atlas.has_ended(&held.volume, &held.lineage_on(me))
+    });
+    Leftovers {
+        standbys: standbys.map(|copy| copy.volume.clone()).collect(),
+        moved: moved.map(|held| held.volume.clone()).collect(),
+    }
+}
+
+/// Whether the record of kept data is needed after the data is deleted.
+pub fn is_remembered(engine: &Engine, kept: &KeptData, wall: u64) -> bool {
+    let has_leftover = || {
+        copies::held(engine.cluster(), &kept.volume, wall)
+            .iter()
+            .any(|held| kept.ends(&held.copy.lineage))
+    };
+    kept.kind == CopyKind::Removed
+        && !kept.lineage.is_unknown()
+        && !kept.volume.is_anonymous()
+        && (wall < kept.at.saturating_add(REMEMBER_MS) || has_leftover())
+}

@@ -1,0 +1,242 @@
+//! Works out what the loss of a volume's node would cost now, and where that is more than its settings promise.
+
+use std::collections::BTreeSet;
+
+use dunlin_state::model::{
+    BACKUP_TARGETS, Failover, HeldVolume, NodeId, ServiceKey, Slot, SlotId, Standby, VolumeId,
+};
+use dunlin_state::timetable::Timetable;
+
+use super::{history, node_name, remove};
+use crate::cluster::liveness::NodeHealth;
+use crate::cluster::sites::is_metered;
+use crate::cluster::volumes::age;
+use crate::engine::Engine;
+use crate::planning::standby::{places, setting};
+
+/// Milliseconds that a refresh may take on top of two intervals.
+const LATE_COPY_MS: u64 = 30_000;
+/// Copies over a metered link wait for the night.
+const LATE_METERED_MS: u64 = 26 * 3_600_000;
+/// Milliseconds after its due time until a backup counts as late. A large volume takes a while.
+const LATE_BACKUP_MS: u64 = 3 * 3_600_000;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Protection {
+    /// The time of the newest copy that outlasts the node.
+    pub safe_at: Option<u64>,
+    /// What a loss of the node would cost, as a sentence.
+    pub loss: String,
+    /// What keeps standby copies, failover or backups from working as set.
+    pub lapses: Vec<String>,
+    /// A scheduled backup is late; `lapses` says so too.
+    pub is_late: bool,
+    /// A node is getting the first standby copy.
+    pub is_copying: bool,
+}
+
+/// `None` for a volume without data. `wall` is the time in milliseconds since the Unix epoch.
+pub fn of(engine: &Engine, volume: &VolumeId, wall: u64) -> Option<Protection> {
+    let (node, held) = engine
+        .cluster()
+        .atlas()
+        .home(volume)
+        .filter(|(_, held)| held.used)?;
+    let mut found = Protection::default();
+    let standby = found.check_standbys(engine, (node, volume), wall);
+    let backup = found.check_backups(engine, (node, held), wall);
+    let (safe, name) = (standby.max(backup), engine.cluster().atlas().name(node)?);
+    let until = engine.cluster().silent_since(node).unwrap_or(wall);
+    found.loss = match &safe {
+        Some((at, copy)) => format!(
+            "a loss of {name} costs the last {} of {volume} ({copy})",
+            age(until.saturating_sub(*at))
+        ),
+        None => format!("a loss of {name} costs all of {volume}"),
+    };
+    found.safe_at = safe.map(|(at, _)| at);
+    Some(found)
+}
+
+impl Protection {
+    fn check_standbys(
+        &mut self,
+        engine: &Engine,
+        (node, volume): (NodeId, &VolumeId),
+        wall: u64,
+    ) -> Option<(u64, String)> {
+        let (cluster, desired) = (engine.cluster(), engine.desired());
+        let mut copies = history::standbys(engine, volume);
+        copies.retain(|standby| standby.is_reachable && standby.node != node);
+        if let Some((service, standby)) =
+            setting(desired, volume).filter(|(_, standby)| standby.copies > 0)
+        {
+            let metered = |node| {
+                cluster
+                    .register(node)
+                    .is_some_and(|register| is_metered(desired, register))
+            };
+            let fresh = copies.iter().filter(|other| {
+                let late = if metered(node) || metered(other.node) {
+                    LATE_METERED_MS
+                } else {
+                    LATE_COPY_MS
+                };
+                wall.saturating_sub(other.copy.at)
+                    <= standby.every_ms.saturating_mul(2).saturating_add(late)
+            });
+            let (fresh, wanted) = (fresh.count(), standby.copies as usize);
+            if fresh < wanted {
+                let places = places(
+                    cluster,
+                    desired,
+                    node,
+                    &BTreeSet::from([volume.clone()]),
+                    &service,
+                )
+                .len();
+                self.is_copying = copies.is_empty() && places > 0;
+                let older = cluster
+                    .atlas()
+                    .kept_on(volume)
+                    .find(|other| *other != node && cluster.health(*other) == NodeHealth::Alive);
+                let why = match older.map(|older| node_name(engine, older)) {
+                    _ if places >= wanted => "`dunlin events` names failed transfers".to_owned(),
+                    Some(name) => format!(
+                        "{name} takes none until `dunlin volume rm {volume} --node {name}` removes its older copy"
+                    ),
+                    None => format!("too few other nodes can run {service}"),
+                };
+                self.lapses.push(format!(
+                    "{fresh} of {wanted} standby copies are up to date: {why}"
+                ));
+            }
+            self.check_failover(engine, volume, &service, standby);
+        }
+        let newest = copies
+            .into_iter()
+            .map(|standby| standby.copy)
+            .max_by_key(|copy| copy.at)?;
+        Some((newest.at, format!("standby copy on {}", newest.place)))
+    }
+
+    fn check_failover(
+        &mut self,
+        engine: &Engine,
+        volume: &VolumeId,
+        key: &ServiceKey,
+        standby: Standby,
+    ) {
+        let Some(service) = engine
+            .desired()
+            .services
+            .get(key)
+            .filter(|_| standby.failover != Failover::Never)
+        else {
+            return;
+        };
+        let (policy, is_auto) = (&service.spec.policy, standby.failover == Failover::Auto);
+        let slot = SlotId {
+            service: key.clone(),
+            slot: Slot::Replica(0),
+        };
+        for mount in service
+            .spec
+            .volumes
+            .iter()
+            .filter(|mount| mount.pinning(&slot).is_some())
+        {
+            let lacks = match policy.standby.get(&mount.source) {
+                None => "standby copy",
+                Some(other) if is_auto && other.failover != Failover::Auto => "'failover: auto'",
+                Some(_) => continue,
+            };
+            self.lapses.push(format!(
+                "{key} cannot fail over: its volume {} has no {lacks}",
+                mount.source
+            ));
+        }
+        if !is_auto {
+            return;
+        }
+        if remove::users(engine, volume).len() > 1
+            || service.replicas > 1 && volume.replica().is_none()
+        {
+            self.lapses.push(
+                "failover is not automatic, because several replicas use the volume".to_owned(),
+            );
+        }
+        for voter in policy
+            .voters
+            .iter()
+            .filter(|voter| engine.health(**voter) != NodeHealth::Alive)
+        {
+            let name = node_name(engine, *voter);
+            let fix = match policy.chooses_voters {
+                true => format!("after `dunlin remove {name}`, a further node takes its place"),
+                false => "stop the service and name another".to_owned(),
+            };
+            self.lapses
+                .push(format!("the voter {name} does not answer: {fix}"));
+        }
+    }
+
+    fn check_backups(
+        &mut self,
+        engine: &Engine,
+        (node, held): (NodeId, &HeldVolume),
+        wall: u64,
+    ) -> Option<(u64, String)> {
+        let policy = engine.backup_policy(&held.volume);
+        if policy.is_none() && held.backup.is_none() {
+            return None;
+        }
+        let secrets = engine.desired().items.secrets.keys();
+        let targets: Vec<_> = secrets
+            .filter(|key| key.namespace() == BACKUP_TARGETS)
+            .map(|key| key.name())
+            .collect();
+        if let Some(policy) = policy {
+            let fault = match (policy.to.as_deref(), targets.len()) {
+                (Some(to), _) if !targets.contains(&to) => {
+                    Some(format!("there is no target '{to}'"))
+                }
+                (None, 0) => {
+                    Some("there is no target; `dunlin backup target add` adds one".to_owned())
+                }
+                (None, 2..) => Some("there are several targets; name one with 'to'".to_owned()),
+                _ => None,
+            };
+            self.lapses
+                .extend(fault.map(|fault| format!("scheduled backups fail: {fault}")));
+            let done = held.backup.as_ref().and_then(|backup| backup.due);
+            let due = Timetable::of(&policy.schedule)
+                .ok()
+                .and_then(|times| times.next_after(done.unwrap_or(held.since)));
+            if let Some(late) = due
+                .map(|due| wall.saturating_sub(due))
+                .filter(|late| *late >= LATE_BACKUP_MS)
+            {
+                self.is_late = true;
+                self.lapses.push(format!(
+                    "its backup is {} late: `dunlin events` says why",
+                    age(late)
+                ));
+            }
+        }
+        let backup = held
+            .backup
+            .as_ref()
+            .filter(|backup| targets.contains(&backup.target.as_str()))?;
+        let place = match backup.node {
+            Some(other) if other == node => "the same host as the data".to_owned(),
+            Some(other) if engine.health(other) != NodeHealth::Alive => {
+                format!("{}, which does not answer", node_name(engine, other))
+            }
+            Some(_) | None => return Some((backup.at, format!("backup in {}", backup.target))),
+        };
+        self.lapses
+            .push(format!("its backup in {} is on {place}", backup.target));
+        None
+    }
+}

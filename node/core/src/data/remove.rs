@@ -1,0 +1,79 @@
+//! Selects the copies that `volume rm` removes.
+
+use dunlin_state::model::{NodeId, ServiceKey, VolumeId};
+
+use super::{VolumeError, history, node_name};
+use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::copies;
+use crate::engine::Engine;
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Removal {
+    /// The nodes with data, the active copy last: an older copy must never be the active one in between.
+    pub holders: Vec<NodeId>,
+    /// The nodes with standby copies, which go after all data has. They are not kept for a rollback.
+    pub standbys: Vec<NodeId>,
+}
+
+pub fn users(engine: &Engine, volume: &VolumeId) -> Vec<ServiceKey> {
+    let services = engine.desired().services.iter();
+    let users = services.filter(|(key, service)| {
+        service.jobs.run.is_none() && volume.is_used_by(key, &service.spec.volumes)
+    });
+    users.map(|(key, _)| key.clone()).collect()
+}
+
+pub fn plan(
+    engine: &Engine,
+    volume: &VolumeId,
+    only: Option<NodeId>,
+    for_good: bool,
+) -> Result<Removal, VolumeError> {
+    let cluster = engine.cluster();
+    let is_meant = |node: &NodeId| only.is_none_or(|only| only == *node);
+    let home = history::active(engine, volume)
+        .and(cluster.atlas().home(volume))
+        .map(|(home, _)| home);
+    let mut holders: Vec<_> = cluster.atlas().copies_of(volume).filter(is_meant).collect();
+    holders.sort_by_key(|node| Some(*node) == home);
+    if home.as_ref().is_some_and(is_meant)
+        && let Some(user) = users(engine, volume).into_iter().next()
+    {
+        return Err(VolumeError::Mounted(volume.clone(), user));
+    }
+    let standbys = copies::standbys(cluster, volume)
+        .into_iter()
+        .filter(|standby| standby.is_reachable);
+    let mut standbys: Vec<_> = standbys
+        .map(|standby| standby.node)
+        .filter(is_meant)
+        .collect();
+    let may_be_last =
+        !for_good && home.is_none_or(|home| cluster.health(home) != NodeHealth::Alive);
+    match (holders.first(), standbys.first(), only) {
+        (None, None, None) => return Err(VolumeError::NoData(volume.clone())),
+        (None, None, Some(node)) => {
+            return Err(VolumeError::NoDataOn(
+                volume.clone(),
+                node_name(engine, node),
+            ));
+        }
+        (None, Some(node), _) if may_be_last => {
+            return Err(VolumeError::LastCopy(
+                volume.clone(),
+                node_name(engine, *node),
+            ));
+        }
+        _ => standbys.retain(|_| !may_be_last),
+    }
+    Ok(Removal { holders, standbys })
+}
+
+/// Whether a node's removal of its copy is known here. A waiting replica may have reserved the name again.
+pub fn is_done(engine: &Engine, volume: &VolumeId, node: NodeId) -> bool {
+    engine
+        .cluster()
+        .atlas()
+        .held_by(volume, node)
+        .is_none_or(|held| !held.used)
+}

@@ -1,0 +1,163 @@
+//! Chooses the removed or replaced data that `rollback` brings back.
+
+use dunlin_state::model::{Cause, Choice, CopyKind, KeptData, NodeId, VolumeId, Wanted};
+
+use super::history::{self, NodeCopy};
+use super::switch::{Content, outranks};
+use super::{VolumeError, create};
+use crate::cluster::volumes::copies;
+use crate::engine::Engine;
+
+/// Data, and the node that keeps it. The kind [`CopyKind::Discarded`] asks that node to leave it unused.
+pub type Kept = (NodeId, KeptData);
+
+/// The data that a removed service needs back; `None` if the volume has data or never had any.
+pub fn for_service(
+    engine: &Engine,
+    volume: &VolumeId,
+    kept: &[Kept],
+) -> Result<Option<Kept>, VolumeError> {
+    let home = engine.cluster().atlas().home(volume);
+    if history::active(engine, volume).is_some() && home.is_some_and(|(_, held)| held.used) {
+        return Ok(None);
+    }
+    match for_volume(engine, volume, None, kept) {
+        // The slot recreates an anonymous volume.
+        Err(VolumeError::Deleted(_) | VolumeError::CopyAway(..)) if volume.is_anonymous() => {
+            Ok(None)
+        }
+        chosen => chosen,
+    }
+}
+
+/// Undoes the last removal or replacement, and each further time the one before it. With none left, it undoes the last
+/// rollback.
+pub fn for_volume(
+    engine: &Engine,
+    volume: &VolumeId,
+    id: Option<&str>,
+    kept: &[Kept],
+) -> Result<Option<Kept>, VolumeError> {
+    let cluster = engine.cluster();
+    let kept: Vec<_> = kept
+        .iter()
+        .filter(|(_, kept)| kept.volume == *volume)
+        .collect();
+    let mut all: Vec<_> = kept
+        .iter()
+        .map(|(node, kept)| copies::kept(cluster, *node, kept))
+        .collect();
+    let active = history::active(engine, volume);
+    let unused = all
+        .iter()
+        .max_by_key(|kept| kept.copy.at)
+        .filter(|NodeCopy { copy, .. }| {
+            let is_last = active
+                .as_ref()
+                .is_some_and(|active| active.since < copy.at && outranks(active, &copy.lineage));
+            is_last && id.is_none()
+        });
+    let unused = unused
+        .filter(|kept| kept.copy.kind == CopyKind::Discarded || kept.copy.lineage.is_unknown())
+        .cloned();
+    all.extend(copies::held(cluster, volume, 0));
+    all.extend(copies::standbys(cluster, volume));
+    let chosen = match (id, &unused) {
+        (Some(id), _) => history::find(&all, volume, id)?,
+        (None, Some(unused)) => unused,
+        (None, None) => match last(volume, &all)? {
+            Some(last) => last,
+            None => return Ok(None),
+        },
+    };
+    let found = all.iter().zip(kept).find(|(known, _)| *known == chosen);
+    let Some((_, (node, data))) = found else {
+        return Err(VolumeError::OtherCommand(
+            volume.clone(),
+            Box::new(chosen.copy.clone()),
+        ));
+    };
+    if data.deleted {
+        return Err(VolumeError::Deleted(volume.clone()));
+    }
+    if !chosen.is_reachable {
+        return Err(VolumeError::CopyAway(
+            volume.clone(),
+            chosen.copy.place.clone(),
+        ));
+    }
+    // A node with release 0.1.0 makes every copy active.
+    if unused.is_none() || data.lineage.is_unknown() {
+        create::check_unused(engine, volume)?;
+    }
+    let kind = unused
+        .as_ref()
+        .map_or(CopyKind::Removed, |_| CopyKind::Discarded);
+    Ok(Some((
+        *node,
+        KeptData {
+            kind,
+            ..data.clone()
+        },
+    )))
+}
+
+fn last<'a>(volume: &VolumeId, all: &'a [NodeCopy]) -> Result<Option<&'a NodeCopy>, VolumeError> {
+    let of = |kinds: &'static [CopyKind]| {
+        all.iter()
+            .map(|known| &known.copy)
+            .filter(move |copy| kinds.contains(&copy.kind))
+    };
+    let choice = match Wanted::default().choose(of(&[CopyKind::Removed, CopyKind::Replaced])) {
+        Choice::Nothing => Wanted::default().choose(of(&[CopyKind::RolledBack])),
+        choice => choice,
+    };
+    let choices: Vec<_> = match choice {
+        // Data that was replaced from another node stays in its directory, and may be what the user means.
+        Choice::One(copy) => {
+            let later = of(&[CopyKind::Superseded, CopyKind::Discarded]).filter(|other| {
+                other.lineage.generation > copy.lineage.generation && other.at > copy.at
+            });
+            let later: Vec<_> = later.collect();
+            if later.is_empty() {
+                return Ok(all.iter().find(|known| known.copy == *copy));
+            }
+            [later, vec![copy]].concat()
+        }
+        Choice::Diverged(choices) => choices,
+        Choice::Nothing => of(&[CopyKind::Superseded, CopyKind::Discarded]).collect(),
+    };
+    match choices.is_empty() {
+        true => Ok(None),
+        false => Err(VolumeError::diverged(volume, choices)),
+    }
+}
+
+/// The changes by which a node brings back the data that was `asked` for, and all that was replaced together with it.
+pub fn locally(asked: &KeptData, own: &[KeptData]) -> Vec<(KeptData, Content)> {
+    let is_asked = |kept: &KeptData| {
+        (&kept.volume, kept.generation, kept.at) == (&asked.volume, asked.generation, asked.at)
+    };
+    let own = || own.iter().filter(|kept| !kept.deleted);
+    let Some(found) = own().find(|kept| is_asked(kept)) else {
+        return Vec::new();
+    };
+    if asked.kind == CopyKind::Discarded {
+        let mut line = found.lineage.clone();
+        line.generation = found.generation;
+        return vec![(found.clone(), Content::Unused(line))];
+    }
+    let is_with = |kept: &KeptData| {
+        kept.at == found.at
+            && kept.kind != CopyKind::Removed
+            && kept.volume.namespace() == found.volume.namespace()
+    };
+    let set = own().filter(|kept| is_asked(kept) || is_with(kept));
+    set.map(|kept| {
+        (
+            kept.clone(),
+            Content::Active(Cause::Rollback, Some((kept.lineage.clone(), None))),
+        )
+    })
+    .collect()
+}

@@ -1,0 +1,132 @@
+//! Plans the exchange of the data in volume directories on this node: for a promotion, restore, rollback, import,
+//! creation or removal.
+
+use dunlin_state::model::{Cause, CopyKind, KeptData, Lineage, MAX_VOLUMES, VolumeId};
+
+use super::{VolumeError, create, history, node_name};
+use crate::engine::Engine;
+
+/// What a volume's directory is to have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Content {
+    Nothing,
+    /// Data that becomes active, with the line and [time](dunlin_state::model::Fork::at) that it is a copy of.
+    Active(Cause, Option<(Lineage, Option<u64>)>),
+    /// The data that it has, which becomes active again.
+    Same,
+    /// An older copy that stays unused.
+    Unused(Lineage),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Switch {
+    pub volume: VolumeId,
+    /// The record under which the present data is kept.
+    pub keep: Option<KeptData>,
+    pub line: Option<Lineage>,
+}
+
+/// `wall` is the time in milliseconds since the Unix epoch.
+pub fn plan(
+    engine: &Engine,
+    changes: &[(VolumeId, Content)],
+    wall: u64,
+) -> Result<Vec<Switch>, VolumeError> {
+    let (me, atlas) = (engine.me().node, engine.cluster().atlas());
+    let held = engine
+        .cluster()
+        .register(me)
+        .map_or(0, |own| own.report.volumes.len());
+    let new = changes.iter().filter(|(volume, content)| {
+        *content != Content::Nothing && atlas.held_by(volume, me).is_none()
+    });
+    if held + new.count() > MAX_VOLUMES {
+        return Err(VolumeError::Full(node_name(engine, me)));
+    }
+    changes
+        .iter()
+        .map(|(volume, content)| one(engine, volume, content, wall))
+        .collect()
+}
+
+fn one(
+    engine: &Engine,
+    volume: &VolumeId,
+    content: &Content,
+    wall: u64,
+) -> Result<Switch, VolumeError> {
+    if let Some(slot) = engine.volume_users(volume).pop() {
+        return Err(VolumeError::InUse(Box::new(slot), volume.clone()));
+    }
+    let (me, atlas) = (engine.me().node, engine.cluster().atlas());
+    let own = atlas
+        .held_by(volume, me)
+        .filter(|held| held.used)
+        .map(|held| held.lineage_on(me));
+    let active = history::active(engine, volume);
+    let begin = |cause, parent: Option<(Lineage, Option<u64>)>| {
+        // The destination of a move may have begun the next generation unseen.
+        let given = atlas.said_of(volume).filter(|held| held.given.is_some());
+        let earlier = given
+            .map(|held| held.generation.saturating_add(1))
+            .chain(parent.iter().map(|(line, _)| line.generation));
+        let generation = earlier
+            .fold(atlas.generation(volume), u64::max)
+            .saturating_add(1);
+        let line = Lineage::begin(volume, me, generation, wall, cause);
+        match parent {
+            Some((parent, at)) => line.after(&parent, at),
+            None => line,
+        }
+    };
+    let line = match content {
+        Content::Nothing => None,
+        Content::Same => {
+            let own = own
+                .clone()
+                .ok_or_else(|| VolumeError::NotLocal(volume.clone()))?;
+            Some(begin(Cause::Promote, Some((own, None))))
+        }
+        Content::Active(cause, parent) => {
+            // Only a promotion is meant to stop replicas on other nodes.
+            if *cause != Cause::Promote {
+                create::check_unused(engine, volume)?;
+            }
+            Some(begin(*cause, parent.clone()))
+        }
+        Content::Unused(line)
+            if own.is_none() && active.as_ref().is_some_and(|active| outranks(active, line)) =>
+        {
+            Some(line.clone())
+        }
+        Content::Unused(_) => {
+            return Err(VolumeError::Occupied(volume.clone(), node_name(engine, me)));
+        }
+    };
+    let kind = match content {
+        _ if own != active => CopyKind::Discarded,
+        Content::Nothing => CopyKind::Removed,
+        Content::Active(Cause::Rollback, _) => CopyKind::RolledBack,
+        _ => CopyKind::Replaced,
+    };
+    let keep = own
+        .filter(|_| *content != Content::Same)
+        .map(|lineage| KeptData {
+            volume: volume.clone(),
+            generation: lineage.generation,
+            at: wall,
+            kind,
+            lineage,
+            deleted: false,
+        });
+    Ok(Switch {
+        volume: volume.clone(),
+        keep,
+        line,
+    })
+}
+
+/// As [`HeldVolume::precedence`](dunlin_state::model::HeldVolume::precedence) ranks them.
+pub(super) fn outranks(a: &Lineage, b: &Lineage) -> bool {
+    (a.generation, b.since) > (b.generation, a.since)
+}

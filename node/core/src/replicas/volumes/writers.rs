@@ -1,0 +1,69 @@
+//! The rules by which the node with the data allows only intended writers, and only on the active copy.
+
+use dunlin_state::model::{Phase, ServiceSpec, SlotId};
+
+use crate::cluster::ClusterView;
+
+/// Why a running replica has to stop: whatever it writes from now on is missing in the active copy.
+pub(in crate::replicas) fn superseded(
+    slot: &SlotId,
+    spec: &ServiceSpec,
+    view: &ClusterView,
+) -> Option<String> {
+    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    pinning.find_map(|volume| {
+        let (home, held) = view.cluster.atlas().home(&volume)?;
+        let name = view.cluster.atlas().name(home)?;
+        // A node that has lost its list does not know the rank of its copy yet.
+        (home != view.me() && held.used && !view.recalling)
+            .then(|| format!("the active copy of volume {volume} is on {name} now"))
+    })
+}
+
+/// Why a replica may not start on the data here.
+pub(super) fn obstacle(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String> {
+    leftover(slot, spec, view).or_else(|| rival(slot, spec, view))
+}
+
+fn leftover(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String> {
+    let (atlas, me) = (view.cluster.atlas(), view.me());
+    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let volume = pinning.find(|volume| {
+        let held = atlas.held_by(volume, me);
+        held.is_some_and(|held| held.used && atlas.has_ended(volume, &held.lineage_on(me)))
+    })?;
+    Some(format!(
+        "volume {volume} was removed, and {} has only an older copy: `dunlin volume rm {volume}` lets it start empty, and \
+         `dunlin volume history {volume}` lists other choices",
+        view.name(me)
+    ))
+}
+
+/// Two files may have renamed one service differently at the same time.
+fn rival(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String> {
+    let ours = spec.policy.co_writers.as_ref()?;
+    let names = |all: &[String], slot: &SlotId| all.iter().any(|name| name == slot.service.name());
+    let written = |spec: &ServiceSpec, slot| -> Vec<_> {
+        let mounts = spec
+            .volumes
+            .iter()
+            .filter(|mount| !mount.read_only && spec.job.is_none());
+        mounts.filter_map(|mount| mount.pinning(slot)).collect()
+    };
+    let own = written(spec, slot);
+    let mut claims = view.cluster.register(view.me())?.report.claims.iter();
+    claims.find_map(|claim| {
+        let key = &claim.slot.service;
+        let other = &view.desired.services.get(key)?.spec;
+        let is_known = names(ours, &claim.slot) || names(other.policy.co_writers.as_ref()?, slot);
+        let is_first = match claim.phase {
+            Phase::Preparing | Phase::Starting | Phase::Running | Phase::Stopping => true,
+            Phase::Claimed | Phase::BackOff | Phase::CrashLoop => claim.slot < *slot,
+            Phase::Completed | Phase::Failed => false,
+        };
+        let volume = written(other, &claim.slot).into_iter().find(|volume| own.contains(volume))?;
+        (is_first && !is_known && *key != slot.service && other.policy.project == spec.policy.project).then(|| {
+            format!("{key} writes to volume {volume}, and no file names both services: deploy the right file again")
+        })
+    })
+}

@@ -1,0 +1,52 @@
+//! The checks of `dunlin doctor` that say what the loss of a host would cost.
+
+use dunlin_api::{Check, CheckStatus};
+use dunlin_base::clock::wall_millis;
+use dunlin_core::data::{protection, remove};
+use dunlin_core::engine::Engine;
+
+/// More rows would hide the other checks.
+const MAX_ROWS: usize = 10;
+
+pub(crate) fn checks(engine: &Engine) -> Vec<Check> {
+    let active = engine
+        .volumes()
+        .into_iter()
+        .filter(|copy| copy.counts)
+        .map(|copy| copy.held.volume);
+    let used =
+        active.filter(|volume| !volume.is_anonymous() && !remove::users(engine, volume).is_empty());
+    let mut all: Vec<_> = used
+        .filter_map(|volume| protection::of(engine, &volume, wall_millis()))
+        .collect();
+    all.sort_by_key(|found| (found.lapses.is_empty(), found.safe_at));
+    let rest = all.split_off(all.len().min(MAX_ROWS));
+    let row = |is_ok, detail, fix| Check {
+        name: "data".to_owned(),
+        status: if is_ok {
+            CheckStatus::Ok
+        } else {
+            CheckStatus::Warn
+        },
+        detail,
+        fix,
+    };
+    let rows = all.into_iter().map(|found| {
+        let fix = match (found.lapses.is_empty(), found.safe_at) {
+            (false, _) => Some(found.lapses.join("; ")),
+            (true, None) => {
+                Some("if that matters, give the volume a 'backup' or 'standby' key".to_owned())
+            }
+            (true, Some(_)) => None,
+        };
+        row(found.lapses.is_empty(), found.loss, fix)
+    });
+    let more = rest.first().map(|next| {
+        row(
+            next.lapses.is_empty(),
+            format!("further volumes: {}", rest.len()),
+            Some("`dunlin volume inspect VOLUME` shows each".to_owned()),
+        )
+    });
+    rows.chain(more).collect()
+}
