@@ -42,6 +42,9 @@ pub struct BackupTargetRequest {
     /// The bucket's region, if its host name does not include it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub region: String,
+    /// The session token of a temporary access key.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub session_token: String,
 }
 
 impl std::fmt::Debug for BackupTargetRequest {

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustic_core::RusticError;
 use thiserror::Error;
@@ -91,14 +91,6 @@ impl Faults {
         }
     }
 
-    /// Interprets a failed lookup: returns the recorded fault if there is one, and `Fault::Unknown` otherwise.
-    pub(crate) fn unknown(&self, text: String) -> Fault {
-        match self.take() {
-            Some(noted) => noted,
-            None => Fault::Unknown(text),
-        }
-    }
-
     /// Takes the faults recorded since the last call.
     fn take(&self) -> Option<Fault> {
         let mut noted = self.noted.lock().unwrap_or_else(PoisonError::into_inner);
@@ -131,9 +123,33 @@ impl Faults {
             (_, Some(noted)) => Err(noted),
             // No I/O error was recorded, so the data itself is invalid.
             (Ok(Err(error)), None) => Err(Fault::Damaged(brief(&error))),
-            (Err(_panic), None) => Err(Fault::Failed("it was aborted".to_owned())),
+            (Err(panic), None) => Err(aborted(
+                panic.downcast_ref::<String>().map_or("", String::as_str),
+            )),
         }
     }
+}
+
+/// Interprets a panic of the library, which unwraps the errors of a restore: those of the disk, and of decryption.
+fn aborted(message: &str) -> Fault {
+    let code = message
+        .split_once("Os { code: ")
+        .and_then(|(_, rest)| rest.split(',').next()?.parse().ok());
+    match code {
+        Some(code) => failed(format!(
+            "a file cannot be written: {}",
+            io::Error::from_raw_os_error(code)
+        )),
+        None => Fault::Damaged(format!("it was aborted: {message:.200}")),
+    }
+}
+
+pub(crate) fn failed(why: impl Display) -> Fault {
+    Fault::Failed(why.to_string())
+}
+
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The library's error message without the bug-report boilerplate.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::address::Url;
+use crate::fault::locked;
 use crate::{Connect, Network};
 
 /// How long a request may make no progress. A suspended server keeps its connections open.
@@ -169,10 +170,6 @@ async fn open(connect: &Connect, idle: &Mutex<Vec<Open>>) -> io::Result<Open> {
     let (sender, connection) = handshake(stream).await.map_err(io::Error::other)?;
     // A connection error also fails the pending request, which reports it.
     Ok((sender, AbortOnDropHandle::new(tokio::spawn(connection))))
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The kind of error that a status means; `None` for success.

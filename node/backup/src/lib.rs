@@ -1,22 +1,30 @@
 //! Backups of directories in restic's format, so that people can read them without Dunlin.
 //!
 //! [`rustic_core`] implements the format: chunking, encryption and deduplication. This crate adds the storage backends
-//! (`store`), the directory walk (`source`), and the few operations that a node needs ([`Repository`]). The library
-//! logs read and write errors and continues; this crate records each one and fails the operation.
+//! (`store`), the directory walk (`source`), restic's locks (`lock`), the handling of damage (`index`), and the few
+//! operations that a node needs ([`Repository`]). The library logs read and write errors and continues; this crate
+//! records each one and fails the operation.
 //!
 //! All functions block on disk or network I/O: call them on threads that may block.
 
 mod address;
+mod cipher;
 mod fault;
 mod http;
+mod index;
 mod keys;
+mod lock;
+mod pack;
 mod repository;
+mod rescue;
 mod restore;
+mod save;
 mod serve;
 mod source;
 mod store;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 
 use std::io;
 use std::sync::Arc;
@@ -29,7 +37,7 @@ pub use address::{Address, BadAddress, Url};
 pub use fault::{Fault, Stop};
 pub use keys::Keys;
 pub use repository::{Backup, Keep, Repository, Subject};
-pub use restore::Restored;
+pub use restore::{Restored, SQLITE_LOGS};
 pub use serve::serve;
 
 /// The credentials of a repository. They are stored as a secret.
@@ -46,6 +54,9 @@ pub struct Access {
     /// The S3 region.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub region: String,
+    /// The session token of a temporary S3 access key.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub session_token: String,
 }
 
 impl std::fmt::Debug for Access {
@@ -66,8 +77,8 @@ pub struct Network {
     pub runtime: Handle,
     /// Connects to the member that has the repository, for [`Address::Node`].
     pub member: Option<Connect>,
-    /// Whether failed requests are retried for 20 s instead of one second. Set when no client is waiting for the
-    /// result.
+    /// Whether failed requests are retried for 20 s instead of one second, and locks are awaited for minutes. Set when
+    /// no client is waiting for the result.
     pub patient: bool,
     pub stop: Stop,
     pub keys: Keys,

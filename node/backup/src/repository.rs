@@ -1,35 +1,38 @@
-//! The repository operations that a node uses.
+//! Opens a repository and lists its backups.
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use bytes::Bytes;
 use rustic_core::jiff::Zoned;
-use rustic_core::repofile::{KeyId, SnapshotFile, SnapshotSummary};
+use rustic_core::repofile::{KeyId, SnapshotFile};
 use rustic_core::{
-    BackupOptions, CheckOptions, ConfigOptions, Credentials, FileType, IndexedIds, KeepOptions,
-    KeyOptions, OpenStatus, PruneOptions, ReadBackend as _, ReadSource, RepairIndexOptions,
-    RepositoryBackends, RepositoryOptions,
+    ConfigOptions, Credentials, FileType, Id, IndexedFullStatus, KeepOptions, KeyOptions,
+    OpenStatus, ReadBackend as _, RepositoryBackends, RepositoryOptions, RusticResult,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::fault::{Fault, Faults, brief};
-use crate::source::{Source, Text, time_of};
-use crate::store::{self, Backend};
+use crate::cipher::Cipher;
+use crate::fault::{Fault, Faults, brief, locked};
+use crate::index::Index;
+use crate::lock::Locks;
+use crate::store::{self, Backend, Kind, id_of, path};
 use crate::{Access, Address, Network};
 
-/// The host name recorded in all backups: a volume keeps its identity when its data moves to another node.
-const HOST: &str = "dunlin";
 /// Size of a pack file, and its upper limit as the repository grows. Several packs are in memory during a backup.
 const FILE_SIZE: &str = "16MiB";
 const MAX_FILE_SIZE: &str = "64MiB";
-/// Maximum number of errors that a check lists.
-const FINDINGS: usize = 20;
+
+pub(crate) type Indexed = rustic_core::Repository<IndexedFullStatus>;
 
 /// An open repository.
 pub struct Repository {
     pub(crate) open: rustic_core::Repository<OpenStatus>,
     pub(crate) faults: Faults,
-    place: Arc<Backend>,
+    pub(crate) place: Arc<Backend>,
+    pub(crate) locks: Locks,
+    skipped: Mutex<Vec<Id>>,
 }
 
 /// Identifies the data that is backed up, independently of the node that has it.
@@ -41,7 +44,7 @@ pub struct Subject {
     pub tags: Vec<String>,
     /// The backup's time in milliseconds since the Unix epoch; `None` is now.
     pub at: Option<u64>,
-    /// In milliseconds since the Unix epoch. The timestamps of a file modified before this time reveal any later
+    /// In milliseconds since the Unix epoch. The timestamps of a file changed before this time reveal any later
     /// change, so the next backup need not read it again. With `None`, all files are read.
     pub settled: Option<u64>,
 }
@@ -76,6 +79,20 @@ pub struct Keep {
 }
 
 impl Repository {
+    fn new(open: rustic_core::Repository<OpenStatus>, faults: Faults, place: Arc<Backend>) -> Self {
+        let locks = Locks {
+            place: Arc::clone(&place),
+            cipher: Cipher::new(&open.key()),
+        };
+        Self {
+            open,
+            faults,
+            place,
+            locks,
+            skipped: Mutex::default(),
+        }
+    }
+
     /// Opens the repository at an address, or creates one if there is none.
     ///
     /// # Errors
@@ -92,11 +109,7 @@ impl Repository {
         let credentials = Credentials::password(&access.passphrase);
         let open = faults.run(|| repository.init(&credentials, &KeyOptions::default(), &config))?;
         remember(&open, access, network);
-        Ok(Self {
-            open,
-            faults,
-            place,
-        })
+        Ok(Self::new(open, faults, place))
     }
 
     /// Opens the repository at an address.
@@ -112,7 +125,10 @@ impl Repository {
         let has = |file: &KeyId| files.contains(file);
         let credentials = match network.keys.find(&access.passphrase, has) {
             Some(key) => Credentials::Masterkey(key),
-            None => Credentials::password(&access.passphrase),
+            None => {
+                show_sound_keys(&place)?;
+                Credentials::password(&access.passphrase)
+            }
         };
         let mut refused = false;
         let opened = faults.run(|| {
@@ -122,123 +138,102 @@ impl Repository {
         });
         match opened.inspect(|open| remember(open, access, network)) {
             Err(_) if refused => Err(Fault::Passphrase(address.to_string())),
-            opened => opened.map(|open| Self {
-                open,
-                faults,
-                place,
-            }),
+            opened => opened.map(|open| Self::new(open, faults, place)),
         }
     }
 
-    /// The backups, the oldest first.
+    /// The backups, the oldest first. [`Self::skipped`] names those that cannot be read.
     ///
     /// # Errors
     /// When the repository cannot be read.
     pub fn backups(&self) -> Result<Vec<Backup>, Fault> {
-        let found = self.faults.run(|| self.open.get_all_snapshots())?;
+        let found = self.snapshots()?;
         let mut found: Vec<Backup> = found.iter().filter_map(Backup::of).collect();
         found.sort_by(|a, b| (a.at, &a.id).cmp(&(b.at, &b.id)));
         Ok(found)
     }
 
-    /// Saves a folder, and verifies that the repository has all of it.
-    ///
-    /// # Errors
-    /// When any part could not be read or written. No backup is left in that case.
-    pub fn save(self, folder: &Path, subject: &Subject) -> Result<Backup, Fault> {
-        let source = Source {
-            folder: folder.to_owned(),
-            name: PathBuf::from(&subject.name),
-            settled: subject.settled,
-            faults: self.faults.clone(),
-        };
-        let faults = &self.faults;
-        let open = faults.run(|| self.open.to_indexed_ids())?;
-        let saved = match archive(&open, faults, &source, subject) {
-            // Repairing the index removes the missing data from it, so the second attempt writes that data again.
-            Err(Fault::Damaged(_)) => {
-                let options = RepairIndexOptions::default();
-                faults.run(|| open.repair_index(&options, false))?;
-                let open = faults.run(|| open.drop_index().to_indexed_ids())?;
-                archive(&open, faults, &source, subject)
+    /// Describes each snapshot file that the last listing could not read.
+    pub fn skipped(&self) -> Vec<String> {
+        locked(&self.skipped).iter().map(unreadable).collect()
+    }
+
+    /// Reads the sound snapshots, and hides the others from the library.
+    pub(crate) fn snapshots(&self) -> Result<Vec<SnapshotFile>, Fault> {
+        let mut files = BTreeMap::new();
+        let parse = |bytes: Bytes| Some((self.locks.cipher.parse::<SnapshotFile>(&bytes)?, bytes));
+        self.place.load(Kind::Snapshot, &mut files, parse)?;
+        let (mut sound, mut shown, mut skipped) = (Vec::new(), BTreeMap::new(), Vec::new());
+        for (id, file) in files {
+            let Some((snapshot, bytes)) = file else {
+                skipped.push(id);
+                continue;
+            };
+            sound.push(SnapshotFile {
+                id: id.into(),
+                ..snapshot
+            });
+            shown.insert(id, bytes);
+        }
+        self.place.show(Kind::Snapshot, shown);
+        *locked(&self.skipped) = skipped;
+        Ok(sound)
+    }
+
+    pub(crate) fn snapshot(&self, id: &str) -> Result<SnapshotFile, Fault> {
+        let unknown = || Fault::Unknown(format!("there is no backup '{id}'"));
+        let id = self.resolve(&[id.to_owned()])?.pop().ok_or_else(unknown)?;
+        let file = self.place.fetch(Kind::Snapshot, &id)?.ok_or_else(unknown)?;
+        let snapshot = self
+            .locks
+            .cipher
+            .parse(&file)
+            .ok_or_else(|| Fault::Damaged(unreadable(&id)))?;
+        Ok(SnapshotFile {
+            id: id.into(),
+            ..snapshot
+        })
+    }
+
+    /// The snapshot files with these short or full ids, as far as they exist.
+    pub(crate) fn resolve(&self, ids: &[String]) -> Result<Vec<Id>, Fault> {
+        let (files, mut found) = (self.place.files(Kind::Snapshot)?, Vec::new());
+        for id in ids.iter().filter(|id| !id.is_empty()) {
+            let mut matches = files
+                .iter()
+                .filter(|(file, _)| file.to_hex().starts_with(id));
+            found.extend(matches.next().map(|(file, _)| *file));
+            if matches.next().is_some() {
+                return Err(Fault::Unknown(format!(
+                    "the ids of several backups begin with '{id}'"
+                )));
             }
-            saved => saved,
-        };
-        if saved.is_err() {
-            self.place.take_back();
         }
-        saved
+        Ok(found)
     }
 
-    /// Saves a text as a single file. The plaintext never touches a disk.
-    ///
-    /// # Errors
-    /// When it could not be written.
-    pub fn save_text(self, text: Vec<u8>, subject: &Subject) -> Result<Backup, Fault> {
-        let name = PathBuf::from(&subject.name);
-        let open = self.faults.run(|| self.open.to_indexed_ids())?;
-        archive(&open, &self.faults, &Text { name, text }, subject)
+    pub(crate) fn index(&self) -> Result<Index<'_>, Fault> {
+        Index::read(&self.place, &self.locks.cipher)
     }
 
-    /// Reads a backup that was saved as a text.
-    ///
-    /// # Errors
-    /// When there is no such backup, or it could not be read.
-    pub fn text(self, id: &str) -> Result<Vec<u8>, Fault> {
-        let faults = self.faults;
-        let open = faults.run(|| self.open.to_indexed())?;
-        faults.run(|| {
-            let found = open.get_snapshots(&[id])?;
-            let mut text = Vec::new();
-            for snapshot in &found {
-                let path = snapshot.paths.iter().next().cloned().unwrap_or_default();
-                let node = open.node_from_snapshot_and_path(snapshot, &path)?;
-                open.dump(&node, &mut text)?;
-            }
-            Ok(text)
-        })
+    /// The library consumes its handle when it loads the index.
+    pub(crate) fn reopen(&self) -> RusticResult<rustic_core::Repository<OpenStatus>> {
+        library(&self.place)?.open(&Credentials::Masterkey(self.open.key()))
     }
 
-    /// Forgets one backup.
-    ///
-    /// # Errors
-    /// When the repository cannot be read or written.
-    pub fn forget(&self, id: &str) -> Result<(), Fault> {
-        self.faults.run(|| {
-            let found = self.open.get_snapshots(&[id])?;
-            let ids: Vec<_> = found.iter().map(|snapshot| snapshot.id).collect();
-            self.open.delete_snapshots(&ids)
-        })
+    /// Loads the index that the library was last shown.
+    pub(crate) fn indexed(&self) -> Result<Indexed, Fault> {
+        self.faults.run(|| self.reopen()?.to_indexed())
     }
 
-    /// Forgets these backups, given by short or full ids, and frees unused data.
-    ///
-    /// # Errors
-    /// When the repository cannot be read or written.
-    pub fn remove(&self, ids: &[String]) -> Result<(), Fault> {
-        if ids.is_empty() {
-            return Ok(());
-        }
-        ids.iter().try_for_each(|id| self.forget(id))?;
-        self.faults.run(|| {
-            let options = PruneOptions::default();
-            let plan = self.open.prune_plan(&options)?;
-            self.open.prune(&options, plan)
-        })
+    /// How long an operation waits for a lock that it needs.
+    pub(crate) fn long_wait(&self) -> Duration {
+        Duration::from_secs(if self.place.patient { 600 } else { 1 })
     }
 
-    /// Checks the repository's indexes and trees, and with `all` every byte of data. Returns the errors found.
-    ///
-    /// # Errors
-    /// When the repository cannot be read.
-    pub fn check(&self, all: bool) -> Result<Vec<String>, Fault> {
-        let mut options = CheckOptions::default();
-        options.read_data = all;
-        match self.faults.run(|| self.open.check(options)) {
-            Ok(found) => Ok(findings(&found)),
-            Err(Fault::Damaged(text)) => Ok(vec![text]),
-            Err(fault) => Err(fault),
-        }
+    /// How long an operation waits for a lock before it goes on without.
+    pub(crate) fn short_wait(&self) -> Duration {
+        self.long_wait().min(Duration::from_secs(15))
     }
 
     /// Forgets the backups of this name that `keep` does not retain, and frees data that has been unused for a day.
@@ -250,7 +245,7 @@ impl Repository {
         let Some(options) = keep.options() else {
             return Ok(0);
         };
-        let all = self.faults.run(|| self.open.get_all_snapshots())?;
+        let all = self.snapshots()?;
         let own = all
             .into_iter()
             .filter(|snapshot| snapshot.paths.contains(name));
@@ -264,57 +259,22 @@ impl Repository {
     }
 }
 
-fn archive<R, S>(
-    open: &rustic_core::Repository<R>,
-    faults: &Faults,
-    source: &S,
-    subject: &Subject,
-) -> Result<Backup, Fault>
-where
-    R: IndexedIds,
-    S: ReadSource + 'static,
-    S::Open: Send,
-    S::Iter: Send,
-{
-    let mut snapshot = SnapshotFile {
-        hostname: HOST.to_owned(),
-        username: HOST.to_owned(),
-        program_version: format!("dunlin {}", env!("CARGO_PKG_VERSION")),
-        summary: Some(SnapshotSummary::default()),
-        ..SnapshotFile::default()
-    };
-    if let Some(at) = subject.at.and_then(time_of) {
-        snapshot.time = at.to_zoned(snapshot.time.time_zone().clone());
+fn unreadable(snapshot: &Id) -> String {
+    let file = path(Kind::Snapshot, snapshot);
+    format!("{file} is damaged, so backup {snapshot} is skipped: replace the file or delete it")
+}
+
+/// Hides damaged key files, at which the library would give up before it has tried the others.
+fn show_sound_keys(place: &Backend) -> Result<(), Fault> {
+    let mut files = BTreeMap::new();
+    place.load(Kind::Key, &mut files, Some)?;
+    let sound =
+        |(id, file): (Id, Option<Bytes>)| Some((id, file.filter(|file| id_of(file) == id)?));
+    let sound: BTreeMap<_, _> = files.into_iter().filter_map(sound).collect();
+    if !sound.is_empty() {
+        place.show(Kind::Key, sound);
     }
-    for tag in &subject.tags {
-        snapshot.tags.add(tag.clone());
-    }
-    let paths = [PathBuf::from(&subject.name)];
-    let mut written = None;
-    let saved = faults.run(|| {
-        let mut options = BackupOptions::default();
-        options.no_scan = true;
-        options.parent_opts.force = subject.settled.is_none();
-        let saved = open.archive(&options, source, snapshot, &paths)?;
-        written = Some(saved.id);
-        Ok(saved)
-    });
-    let checked = saved.and_then(|saved| {
-        let trees = vec![saved.tree];
-        let found = faults.run(|| open.check_with_trees(CheckOptions::default(), trees))?;
-        match found.is_ok() {
-            Ok(()) => Ok(saved),
-            Err(_) => Err(Fault::Damaged(findings(&found).join("; "))),
-        }
-    });
-    if checked.is_err()
-        && let Some(half) = written
-    {
-        // An incomplete backup must not pass for a complete one. Its data is pruned later.
-        faults.run(|| open.delete_snapshots(&[half]))?;
-    }
-    let saved = checked?;
-    Backup::of(&saved).ok_or_else(|| Fault::Failed("it has no path".to_owned()))
+    Ok(())
 }
 
 /// Remembers the master key, if the passphrase was used to open the repository.
@@ -326,40 +286,31 @@ fn remember(open: &rustic_core::Repository<OpenStatus>, access: &Access, network
 
 type Closed = (rustic_core::Repository<()>, Faults, Arc<Backend>);
 
-fn connect(address: &Address, access: &Access, network: &Network) -> Result<Closed, Fault> {
+pub(crate) fn connect(
+    address: &Address,
+    access: &Access,
+    network: &Network,
+) -> Result<Closed, Fault> {
     let place = address.to_string();
     let store = store::open(address, access, network)
         .map_err(|error| Fault::Failed(format!("{place} cannot be used: {error}")))?;
     let faults = Faults::until(&network.stop);
-    let place = Arc::new(Backend {
-        store,
-        place,
-        patient: network.patient,
-        faults: faults.clone(),
-        loose: Mutex::default(),
-    });
-    let mut options = RepositoryOptions::default();
-    // A local cache would need maintenance.
-    options.no_cache = true;
-    let backends = RepositoryBackends::new(Arc::<Backend>::clone(&place), None);
-    let repository = rustic_core::Repository::new(&options, &backends);
-    let repository = repository.map_err(|error| Fault::Failed(brief(&error)))?;
+    let place = Arc::new(Backend::new(store, place, network.patient, faults.clone()));
+    let repository = library(&place).map_err(|error| Fault::Failed(brief(&error)))?;
     Ok((repository, faults, place))
 }
 
-fn findings(found: &rustic_core::CheckResults) -> Vec<String> {
-    // The library does not export the level type. Warnings are about other backups in progress.
-    let errors = found
-        .0
-        .iter()
-        .filter(|(level, _)| format!("{level:?}") == "Error");
-    let texts = errors.map(|(_, finding)| finding.to_string());
-    texts.take(FINDINGS).collect()
+fn library(place: &Arc<Backend>) -> RusticResult<rustic_core::Repository<()>> {
+    let mut options = RepositoryOptions::default();
+    // A local cache would need maintenance.
+    options.no_cache = true;
+    let backends = RepositoryBackends::new(Arc::<Backend>::clone(place), None);
+    rustic_core::Repository::new(&options, &backends)
 }
 
 impl Backup {
     /// `None` for a snapshot with several paths, which other programs may write.
-    fn of(snapshot: &SnapshotFile) -> Option<Self> {
+    pub(crate) fn of(snapshot: &SnapshotFile) -> Option<Self> {
         let mut paths = snapshot.paths.iter();
         let (name, None) = (paths.next()?.clone(), paths.next()) else {
             return None;

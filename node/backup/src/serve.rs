@@ -13,12 +13,12 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use rustic_core::{ALL_FILE_TYPES, FileType, Id};
+use rustic_core::Id;
 use rustix::fs::statvfs;
 use tokio::task::spawn_blocking;
 
 use crate::Connection;
-use crate::store::{Folder, LIST_TYPE, Listed, Store, is_content_of};
+use crate::store::{Folder, Kind, LIST_TYPE, Listed, Store, id_of};
 
 /// Maximum file size in bytes: four times the largest file that Dunlin writes.
 const MAX_FILE: usize = 256 << 20;
@@ -43,7 +43,7 @@ pub async fn serve(stream: Connection, folder: &Path) -> io::Result<()> {
     served.await.map_err(io::Error::other)
 }
 
-fn refusal(error: &io::Error) -> Response<Full<Bytes>> {
+pub(crate) fn refusal(error: &io::Error) -> Response<Full<Bytes>> {
     let status = match error.kind() {
         io::ErrorKind::NotFound => StatusCode::NOT_FOUND,
         io::ErrorKind::PermissionDenied => StatusCode::FORBIDDEN,
@@ -59,18 +59,18 @@ fn refusal(error: &io::Error) -> Response<Full<Bytes>> {
 
 enum Place {
     Whole,
-    All(FileType),
-    File(FileType, Id),
+    All(Kind),
+    File(Kind, Id),
 }
 
 /// Parses a request path. Ids are parsed as ids, which prevents path traversal.
 fn place(path: &str) -> Option<Place> {
     match path.trim_start_matches('/') {
         "" => Some(Place::Whole),
-        "config" => Some(Place::File(FileType::Config, Id::default())),
+        "config" => Some(Place::File(Kind::Config, Id::default())),
         path => {
             let (folder, name) = path.split_once('/')?;
-            let kind = ALL_FILE_TYPES.into_iter().find(|k| k.dirname() == folder)?;
+            let kind = Kind::FOLDERS.into_iter().find(|k| k.dirname() == folder)?;
             match name {
                 "" => Some(Place::All(kind)),
                 name if name.len() == 64 => Some(Place::File(kind, name.parse().ok()?)),
@@ -99,7 +99,10 @@ fn room_in(folder: &Path) -> io::Result<()> {
     }
 }
 
-async fn answer(request: Request<Incoming>, folder: PathBuf) -> io::Result<Response<Full<Bytes>>> {
+pub(crate) async fn answer(
+    request: Request<Incoming>,
+    folder: PathBuf,
+) -> io::Result<Response<Full<Bytes>>> {
     let place = place(request.uri().path()).ok_or(io::ErrorKind::NotFound)?;
     let (method, part) = (request.method().clone(), part(&request));
     let body = Limited::new(request.into_body(), MAX_FILE).collect().await;
@@ -125,12 +128,12 @@ async fn answer(request: Request<Incoming>, folder: PathBuf) -> io::Result<Respo
             }
             (&Method::GET, Place::File(kind, id)) => store.read(kind, &id, part),
             (&Method::POST, Place::File(kind, id)) => {
-                if kind != FileType::Config && !is_content_of(&id, &body) {
+                if kind != Kind::Config && id_of(&body) != id {
                     let text = "a file came damaged";
                     return Err(io::Error::other(text));
                 }
                 // Only packs need free space: pruning also writes, but no data.
-                if kind == FileType::Pack {
+                if kind == Kind::Pack {
                     room_in(&folder)?;
                 }
                 store.write(kind, &id, vec![body]).map(|()| Bytes::new())

@@ -32,6 +32,8 @@ pub(crate) struct Source {
     pub(crate) name: PathBuf,
     /// See [`crate::Subject`].
     pub(crate) settled: Option<u64>,
+    /// See [`crate::Repository::save_copy`].
+    pub(crate) is_copy: bool,
     pub(crate) faults: Faults,
 }
 
@@ -48,6 +50,7 @@ impl ReadSource for Source {
             open: Vec::new(),
             first: None,
             settled: self.settled.and_then(time_of),
+            is_copy: self.is_copy,
             begun: Timestamp::now(),
             faults: self.faults.clone(),
         };
@@ -56,7 +59,9 @@ impl ReadSource for Source {
             .map_err(io::Error::from)
             .and_then(|folder| {
                 let about = rustix::fs::fstat(&folder)?;
-                let node = node(&self.name, NodeType::Dir, &about);
+                let mut node = node(&self.name, NodeType::Dir, &about);
+                let attributes = Value::Array(attributes(&folder, &".".into())?);
+                node.meta.extended_attributes = serde_json::from_value(attributes)?;
                 Ok((walk.enter(folder, self.name.clone())?, node))
             });
         match opened {
@@ -114,6 +119,7 @@ pub(crate) struct Walk {
     open: Vec<Open>,
     first: Option<ReadSourceEntry<Content>>,
     settled: Option<Timestamp>,
+    is_copy: bool,
     begun: Timestamp,
     faults: Faults,
 }
@@ -190,7 +196,7 @@ impl Walk {
         };
         let mut node = node(path, kind, &about);
         if open.is_some() {
-            node.meta.ctime = self.stamp(node.meta.mtime);
+            node.meta.ctime = self.stamp(&about);
         }
         if !node.is_symlink() {
             let attributes = Value::Array(attributes(folder, name)?);
@@ -204,8 +210,13 @@ impl Walk {
 impl Walk {
     /// The next backup treats a file with the same size and times as unchanged. A file modified just before it is read
     /// may change again within the same clock tick, so it gets a time that no later backup will match.
-    fn stamp(&self, changed: Option<Timestamp>) -> Option<Timestamp> {
-        match changed < self.settled {
+    fn stamp(&self, about: &Stat) -> Option<Timestamp> {
+        let (seconds, nanoseconds) = match self.is_copy {
+            true => (about.st_atime, about.st_atime_nsec),
+            false => (about.st_ctime, about.st_ctime_nsec),
+        };
+        let changed = Timestamp::new(seconds, i32::try_from(nanoseconds).unwrap_or(0)).ok();
+        match changed.is_some() && changed < self.settled {
             true => changed,
             false => Some(self.begun),
         }
@@ -235,8 +246,8 @@ impl Iterator for Walk {
     }
 }
 
-/// The metadata stored for a file. The inode and the real ctime are left out: the source may be a copy, in which both
-/// are new although the content is not.
+/// The metadata stored for a file. The inode is left out: the source may be a copy, in which it is new although the
+/// content is not.
 fn node(path: &Path, kind: NodeType, about: &Stat) -> Node {
     let nanoseconds = i32::try_from(about.st_mtime_nsec).unwrap_or(0);
     let time = Timestamp::new(about.st_mtime, nanoseconds).ok();
@@ -273,15 +284,8 @@ fn mode(mode: u32) -> u32 {
     (mode & 0o777) | special | kind
 }
 
-/// The inverse of `mode`, without the file type.
-pub(crate) fn permissions(mode: u32) -> u32 {
-    let special = SPECIAL.iter().filter(|(_, other)| mode & other != 0);
-    let special: u32 = special.map(|(own, _)| *own).sum();
-    (mode & 0o777) | special
-}
-
-/// Reads user attributes, ACLs and file capabilities, in the repository's format. Other extended attributes are
-/// specific to the host.
+/// Reads user and trusted attributes, ACLs and file capabilities, in the repository's format. Other extended attributes
+/// are specific to the host.
 fn attributes(folder: &OwnedFd, name: &OsString) -> io::Result<Vec<Value>> {
     let path = Path::new("/proc/self/fd")
         .join(folder.as_raw_fd().to_string())
@@ -297,10 +301,19 @@ fn attributes(folder: &OwnedFd, name: &OsString) -> io::Result<Vec<Value>> {
     let kept = |name: &&str| {
         name.starts_with("user.")
             || name.starts_with("system.posix_acl_")
-            || *name == "security.capability"
+            || name.starts_with("trusted.")
+            || ["security.capability", "security.NTACL"].contains(name)
     };
     let mut found = Vec::new();
-    for name in names.filter(kept) {
+    let mut names: Vec<_> = names.filter(kept).collect();
+    // A restore stops at the first attribute that it may not set, so those that need root come last.
+    names.sort_by_key(|name| {
+        (
+            name.starts_with("trusted.") || name.starts_with("security."),
+            *name,
+        )
+    });
+    for name in names {
         let mut value = vec![0_u8; lgetxattr_query(&path, name)?];
         let length = lgetxattr(&path, name, &mut value[..])?;
         let value = data_encoding::BASE64.encode(&value[..length]);

@@ -1,3 +1,9 @@
+mod damage;
+mod files;
+mod lab;
+mod locks;
+mod servers;
+
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
@@ -62,14 +68,18 @@ fn subject(tag: Option<&str>) -> Subject {
     }
 }
 
-fn restic(repository: &Path, arguments: &[&str]) -> Option<Output> {
-    let output = Command::new("restic")
+fn restic_command(repository: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new("restic");
+    command
         .args(["--no-cache", "-r"])
         .arg(repository)
         .args(arguments)
-        .env("RESTIC_PASSWORD", access().passphrase)
-        .output();
-    let Ok(output) = output else {
+        .env("RESTIC_PASSWORD", access().passphrase);
+    command
+}
+
+fn restic(repository: &Path, arguments: &[&str]) -> Option<Output> {
+    let Ok(output) = restic_command(repository, arguments).output() else {
         eprintln!("skipped: restic is not installed");
         return None;
     };

@@ -204,16 +204,16 @@ async fn save(
         };
         let (name, tag, path) = (name_of(volume), tag(due), path.clone());
         let work = server.backups.with(&opened, move |open| {
-            let folder = copy.as_ref().map_or(&*path, |copy| copy.directory());
-            open.save(
-                folder,
-                &Subject {
-                    name,
-                    tags: Vec::from_iter(tag),
-                    at: None,
-                    settled,
-                },
-            )
+            let subject = Subject {
+                name,
+                tags: Vec::from_iter(tag),
+                at: None,
+                settled,
+            };
+            match &copy {
+                Some(copy) => open.save_copy(copy.directory(), &subject),
+                None => open.save(&path, &subject),
+            }
         });
         let saved = patiently(to, work).await?;
         // A volume that was read in place may have been changed by a replica that started in the meantime.
@@ -364,7 +364,8 @@ async fn restore(
         Some(_) => Some(save(server, volume, &backup.target, None, to).await?),
         None => None,
     };
-    let (new, Restored { files, bytes }) = fetch(server, &opened, order, to).await?;
+    let (new, Restored { files, bytes }) =
+        fetch(server, &opened, order, part.is_some(), to).await?;
     // A replica may have started meanwhile.
     if let Err(body) = volume::allows(server, &import).await {
         volume::delete(new, volume).await;
@@ -374,7 +375,7 @@ async fn restore(
     match part {
         Some(path) => {
             let (place, path) = (server.volumes.path(volume), path.clone());
-            let put = spawn_blocking(move || part::put(&place, Path::new(&path), &new)).await;
+            let put = spawn_blocking(move || part::graft(&place, Path::new(&path), &new)).await;
             put.map_err(|panic| failed(&panic))?
                 .map_err(|error| failed(&format!("nothing was changed: {error}")))?;
         }
@@ -407,6 +408,7 @@ async fn fetch(
     server: &Data,
     target: &Target,
     order: &Restore,
+    is_grafted: bool,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(PathBuf, Restored), ErrorBody> {
     let root = server.volumes.root().to_owned();
@@ -417,7 +419,10 @@ async fn fetch(
     let work = server.backups.with(target, move |open| {
         let broken = |error: std::io::Error| dunlin_backup::Fault::Failed(error.to_string());
         let new = scratch(&root).map_err(broken)?;
-        let restored = open.restore(&id, Path::new(&part), &new);
+        let restored = match is_grafted {
+            true => open.restore_with_parents(&id, Path::new(&part), &new),
+            false => open.restore(&id, Path::new(&part), &new),
+        };
         match restored.and_then(|done| sync(&new).map(|()| done).map_err(broken)) {
             Ok(done) => Ok((new, done)),
             Err(fault) => {

@@ -126,6 +126,10 @@ async fn add(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
         user,
         password,
         region: first(&["AWS_REGION", "AWS_DEFAULT_REGION"]),
+        session_token: match args.address.starts_with("s3:") {
+            true => first(&["AWS_SESSION_TOKEN"]),
+            false => String::new(),
+        },
     };
     let added = context
         .client

@@ -4,15 +4,11 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use rustic_core::{FileType, Id};
+use rustic_core::Id;
 
-use super::{Store, path, short};
-
-/// Name prefix of files that are still being written. `restic` ignores them.
-const PART: &str = ".dunlin-part-";
+use super::{Kind, Store, part_name, path, short};
 
 pub(crate) struct Folder {
     root: PathBuf,
@@ -23,13 +19,6 @@ impl Folder {
         Self {
             root: root.to_owned(),
         }
-    }
-
-    fn part(&self) -> PathBuf {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let next = NEXT.fetch_add(1, Ordering::Relaxed);
-        self.root
-            .join(format!("{PART}{}-{next}", std::process::id()))
     }
 
     fn write_part(&self, part: &Path, content: &[Bytes]) -> io::Result<()> {
@@ -72,8 +61,8 @@ impl Store for Folder {
         Ok(())
     }
 
-    fn list(&self, kind: FileType) -> io::Result<Vec<(Id, u32)>> {
-        if kind == FileType::Config {
+    fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u32)>> {
+        if kind == Kind::Config {
             return match fs::metadata(self.root.join("config")) {
                 Ok(found) => Ok(vec![(Id::default(), size(found.len())?)]),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -82,7 +71,10 @@ impl Store for Folder {
         }
         let top = self.root.join(kind.dirname());
         let mut found = Vec::new();
-        if kind != FileType::Pack {
+        if kind == Kind::Lock && !top.try_exists()? {
+            return Ok(found);
+        }
+        if kind != Kind::Pack {
             files(&top, &mut found)?;
             return Ok(found);
         }
@@ -95,7 +87,7 @@ impl Store for Folder {
         Ok(found)
     }
 
-    fn read(&self, kind: FileType, id: &Id, part: Option<(u32, u32)>) -> io::Result<Bytes> {
+    fn read(&self, kind: Kind, id: &Id, part: Option<(u32, u32)>) -> io::Result<Bytes> {
         let path = self.root.join(path(kind, id));
         let Some((offset, length)) = part else {
             return fs::read(path).map(Bytes::from);
@@ -107,10 +99,14 @@ impl Store for Folder {
         }
     }
 
-    fn write(&self, kind: FileType, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
-        let (part, to) = (self.part(), self.root.join(path(kind, id)));
+    fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
+        let (part, to) = (self.root.join(part_name()), self.root.join(path(kind, id)));
         let written = self.write_part(&part, &content).and_then(|()| {
             let folder = to.parent().unwrap_or(&self.root);
+            // Copies of a repository often lack its empty folders.
+            if !folder.exists() {
+                make(folder)?;
+            }
             fs::rename(&part, &to)?;
             File::open(folder)?.sync_all()
         });
@@ -121,7 +117,7 @@ impl Store for Folder {
         written
     }
 
-    fn remove(&self, kind: FileType, id: &Id) -> io::Result<()> {
+    fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
         fs::remove_file(self.root.join(path(kind, id)))
     }
 }

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use hyper::header::{ACCEPT, AUTHORIZATION, HOST, RANGE};
 use hyper::{Method, Request, Response};
-use rustic_core::{FileType, Id};
+use rustic_core::Id;
 use serde::{Deserialize, Serialize};
 
-use super::Store;
 use super::folder::size;
+use super::{Kind, Store};
 use crate::address::Url;
 use crate::http::{Http, encoded, kind as error_of};
 use crate::{Access, Network};
@@ -96,10 +96,10 @@ impl Rest {
 }
 
 /// The path of a file on a REST server.
-fn path(kind: FileType, id: &Id) -> String {
+fn path(kind: Kind, id: &Id) -> String {
     match kind {
-        FileType::Config => "config".to_owned(),
-        FileType::Key | FileType::Snapshot | FileType::Index | FileType::Pack => {
+        Kind::Config => "config".to_owned(),
+        Kind::Lock | Kind::Key | Kind::Snapshot | Kind::Index | Kind::Pack => {
             format!("{}/{}", kind.dirname(), id.to_hex().as_str())
         }
     }
@@ -111,8 +111,8 @@ impl Store for Rest {
             .map(drop)
     }
 
-    fn list(&self, kind: FileType) -> io::Result<Vec<(Id, u32)>> {
-        if kind == FileType::Config {
+    fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u32)>> {
+        if kind == Kind::Config {
             return match self.ask(Method::HEAD, "config", None, Vec::new()) {
                 Ok(_) => Ok(vec![(Id::default(), 0)]),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -129,24 +129,26 @@ impl Store for Rest {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             answer => answer?,
         };
-        let listed: Vec<Listed> = serde_json::from_slice(answer.body())?;
+        // rest-server 0.12.0 lists an empty folder as `null`.
+        let listed: Option<Vec<Listed>> = serde_json::from_slice(answer.body())?;
         let ids = listed
             .iter()
+            .flatten()
             .filter_map(|file| Some((file.name.parse().ok()?, file.size)));
         ids.map(|(id, bytes)| Ok((id, size(bytes)?))).collect()
     }
 
-    fn read(&self, kind: FileType, id: &Id, part: Option<(u32, u32)>) -> io::Result<Bytes> {
+    fn read(&self, kind: Kind, id: &Id, part: Option<(u32, u32)>) -> io::Result<Bytes> {
         let answer = self.ask(Method::GET, &path(kind, id), part, Vec::new())?;
         Ok(answer.into_body())
     }
 
-    fn write(&self, kind: FileType, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
+    fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
         self.ask(Method::POST, &path(kind, id), None, content)
             .map(drop)
     }
 
-    fn remove(&self, kind: FileType, id: &Id) -> io::Result<()> {
+    fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
         self.ask(Method::DELETE, &path(kind, id), None, Vec::new())
             .map(drop)
     }

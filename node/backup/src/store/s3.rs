@@ -1,32 +1,47 @@
 //! A repository in an S3 or S3-compatible bucket. Requests are signed with Signature Version 4.
 
 use std::io;
+use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
-use data_encoding::HEXLOWER;
-use hyper::header::{AUTHORIZATION, HOST, RANGE};
+use data_encoding::{BASE64, HEXLOWER};
+use hyper::header::{AUTHORIZATION, RANGE};
 use hyper::{Method, Request, Response};
+use md5::{Digest as _, Md5};
+use rustic_core::Id;
 use rustic_core::jiff::Timestamp;
-use rustic_core::{FileType, Id};
 
 use super::folder::size;
-use super::{Store, path};
+use super::{Kind, Store, path};
 use crate::address::Url;
+use crate::fault::locked;
 use crate::http::{Http, encoded, kind as error_of};
 use crate::{Access, Network};
 
 const REGION: &str = "us-east-1";
 
 pub(super) struct S3 {
-    http: Http,
-    host: String,
+    endpoint: Mutex<Arc<Endpoint>>,
+    network: Network,
     bucket: String,
     /// Empty, or ends with a slash.
     prefix: String,
     access: Access,
+}
+
+struct Endpoint {
+    http: Http,
+    url: Url,
     region: String,
+}
+
+impl Endpoint {
+    fn new(url: Url, region: String, network: &Network) -> Arc<Self> {
+        let http = Http::to(&url, network);
+        Arc::new(Self { http, url, region })
+    }
 }
 
 impl S3 {
@@ -45,18 +60,76 @@ impl S3 {
             true => String::new(),
             false => format!("{prefix}/"),
         };
-        let region = match access.region.as_str() {
-            "" => region_of(&url.host).unwrap_or(REGION),
-            region => region,
-        };
+        let given = Some(access.region.as_str()).filter(|region| !region.is_empty());
+        let region = region_of(&url.host).or(given).unwrap_or(REGION).to_owned();
         Ok(Self {
-            http: Http::to(url, network),
-            host: url.authority(),
+            endpoint: Mutex::new(Endpoint::new(url.clone(), region, network)),
+            network: network.clone(),
             bucket: bucket.to_owned(),
             prefix,
             access: access.clone(),
-            region: region.to_owned(),
         })
+    }
+
+    fn request(
+        &self,
+        to: &Endpoint,
+        method: &Method,
+        (key, query): (&str, &[(&str, &str)]),
+        part: Option<(u32, u32)>,
+        content: &[Bytes],
+    ) -> io::Result<Request<Vec<Bytes>>> {
+        let path = match key {
+            "" => format!("/{}", encoded(&self.bucket, false)),
+            key => format!("/{}/{}", encoded(&self.bucket, false), encoded(key, true)),
+        };
+        // Sorted by name, as signing requires.
+        let query = query
+            .iter()
+            .map(|(name, value)| format!("{}={}", encoded(name, false), encoded(value, false)));
+        let query = query.collect::<Vec<_>>().join("&");
+        let (mut context, mut md5) = (Context::new(&SHA256), Md5::new());
+        for piece in content {
+            md5.update(piece);
+            context.update(piece);
+        }
+        let digest = HEXLOWER.encode(context.finish().as_ref());
+        let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
+        let (host, md5) = (to.url.authority(), BASE64.encode(&md5.finalize()));
+        let mut headers = vec![
+            // Buckets with Object Lock refuse uploads without it.
+            ("content-md5", if content.is_empty() { "" } else { &md5 }),
+            ("host", &host),
+            ("x-amz-content-sha256", &digest),
+            ("x-amz-date", &time),
+            ("x-amz-security-token", self.access.session_token.trim()),
+        ];
+        headers.retain(|(_, value)| !value.is_empty());
+        let signed = Signed {
+            method: method.as_str(),
+            path: &path,
+            query: &query,
+            headers: &headers,
+            digest: &digest,
+            time: &time,
+        };
+        let authorization = signed.authorization(&self.access, &to.region);
+        let uri = match query.is_empty() {
+            true => path,
+            false => format!("{path}?{query}"),
+        };
+        let mut request = Request::builder()
+            .method(method)
+            .uri(uri)
+            .header(AUTHORIZATION, authorization);
+        for (name, value) in headers {
+            request = request.header(name, value);
+        }
+        if let Some((offset, length)) = part {
+            let last = u64::from(offset) + u64::from(length).saturating_sub(1);
+            request = request.header(RANGE, format!("bytes={offset}-{last}"));
+        }
+        request.body(content.to_vec()).map_err(io::Error::other)
     }
 
     fn ask(
@@ -67,47 +140,21 @@ impl S3 {
         part: Option<(u32, u32)>,
         content: Vec<Bytes>,
     ) -> io::Result<Response<Bytes>> {
-        let path = match key {
-            "" => format!("/{}", encoded(&self.bucket, false)),
-            key => format!("/{}/{}", encoded(&self.bucket, false), encoded(key, true)),
+        let send = |to: &Endpoint| {
+            to.http
+                .ask(self.request(to, &method, (key, query), part, &content)?)
         };
-        // Sorted by name, as signing requires.
-        let query = query
-            .iter()
-            .map(|(name, value)| format!("{}={}", encoded(name, false), encoded(value, false)));
-        let query = query.collect::<Vec<_>>().join("&");
-        let mut context = Context::new(&SHA256);
-        for piece in &content {
-            context.update(piece);
+        let to = Arc::clone(&locked(&self.endpoint));
+        let mut answer = send(&to)?;
+        if let Some(region) = region_named(&answer).filter(|region| *region != to.region) {
+            let url = Url {
+                host: host_in(&to.url.host, &region),
+                ..to.url.clone()
+            };
+            let to = Endpoint::new(url, region, &self.network);
+            answer = send(&to)?;
+            *locked(&self.endpoint) = to;
         }
-        let digest = HEXLOWER.encode(context.finish().as_ref());
-        let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
-        let signed = Signed {
-            method: method.as_str(),
-            path: &path,
-            query: &query,
-            host: &self.host,
-            digest: &digest,
-            time: &time,
-        };
-        let authorization = signed.authorization(&self.access, &self.region);
-        let uri = match query.is_empty() {
-            true => path,
-            false => format!("{path}?{query}"),
-        };
-        let mut request = Request::builder()
-            .method(method)
-            .uri(uri)
-            .header(HOST, &self.host)
-            .header("x-amz-content-sha256", digest)
-            .header("x-amz-date", time)
-            .header(AUTHORIZATION, authorization);
-        if let Some((offset, length)) = part {
-            let last = u64::from(offset) + u64::from(length).saturating_sub(1);
-            request = request.header(RANGE, format!("bytes={offset}-{last}"));
-        }
-        let request = request.body(content);
-        let answer = self.http.ask(request.map_err(io::Error::other)?)?;
         match error_of(answer.status()) {
             None => Ok(answer),
             Some(kind) => {
@@ -151,7 +198,7 @@ impl S3 {
         }
     }
 
-    fn key(&self, kind: FileType, id: &Id) -> String {
+    fn key(&self, kind: Kind, id: &Id) -> String {
         format!("{}{}", self.prefix, path(kind, id))
     }
 }
@@ -159,8 +206,34 @@ impl S3 {
 /// Extracts the region from an AWS host name.
 fn region_of(host: &str) -> Option<&str> {
     let rest = host.strip_suffix(".amazonaws.com")?;
-    rest.strip_prefix("s3.")
-        .or_else(|| rest.strip_prefix("s3-"))
+    let last = rest.trim_end_matches(".vpce").rsplit('.').next()?;
+    let region = last.strip_prefix("s3-").unwrap_or(last);
+    // As in `eu-west-1`, unlike `s3` and `external-1`.
+    (region.split('-').count() >= 3).then_some(region)
+}
+
+/// The bucket's region, if a refusal names it.
+fn region_named(answer: &Response<Bytes>) -> Option<String> {
+    error_of(answer.status())?;
+    let region = match answer.headers().get("x-amz-bucket-region") {
+        Some(region) => region.to_str().ok()?.to_owned(),
+        None => element(&String::from_utf8_lossy(answer.body()), "Region")?,
+    };
+    let is_name = region
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    (is_name && (1..64).contains(&region.len())).then_some(region)
+}
+
+/// The host for another region. An answer never chooses the host itself, since requests carry the session token.
+fn host_in(host: &str, region: &str) -> String {
+    match region_of(host) {
+        Some(old) if host != format!("s3-{old}.amazonaws.com") => host.replace(old, region),
+        _ if host.starts_with("s3") && host.ends_with(".amazonaws.com") => {
+            format!("s3.{region}.amazonaws.com")
+        }
+        _ => host.to_owned(),
+    }
 }
 
 impl Store for S3 {
@@ -173,36 +246,36 @@ impl Store for S3 {
         }
     }
 
-    fn list(&self, kind: FileType) -> io::Result<Vec<(Id, u32)>> {
+    fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u32)>> {
         let folder = format!("{}/", kind.dirname());
         let prefix = match kind {
-            FileType::Config => "config",
-            FileType::Key | FileType::Snapshot | FileType::Index | FileType::Pack => &folder,
+            Kind::Config => "config",
+            Kind::Lock | Kind::Key | Kind::Snapshot | Kind::Index | Kind::Pack => &folder,
         };
         let found = match self.below(prefix) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             found => found?,
         };
         let ids = found.into_iter().filter_map(|(name, bytes)| match kind {
-            FileType::Config => (name == "config").then(|| (Id::default(), bytes)),
-            FileType::Key | FileType::Snapshot | FileType::Index | FileType::Pack => {
+            Kind::Config => (name == "config").then(|| (Id::default(), bytes)),
+            Kind::Lock | Kind::Key | Kind::Snapshot | Kind::Index | Kind::Pack => {
                 Some((name.parse().ok()?, bytes))
             }
         });
         ids.map(|(id, bytes)| Ok((id, size(bytes)?))).collect()
     }
 
-    fn read(&self, kind: FileType, id: &Id, part: Option<(u32, u32)>) -> io::Result<Bytes> {
+    fn read(&self, kind: Kind, id: &Id, part: Option<(u32, u32)>) -> io::Result<Bytes> {
         let answer = self.ask(Method::GET, &self.key(kind, id), &[], part, Vec::new())?;
         Ok(answer.into_body())
     }
 
-    fn write(&self, kind: FileType, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
+    fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
         self.ask(Method::PUT, &self.key(kind, id), &[], None, content)
             .map(drop)
     }
 
-    fn remove(&self, kind: FileType, id: &Id) -> io::Result<()> {
+    fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
         self.ask(Method::DELETE, &self.key(kind, id), &[], None, Vec::new())
             .map(drop)
     }
@@ -222,12 +295,11 @@ struct Signed<'a> {
     method: &'a str,
     path: &'a str,
     query: &'a str,
-    host: &'a str,
+    /// Sorted by name.
+    headers: &'a [(&'a str, &'a str)],
     digest: &'a str,
     time: &'a str,
 }
-
-const HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
 impl Signed<'_> {
     fn authorization(&self, access: &Access, region: &str) -> String {
@@ -235,13 +307,20 @@ impl Signed<'_> {
             method,
             path,
             query,
-            host,
+            headers,
             digest,
             time,
         } = self;
-        let request = format!(
-            "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{digest}\nx-amz-date:{time}\n\n{HEADERS}\n{digest}"
-        );
+        let names = headers
+            .iter()
+            .map(|(name, _)| *name)
+            .collect::<Vec<_>>()
+            .join(";");
+        let lines = headers
+            .iter()
+            .map(|(name, value)| format!("{name}:{value}\n"));
+        let lines: String = lines.collect();
+        let request = format!("{method}\n{path}\n{query}\n{lines}\n{names}\n{digest}");
         let mut context = Context::new(&SHA256);
         context.update(request.as_bytes());
         let request = HEXLOWER.encode(context.finish().as_ref());
@@ -255,7 +334,7 @@ impl Signed<'_> {
         let signature = HEXLOWER.encode(&mac(&key, &text));
         let user = &access.user;
         format!(
-            "AWS4-HMAC-SHA256 Credential={user}/{scope}, SignedHeaders={HEADERS}, Signature={signature}"
+            "AWS4-HMAC-SHA256 Credential={user}/{scope}, SignedHeaders={names}, Signature={signature}"
         )
     }
 }
@@ -269,6 +348,29 @@ fn mac(key: &[u8], text: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
+    #[test]
+    fn hosts_name_regions() {
+        for (host, region, moved) in [
+            ("s3", None, "s3.eu-north-1"),
+            ("s3-external-1", None, "s3.eu-north-1"),
+            ("s3-us-west-2", Some("us-west-2"), "s3.eu-north-1"),
+            ("s3-fips.us-west-2", Some("us-west-2"), "s3-fips.eu-north-1"),
+            (
+                "s3.dualstack.us-west-2",
+                Some("us-west-2"),
+                "s3.dualstack.eu-north-1",
+            ),
+        ] {
+            let host = format!("{host}.amazonaws.com");
+            assert_eq!(region_of(&host), region);
+            assert_eq!(
+                host_in(&host, "eu-north-1"),
+                format!("{moved}.amazonaws.com")
+            );
+        }
+        assert_eq!(host_in("s3.example.org", "eu-north-1"), "s3.example.org");
+    }
+
     /// The example "GET Bucket (List Objects)" of Amazon's description of the signature, with its keys.
     #[test]
     fn a_request_is_signed_as_described() {
@@ -277,13 +379,19 @@ mod tests {
             password: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".to_owned(),
             ..Access::default()
         };
+        let digest = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+        let time = "20130524T000000Z";
         let signed = Signed {
             method: "GET",
             path: "/",
             query: "max-keys=2&prefix=J",
-            host: "examplebucket.s3.amazonaws.com",
-            digest: "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855",
-            time: "20130524T000000Z",
+            headers: &[
+                ("host", "examplebucket.s3.amazonaws.com"),
+                ("x-amz-content-sha256", digest),
+                ("x-amz-date", time),
+            ],
+            digest,
+            time,
         };
         let found = signed.authorization(&access, "us-east-1");
         let signature = "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7";

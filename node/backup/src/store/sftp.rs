@@ -3,14 +3,15 @@
 mod session;
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
-use rustic_core::{FileType, Id};
+use rustic_core::Id;
 
 use self::session::{Entry, Session};
 use super::folder::size;
-use super::{Store, path};
+use super::{Kind, Store, part_name, path};
+use crate::fault::locked;
 
 /// Options for `ssh`: never prompt for a password, and detect a dead host.
 const OPTIONS: [&str; 8] = [
@@ -29,6 +30,8 @@ pub(super) struct Sftp {
     root: String,
     /// One session is enough, because it pipelines requests.
     session: Mutex<Option<Session>>,
+    /// For locks while `session` is busy: on a slow link, they would become stale behind an upload.
+    spare: Mutex<Option<Session>>,
 }
 
 impl Sftp {
@@ -47,11 +50,22 @@ impl Sftp {
             command,
             root: root.trim_end_matches('/').to_owned(),
             session: Mutex::default(),
+            spare: Mutex::default(),
         }
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut Session) -> io::Result<T>) -> io::Result<T> {
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+    fn with<T>(
+        &self,
+        kind: Kind,
+        act: impl FnOnce(&mut Session) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut session = match kind {
+            Kind::Lock => self
+                .session
+                .try_lock()
+                .unwrap_or_else(|_| locked(&self.spare)),
+            _ => locked(&self.session),
+        };
         let open = match session.take() {
             Some(open) => open,
             None => Session::open(&self.command)?,
@@ -72,22 +86,26 @@ impl Sftp {
 
 impl Store for Sftp {
     fn create(&self) -> io::Result<()> {
-        let mut folders = vec![self.root.clone()];
+        let parents = self.root.match_indices('/').filter(|(end, _)| *end > 0);
+        let mut folders: Vec<_> = parents
+            .map(|(end, _)| self.root[..end].to_owned())
+            .collect();
+        folders.push(self.root.clone());
         folders.extend(["data", "index", "keys", "locks", "snapshots"].map(|name| self.at(name)));
         folders.extend((0..=255_u8).map(|first| self.at(&format!("data/{first:02x}"))));
-        self.with(|session| session.make_folders(&folders))
+        self.with(Kind::Config, |session| session.make_folders(&folders))
     }
 
-    fn list(&self, kind: FileType) -> io::Result<Vec<(Id, u32)>> {
-        self.with(|session| {
-            if kind == FileType::Config {
+    fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u32)>> {
+        self.with(kind, |session| {
+            if kind == Kind::Config {
                 let found = session.size(&self.at("config"))?;
                 let found = found.map(|bytes| Ok((Id::default(), size(bytes)?)));
                 return found.into_iter().collect();
             }
             let top = self.at(kind.dirname());
             let mut entries = session.list(std::slice::from_ref(&top))?;
-            if kind == FileType::Pack {
+            if kind == Kind::Pack {
                 let folders = entries.iter().filter(|entry| entry.is_folder);
                 let folders: Vec<String> = folders
                     .map(|entry| format!("{top}/{}", entry.name))
@@ -101,29 +119,34 @@ impl Store for Sftp {
         })
     }
 
-    fn read(&self, kind: FileType, id: &Id, part: Option<(u32, u32)>) -> io::Result<Bytes> {
+    fn read(&self, kind: Kind, id: &Id, part: Option<(u32, u32)>) -> io::Result<Bytes> {
         let path = self.at(&path(kind, id));
-        self.with(|session| {
+        self.with(kind, |session| {
             let (offset, length) = match part {
                 Some((offset, length)) => (offset.into(), length.into()),
-                None => (0, session.size(&path)?.ok_or(io::ErrorKind::NotFound)?),
+                None => (
+                    0,
+                    size(session.size(&path)?.ok_or(io::ErrorKind::NotFound)?)?.into(),
+                ),
             };
             session.read(&path, offset, length).map(Bytes::from)
         })
     }
 
-    fn write(&self, kind: FileType, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
+    fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
         let path = self.at(&path(kind, id));
-        let mut part = [0; 8];
-        getrandom::fill(&mut part).map_err(|error| io::Error::other(error.to_string()))?;
-        let part = self.at(&format!(
-            ".dunlin-part-{}",
-            data_encoding::HEXLOWER.encode(&part)
-        ));
-        self.with(|session| {
-            let written = session
-                .write(&part, &content)
-                .and_then(|()| session.rename(&part, &path));
+        let part = self.at(&part_name());
+        self.with(kind, |session| {
+            let written = session.write(&part, &content).and_then(|()| {
+                match (session.rename(&part, &path), path.rsplit_once('/')) {
+                    // Copies of a repository often lack its empty folders.
+                    (Err(error), Some((folder, _))) if error.kind() == io::ErrorKind::NotFound => {
+                        session.make_folders(&[folder.to_owned()])?;
+                        session.rename(&part, &path)
+                    }
+                    (renamed, _) => renamed,
+                }
+            });
             if written.is_err() && session.is_in_order() {
                 // The temporary file may not exist.
                 let _gone = session.remove(&part);
@@ -132,9 +155,9 @@ impl Store for Sftp {
         })
     }
 
-    fn remove(&self, kind: FileType, id: &Id) -> io::Result<()> {
+    fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
         let path = self.at(&path(kind, id));
-        self.with(|session| session.remove(&path))
+        self.with(kind, |session| session.remove(&path))
     }
 }
 
@@ -151,12 +174,12 @@ mod tests {
             return eprintln!("skipped: openssh-sftp-server is not installed");
         }
         let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().join("repository");
+        let root = folder.path().join("new/deep/repository");
         let store = Sftp::by(vec![server.to_owned()], root.to_str().unwrap());
         store.create().unwrap();
         store.create().unwrap();
-        assert!(store.list(FileType::Config).unwrap().is_empty());
-        assert!(store.list(FileType::Pack).unwrap().is_empty());
+        assert!(store.list(Kind::Config).unwrap().is_empty());
+        assert!(store.list(Kind::Pack).unwrap().is_empty());
         // More data than can be in flight at once.
         let content: Vec<u8> = (0..5_000_000_u32).map(|i| (i % 251) as u8).collect();
         let pieces = vec![
@@ -164,16 +187,20 @@ mod tests {
             Bytes::from(content[7..].to_vec()),
         ];
         let id = Id::random();
-        store.write(FileType::Pack, &id, pieces).unwrap();
-        assert_eq!(store.list(FileType::Pack).unwrap(), [(id, 5_000_000)]);
-        assert_eq!(store.read(FileType::Pack, &id, None).unwrap(), content);
-        let part = store.read(FileType::Pack, &id, Some((4_000_000, 100_000)));
+        store.write(Kind::Pack, &id, pieces).unwrap();
+        assert_eq!(store.list(Kind::Pack).unwrap(), [(id, 5_000_000)]);
+        assert_eq!(store.read(Kind::Pack, &id, None).unwrap(), content);
+        let part = store.read(Kind::Pack, &id, Some((4_000_000, 100_000)));
         assert_eq!(part.unwrap(), content[4_000_000..4_100_000]);
-        store.remove(FileType::Pack, &id).unwrap();
-        let gone = store.read(FileType::Pack, &id, None).unwrap_err();
+        store.remove(Kind::Pack, &id).unwrap();
+        let gone = store.read(Kind::Pack, &id, None).unwrap_err();
         assert_eq!(gone.kind(), io::ErrorKind::NotFound);
-        let gone = store.remove(FileType::Pack, &id).unwrap_err();
+        let gone = store.remove(Kind::Pack, &id).unwrap_err();
         assert_eq!(gone.kind(), io::ErrorKind::NotFound);
+        std::fs::remove_dir(root.join("locks")).unwrap();
+        let _uploading = locked(&store.session);
+        store.write(Kind::Lock, &id, vec!["lock".into()]).unwrap();
+        assert_eq!(store.list(Kind::Lock).unwrap(), [(id, 4)]);
         let left = std::fs::read_dir(&root).unwrap().count();
         assert_eq!(left, 5, "no part is left");
     }
@@ -182,7 +209,7 @@ mod tests {
     fn why_ssh_fails_is_reported() {
         let fails = ["sh", "-c", "echo 'no such host' >&2; exit 255"].map(str::to_owned);
         let store = Sftp::by(fails.to_vec(), "/x");
-        let error = store.list(FileType::Config).unwrap_err();
+        let error = store.list(Kind::Config).unwrap_err();
         assert!(error.to_string().contains("no such host"), "{error}");
     }
 }

@@ -1,87 +1,176 @@
 //! Moves a restored file or folder into place in a volume.
 
-use std::ffi::OsStr;
-use std::io;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::path::{Component, Path};
 
+use dunlin_backup::SQLITE_LOGS;
 use dunlin_runtime::archive::discard;
-use rustix::fs::{CWD, Mode, OFlags, RenameFlags, mkdirat, openat, renameat_with, syncfs};
+use rustix::fs::{
+    AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, fchmod, openat, renameat_with, statat,
+    syncfs, unlinkat,
+};
 use rustix::io::Errno;
 
-const FOLDER: OFlags = OFlags::RDONLY
-    .union(OFlags::DIRECTORY)
+const FILE: OFlags = OFlags::RDONLY
     .union(OFlags::NOFOLLOW)
+    .union(OFlags::NONBLOCK)
     .union(OFlags::CLOEXEC);
+const FOLDER: OFlags = FILE.union(OFlags::DIRECTORY);
 
-/// Swaps the content at a path of a volume with the restored content, and deletes the old. Symlinks in the path are not
-/// followed, because replicas may have created them.
-pub(super) fn put(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
-    let mut names = path.components().filter_map(|part| match part {
+/// Replaces a path of a volume with the same path of `new`, which `Repository::restore_with_parents` has filled, and
+/// deletes `new`. Symlinks in the path are not followed, because replicas may have created them.
+pub(super) fn graft(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
+    let moved = replace(volume, path, new);
+    // Leftovers are deleted at the next start.
+    let _left = discard(new);
+    moved
+}
+
+fn replace(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
+    let mut parents = path.components().filter_map(|part| match part {
         Component::Normal(name) => Some(name),
         _ => None,
     });
-    let name = names.next_back().ok_or(io::ErrorKind::InvalidInput)?;
-    let folder = folder(volume, names)?;
-    // A restored file is inside the new folder, under its own name.
-    let file = new.join(name);
-    let is_file = std::fs::symlink_metadata(&file).is_ok_and(|found| !found.is_dir())
-        && std::fs::read_dir(new)?.count() == 1;
-    let from = if is_file { &*file } else { new };
-    match renameat_with(CWD, from, &folder, name, RenameFlags::EXCHANGE) {
-        Err(Errno::NOENT) => renameat_with(CWD, from, &folder, name, RenameFlags::NOREPLACE)?,
-        exchanged => exchanged?,
+    let name = parents.next_back().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut from = openat(CWD, new, FOLDER, Mode::empty())?;
+    let mut to = openat(CWD, volume, FOLDER, Mode::empty())?;
+    for parent in parents {
+        to = match openat(&to, parent, FOLDER, Mode::empty()) {
+            // A missing parent comes back as it was saved.
+            Err(Errno::NOENT) => return swap(&from, &to, parent),
+            Err(Errno::NOTDIR | Errno::LOOP) => {
+                return Err(io::Error::other(format!(
+                    "{parent:?} is not a folder in the volume"
+                )));
+            }
+            opened => opened?,
+        };
+        from = openat(&from, parent, FOLDER, Mode::empty())?;
     }
-    syncfs(&folder)?;
-    match discard(new) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
+    let has_logs = is_database(&from, name) || is_database(&to, name);
+    swap(&from, &to, name)?;
+    // SQLite would apply a newer log to the older database, and corrupt it.
+    for log in SQLITE_LOGS
+        .iter()
+        .filter(|_| has_logs)
+        .map(|ending| with(name, ending))
+    {
+        if is_file(&from, &log) {
+            swap(&from, &to, &log)?;
+        } else if is_file(&to, &log) {
+            unlinkat(&to, &log, AtFlags::empty())?;
+        }
     }
+    Ok(syncfs(&to)?)
 }
 
-/// Opens a folder in a volume, and creates the missing components.
-fn folder<'a>(volume: &Path, names: impl Iterator<Item = &'a OsStr>) -> io::Result<OwnedFd> {
-    let mut folder = openat(CWD, volume, FOLDER, Mode::empty())?;
-    for name in names {
-        match mkdirat(&folder, name, Mode::from_raw_mode(0o755)) {
-            Err(Errno::EXIST) | Ok(()) => {}
-            Err(error) => return Err(error.into()),
-        }
-        folder = openat(&folder, name, FOLDER, Mode::empty())?;
+fn swap(from: &OwnedFd, to: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    // The folder may have been saved read-only.
+    fchmod(from, Mode::RWXU)?;
+    match renameat_with(from, name, to, name, RenameFlags::EXCHANGE) {
+        Err(Errno::NOENT) => renameat_with(from, name, to, name, RenameFlags::NOREPLACE)?,
+        exchanged => exchanged?,
     }
-    Ok(folder)
+    Ok(syncfs(to)?)
+}
+
+fn with(name: &OsStr, ending: &str) -> OsString {
+    [name, OsStr::new(ending)].into_iter().collect()
+}
+
+fn is_file(folder: &OwnedFd, name: &OsStr) -> bool {
+    let about = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW);
+    about.is_ok_and(|about| FileType::from_raw_mode(about.st_mode) == FileType::RegularFile)
+}
+
+/// Whether a file belongs to SQLite. Of an encrypted database, only the write-ahead log shows that.
+fn is_database(folder: &OwnedFd, name: &OsStr) -> bool {
+    let begins = |name: &OsStr, magic: &[u8]| {
+        let mut head = vec![0; magic.len()];
+        let mut read =
+            || File::from(openat(folder, name, FILE, Mode::empty())?).read_exact(&mut head);
+        is_file(folder, name) && read().is_ok() && head == magic
+    };
+    begins(name, b"SQLite format 3\0") || begins(&with(name, "-wal"), &[0x37, 0x7f, 0x06])
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+
+    use tempfile::TempDir;
 
     use super::*;
 
-    #[test]
-    fn files_and_folders_take_the_place_of_old_ones_and_no_link_is_followed() {
+    /// Makes files that hold their own paths after `head`.
+    fn files(head: &str, paths: &[&str]) -> TempDir {
         let top = tempfile::tempdir().unwrap();
-        let at = |name: &str| top.path().join(name);
-        let read = |name: &str| fs::read_to_string(at(name)).unwrap();
-        fs::create_dir_all(at("volume/a")).unwrap();
-        fs::write(at("volume/a/old"), "old").unwrap();
-        fs::create_dir_all(at("new")).unwrap();
-        fs::write(at("new/fresh"), "fresh").unwrap();
-        put(&at("volume"), Path::new("/a"), &at("new")).unwrap();
-        assert_eq!(read("volume/a/fresh"), "fresh");
-        assert!(!at("volume/a/old").exists() && !at("new").exists());
+        for path in paths {
+            let file = top.path().join(path);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, format!("{head}{path}")).unwrap();
+        }
+        top
+    }
 
-        fs::create_dir_all(at("new")).unwrap();
-        fs::write(at("new/note"), "note").unwrap();
-        put(&at("volume"), Path::new("b/c/note"), &at("new")).unwrap();
-        assert_eq!(read("volume/b/c/note"), "note");
+    fn restore(top: &TempDir, path: &str) -> io::Result<()> {
+        let done = graft(
+            &top.path().join("old"),
+            Path::new(path),
+            &top.path().join("new"),
+        );
+        assert!(!top.path().join("new").exists());
+        done
+    }
 
-        fs::create_dir_all(at("new")).unwrap();
-        fs::write(at("new/note"), "out").unwrap();
-        fs::create_dir_all(at("host")).unwrap();
-        symlink(at("host"), at("volume/link")).unwrap();
-        assert!(put(&at("volume"), Path::new("link/note"), &at("new")).is_err());
-        assert!(!at("host/note").exists());
+    /// Whether a file of the volume is the restored one; `None` if it is absent.
+    fn is_new(top: &TempDir, path: &str) -> Option<bool> {
+        let text = fs::read_to_string(top.path().join("old").join(path)).ok()?;
+        Some(text.ends_with(&format!("new/{path}")))
+    }
+
+    #[test]
+    fn a_folder_with_one_file_of_its_own_name_stays_a_folder() {
+        let top = files("", &["old/conf/extra", "old/other", "new/conf/conf"]);
+        restore(&top, "/conf").unwrap();
+        let found = ["conf/conf", "conf/extra", "other"].map(|path| is_new(&top, path));
+        assert_eq!(found, [Some(true), None, Some(false)]);
+    }
+
+    #[test]
+    fn only_missing_parents_come_from_the_backup() {
+        let top = files("", &["old/a/other", "new/a/b/c/note"]);
+        for (folder, mode) in [("old/a", 0o750), ("new/a", 0o500), ("new/a/b", 0o710)] {
+            fs::set_permissions(top.path().join(folder), fs::Permissions::from_mode(mode)).unwrap();
+        }
+        restore(&top, "a/b/c/note").unwrap();
+        let mode = |path| top.path().join(path).metadata().unwrap().mode() & 0o777;
+        assert_eq!(["old/a", "old/a/b"].map(mode), [0o750, 0o710]);
+        assert_eq!(is_new(&top, "a/b/c/note"), Some(true));
+    }
+
+    #[test]
+    fn only_a_database_takes_its_logs_along() {
+        for (head, wal, shm) in [("SQLite format 3\0", true, None), ("", false, Some(false))] {
+            let top = files(
+                head,
+                &["old/db", "old/db-wal", "old/db-shm", "new/db", "new/db-wal"],
+            );
+            restore(&top, "db").unwrap();
+            let found = ["db", "db-wal", "db-shm"].map(|path| is_new(&top, path));
+            assert_eq!(found, [Some(true), Some(wal), shm]);
+        }
+    }
+
+    #[test]
+    fn no_link_is_followed() {
+        let top = files("", &["old/other", "host/other", "new/link/note"]);
+        symlink(top.path().join("host"), top.path().join("old/link")).unwrap();
+        assert!(restore(&top, "link/note").is_err());
+        assert!(!top.path().join("host/note").exists());
     }
 }

@@ -64,6 +64,7 @@ pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<Back
         user,
         password,
         region: request.region,
+        session_token: request.session_token,
     };
     let target = Target::new(&name, &address, node, access);
     let created = context.backups.create(&target).await;

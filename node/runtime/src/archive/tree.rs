@@ -36,6 +36,11 @@ pub(crate) struct Attributes {
 
 impl Attributes {
     pub(crate) fn of(file: &File) -> io::Result<Self> {
+        Self::with(file, is_kept)
+    }
+
+    /// Reads the attributes, of the extended ones those that `is_kept` selects.
+    pub(crate) fn with(file: &File, is_kept: fn(&str) -> bool) -> io::Result<Self> {
         let metadata = file.metadata()?;
         Ok(Self {
             mode: metadata.mode(),
@@ -45,7 +50,7 @@ impl Attributes {
                 tv_sec: metadata.mtime(),
                 tv_nsec: metadata.mtime_nsec(),
             },
-            extended: extended(file)?,
+            extended: selected(file, is_kept)?,
         })
     }
 
@@ -71,6 +76,10 @@ impl Attributes {
 
 /// The extended attributes that are archived with a file.
 pub(super) fn extended(file: &File) -> io::Result<Vec<(String, Vec<u8>)>> {
+    selected(file, is_kept)
+}
+
+fn selected(file: &File, is_kept: fn(&str) -> bool) -> io::Result<Vec<(String, Vec<u8>)>> {
     /// The most bytes that Linux stores for one file and returns in one call.
     const MAX: usize = 64 * 1024;
     // Most files have no attributes, and some file systems support none.

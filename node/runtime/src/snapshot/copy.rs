@@ -2,6 +2,8 @@
 //!
 //! Programs may write to the directory at the same time, and may be hostile, so symbolic links are never followed. Only
 //! this module writes to the copy.
+//!
+//! A file's atime in the copy is the ctime of its original, since a ctime cannot be set. Backups find changes by it.
 
 use std::collections::HashMap;
 use std::ffi::{CString, OsStr};
@@ -15,8 +17,9 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use rustix::fs::{
-    AtFlags, FallocateFlags, FileType, Mode, OFlags, SeekFrom, StatxFlags, fallocate, fstatvfs,
-    ioctl_ficlone, openat, readlinkat, seek, statx,
+    AtFlags, CWD, FallocateFlags, FileType, Mode, OFlags, SeekFrom, StatxFlags, StatxTimestamp,
+    Timespec, Timestamps, fallocate, fstatvfs, futimens, ioctl_ficlone, mkfifoat, openat,
+    readlinkat, seek, statx,
 };
 use rustix::io::Errno;
 use tokio_util::sync::CancellationToken;
@@ -24,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::Follows;
 use super::changes::{Evidence, Look, Stamp};
 use super::room::{FreeSpace, RESERVE, no_room};
-use crate::archive::{Attributes, MAX_DEPTH, names};
+use crate::archive::{Attributes, MAX_DEPTH, is_kept, names};
 
 /// Block size in bytes for detecting and copying changes in a file.
 const BLOCK: usize = 64 * 1024;
@@ -155,7 +158,7 @@ impl LiveCopy {
             // Do not apply the attributes yet, because later rounds could not copy into a read-only directory.
             return Ok(());
         }
-        Attributes::of(&File::from(from.try_clone()?))?.put_on(&File::open(&to)?)
+        Attributes::with(&File::from(from.try_clone()?), is_copied)?.put_on(&File::open(&to)?)
     }
 
     fn entry(
@@ -206,7 +209,20 @@ impl LiveCopy {
                     false => Ok(()),
                 }
             }
-            // Sockets, pipes and devices are runtime state and are not copied.
+            FileType::Fifo => {
+                self.remove(path)?;
+                mkfifoat(CWD, &to, Mode::RUSR)?;
+                // Opening the original would wake a program that waits to write to it.
+                let attributes = Attributes {
+                    mode: stat.stx_mode.into(),
+                    uid: stat.stx_uid,
+                    gid: stat.stx_gid,
+                    modified: time(stat.stx_mtime),
+                    extended: Vec::new(),
+                };
+                attributes.put_on(&openat(CWD, &to, nofollow, Mode::empty())?)
+            }
+            // Sockets and devices are runtime state and are not copied.
             _ => self.remove(path),
         }
     }
@@ -234,7 +250,12 @@ impl LiveCopy {
             true => Vec::new(),
             false => self.blocks(file, &copy, sums, round.limit)?,
         };
-        Attributes::of(file)?.put_on(&copy)?;
+        Attributes::with(file, is_copied)?.put_on(&copy)?;
+        let times = Timestamps {
+            last_access: time(stat.stx_ctime),
+            last_modification: time(stat.stx_mtime),
+        };
+        futimens(&copy, &times)?;
         let known = Known {
             is_settled: round.look.is_settled(&stamp),
             stamp,
@@ -310,6 +331,18 @@ impl LiveCopy {
         let blocks = usize::try_from(size).unwrap_or(usize::MAX).div_ceil(BLOCK);
         sums.truncate(blocks);
         Ok(sums)
+    }
+}
+
+/// Backups keep more extended attributes than archives do.
+fn is_copied(name: &str) -> bool {
+    is_kept(name) || name.starts_with("trusted.") || name == "security.NTACL"
+}
+
+fn time(time: StatxTimestamp) -> Timespec {
+    Timespec {
+        tv_sec: time.tv_sec,
+        tv_nsec: time.tv_nsec.into(),
     }
 }
 

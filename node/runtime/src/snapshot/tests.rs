@@ -47,6 +47,30 @@ impl Lab {
 }
 
 #[test]
+fn a_copy_has_what_backups_need() {
+    use rustix::fs::{CWD, Mode, XattrFlags, getxattr, mkfifoat, setxattr};
+    let mut lab = Lab::new();
+    let (from, to) = (lab.from.path().to_owned(), lab.to.path().to_owned());
+    let file = File::create(from.join("file")).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    let set = setxattr(from.join("file"), "trusted.a", b"a", XattrFlags::empty());
+    mkfifoat(CWD, from.join("pipe"), Mode::RWXU).unwrap();
+    lab.copy.update(true, &limit()).unwrap();
+    let both = |name| [&from, &to].map(|top| top.join(name).metadata().unwrap());
+    let [old, new] = both("file");
+    assert_eq!(
+        (new.atime(), new.atime_nsec(), new.mtime()),
+        (old.ctime(), old.ctime_nsec(), 0)
+    );
+    let [old, new] = both("pipe");
+    assert_eq!(old.mode(), new.mode());
+    assert_eq!(
+        getxattr(to.join("file"), "trusted.a", &mut [0_u8; 1]).is_ok(),
+        set.is_ok()
+    );
+}
+
+#[test]
 fn a_copy_follows_every_kind_of_change() {
     let mut lab = Lab::new();
     let root = lab.from.path().to_owned();

@@ -203,11 +203,11 @@ impl Session {
         });
         self.ask(questions.collect())?;
         // Servers report only "failure" for a folder that already exists, so check the result.
-        for folder in folders.iter().take(1).chain(folders.last()) {
-            if self.size(folder)?.is_none() {
-                let text = format!("{folder} cannot be made there");
-                return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
-            }
+        if let Some(folder) = folders.last()
+            && self.size(folder)?.is_none()
+        {
+            let text = format!("{folder} cannot be made there");
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         }
         Ok(())
     }

@@ -1,0 +1,92 @@
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{HeaderMap, Request, Response};
+use hyper_util::rt::TokioIo;
+use rustic_core::Id;
+use tokio::net::TcpListener;
+
+use super::lab::Lab;
+use super::*;
+use crate::store::{Kind, Store};
+
+type Seen = Arc<Mutex<Vec<HeaderMap>>>;
+
+/// Opens a store on a server that gives these answers in turn, and records the headers that it gets.
+fn store(lab: &Lab, scheme: &str, answers: &'static [(u16, &str)]) -> (Box<dyn Store>, Seen) {
+    let listener = lab
+        .runtime
+        .block_on(TcpListener::bind("127.0.0.1:0"))
+        .unwrap();
+    let address = format!("{scheme}:http://{}/bucket", listener.local_addr().unwrap());
+    let seen = Seen::default();
+    let noted = Arc::clone(&seen);
+    let service = service_fn(move |request: Request<Incoming>| {
+        let mut noted = noted.lock().unwrap();
+        let (status, body) = answers[noted.len()];
+        noted.push(request.headers().clone());
+        async move {
+            request.collect().await.unwrap();
+            Response::builder()
+                .status(status)
+                .body(Full::<Bytes>::from(body))
+        }
+    });
+    lab.runtime.spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(
+                http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()),
+            );
+        }
+    });
+    let [user, password, session_token] = ["id", "key", "token"].map(str::to_owned);
+    let access = Access {
+        user,
+        password,
+        session_token,
+        ..access()
+    };
+    (
+        store::open(&address.parse().unwrap(), &access, &lab.network).unwrap(),
+        seen,
+    )
+}
+
+#[test]
+fn uploads_to_s3_have_a_checksum_a_token_and_the_region_of_the_bucket() {
+    let lab = Lab::new();
+    let (store, seen) = store(
+        &lab,
+        "s3",
+        &[
+            (301, "<Error><Region>eu-north-1</Region></Error>"),
+            (200, ""),
+            (200, ""),
+        ],
+    );
+    for _ in 0..2 {
+        store
+            .write(Kind::Pack, &Id::random(), vec!["a".into(), "bc".into()])
+            .unwrap();
+    }
+    let last = &seen.lock().unwrap()[2];
+    assert_eq!(last["content-md5"], "kAFQmDzST7DWlj99KOF/cg==");
+    assert_eq!(last["x-amz-security-token"], "token");
+    let signed = last["authorization"].to_str().unwrap();
+    let names = "=content-md5;host;x-amz-content-sha256;x-amz-date;x-amz-security-token,";
+    assert!(
+        signed.contains("/eu-north-1/") && signed.contains(names),
+        "{signed}"
+    );
+}
+
+#[test]
+fn a_rest_server_may_list_nothing_as_null() {
+    let lab = Lab::new();
+    let (store, _) = store(&lab, "rest", &[(200, "null")]);
+    assert_eq!(store.list(Kind::Lock).unwrap(), []);
+}
