@@ -49,7 +49,7 @@ impl Data {
         let dir = &context.info.data_dir;
         let volumes = VolumeRoot::below(dir);
         Self {
-            backups: Backups::new(&context.engine, &context.vault, &context.streams, dir),
+            backups: Backups::new(&context),
             copies: Copies::below(volumes.root()),
             moves: Moves::default(),
             switching: Arc::default(),

@@ -2,13 +2,16 @@
 //!
 //! Each target is a secret in the namespace [`BACKUP_TARGETS`], which every member may decrypt.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use dunlin_api::{Backup, ErrorBody, ErrorCode};
 use dunlin_backup::{
     Access, Address, Backup as Saved, Connect, Connection, Fault, Network, Repository, Stop,
 };
+use dunlin_base::Context;
+use dunlin_base::events::EventLog;
 use dunlin_base::handle::EngineHandle;
 use dunlin_base::nodes::place;
 use dunlin_base::streams::{BackupRequest, StreamRequest, Streams};
@@ -47,6 +50,10 @@ pub(crate) struct Backups {
     pub(crate) engine: EngineHandle,
     pub(crate) vault: Arc<SecretVault>,
     streams: Streams,
+    node: NodeId,
+    events: EventLog,
+    /// For each target, the damaged snapshot files that were last reported.
+    skipped: Arc<Mutex<BTreeMap<String, String>>>,
     kept: PathBuf,
     long: Arc<Semaphore>,
     short: Arc<Semaphore>,
@@ -116,17 +123,15 @@ pub(crate) fn explain(fault: &Fault) -> ErrorBody {
 }
 
 impl Backups {
-    pub(crate) fn new(
-        engine: &EngineHandle,
-        vault: &Arc<SecretVault>,
-        streams: &Streams,
-        data_dir: &Path,
-    ) -> Self {
+    pub(crate) fn new(context: &Context) -> Self {
         Self {
-            engine: engine.clone(),
-            vault: Arc::clone(vault),
-            streams: streams.clone(),
-            kept: data_dir.join(KEPT),
+            engine: context.engine.clone(),
+            vault: Arc::clone(&context.vault),
+            streams: context.streams.clone(),
+            node: context.node,
+            events: context.events.clone(),
+            skipped: Arc::default(),
+            kept: context.info.data_dir.join(KEPT),
             long: Arc::new(Semaphore::new(LONG)),
             short: Arc::new(Semaphore::new(SHORT)),
             keys: dunlin_backup::Keys::default(),
@@ -200,8 +205,19 @@ impl Backups {
 
     /// The backups of a target, the oldest first.
     pub(crate) async fn list(&self, target: &Target) -> Result<Vec<Saved>, ErrorBody> {
-        let list = |open: Repository| open.backups();
-        self.run(target, false, Repository::open, list).await
+        let list = |open: Repository| Ok((open.backups()?, open.skipped()));
+        let (found, skipped) = self.run(target, false, Repository::open, list).await?;
+        let text = skipped[..skipped.len().min(3)].join("; ");
+        let mut reported = self.skipped.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = reported.insert(target.name.clone(), text.clone());
+        if !text.is_empty() && before.as_ref() != Some(&text) {
+            self.events.note(
+                self.node,
+                true,
+                format!("backup target {}: {text}", target.name),
+            );
+        }
+        Ok(found)
     }
 
     /// Lists the backups of a new target, and creates its repository if none exists.

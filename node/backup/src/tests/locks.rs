@@ -1,3 +1,4 @@
+use std::io::Write as _;
 use std::process::Stdio;
 use std::sync::Once;
 use std::thread;
@@ -54,7 +55,8 @@ fn restic_and_dunlin_heed_each_other() {
         (vec![], index),
         "nothing is pruned"
     );
-    backup.wait().unwrap();
+    backup.stdin.take().unwrap().write_all(b"text").unwrap();
+    assert!(backup.wait().unwrap().success());
 }
 
 #[test]
@@ -181,6 +183,22 @@ fn targets_that_store_no_locks_work() {
     );
 }
 
+/// Whether restic got its lock.
+fn prune(kept: &Path) -> bool {
+    let pruned = restic_command(kept, &["prune", "--max-unused", "0"])
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&pruned.stderr);
+    assert!(pruned.status.success() || said.contains("lock"), "{said}");
+    pruned.status.success()
+}
+
+fn dawdle() {
+    thread::sleep(Duration::from_millis(u64::from(
+        getrandom::u32().unwrap() % 500,
+    )));
+}
+
 /// In each round, three nodes save and keep their last backup while restic tries to prune until it succeeds.
 fn three_nodes_beside_restic(rounds: usize) {
     let mut lab = Lab::new();
@@ -189,11 +207,6 @@ fn three_nodes_beside_restic(rounds: usize) {
     if restic(kept, &["version"]).is_none() {
         return;
     }
-    let dawdle = || {
-        thread::sleep(Duration::from_millis(u64::from(
-            getrandom::u32().unwrap() % 500,
-        )))
-    };
     let volumes = [(); 3].map(|()| tempdir().unwrap());
     // Content that comes back is at risk: a backup refers to it while a prune finds it unused.
     let recurring = [(); 7].map(|()| noise(2_000));
@@ -229,16 +242,9 @@ fn three_nodes_beside_restic(rounds: usize) {
             let nodes = [0, 1, 2].map(|number| scope.spawn(move || node(number)));
             until("restic prunes", || {
                 dawdle();
-                let pruned = restic_command(kept, &["prune", "--max-unused", "0"])
-                    .output()
-                    .unwrap();
-                let said = String::from_utf8_lossy(&pruned.stderr);
-                assert!(
-                    pruned.status.success() || said.contains("lock"),
-                    "round {round}: {said}"
-                );
-                refusals += usize::from(!pruned.status.success());
-                pruned.status.success()
+                let is_pruned = prune(kept);
+                refusals += usize::from(!is_pruned);
+                is_pruned
             });
             nodes.map(|node| node.join().unwrap())
         });
