@@ -74,7 +74,7 @@ pub struct DataCopy {
 pub struct Wanted<'a> {
     /// The line that is active, or was when its node was lost.
     pub active: Option<&'a Lineage>,
-    /// The cluster that asks, or is recovered. Copies of others count only if it has none.
+    /// The cluster that asks, or is recovered; empty for one of release 0.1.0. Copies of others count only if it has none.
     pub cluster: Option<&'a str>,
     /// The data as it was at this time.
     pub until: Option<u64>,
@@ -102,7 +102,9 @@ impl Wanted<'_> {
             Some((distance, *copy))
         });
         let past = past.min_by_key(|(distance, copy)| (*distance, Reverse(order(copy))));
-        if past.is_some() || copies.iter().any(|copy| self.is_own(copy)) {
+        // A backup of unknown origin is no reason to pass over the later ones of a lost cluster.
+let is_named = |copy: &&DataCopy| self.cluster == copy.cluster.as_deref().or(Some(""));
+if past.is_some() || copies.iter().any(is_named) {
             copies.retain(|copy| self.is_own(copy));
         }
         let mut tips = tips(copies);

@@ -11,7 +11,7 @@ use super::sites::is_metered;
 use crate::hashing::{mix, node_hash, text_hash};
 
 /// Stands for a removed voter. No node has this id, so its vote is always missing.
-pub(crate) const VACANT: NodeId = NodeId::from_bytes([0; 32]);
+pub(crate) const VACANT: NodeId = NodeId::from_bytes([0xff; 32]);
 
 /// Gives a deploy its voters. A running service keeps those that it has; with too few nodes they stay empty.
 pub(crate) fn fill(command: &mut Command, cluster: &Cluster, desired: &Desired) {
