@@ -56,8 +56,9 @@ fn time(text: &str) -> Option<u64> {
     let (day, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
     let end = time.find(['Z', 'z', '+', '-']).unwrap_or(time.len());
     let (time, offset) = time.split_at(end);
-    let (time, _fraction) = time.split_once('.').unwrap_or((time, ""));
+    let (time, fraction) = time.split_once('.').unwrap_or((time, ""));
     let at = windows::instant(&format!("{day} {time}"), "UTC").ok()?;
+    let at = at + format!("{fraction}000").get(..3)?.parse::<u64>().ok()?;
     let ahead = |offset: &str| {
         let (hours, minutes) = offset.split_once(':')?;
         let (hours, minutes) = (hours.parse::<u8>().ok()?, minutes.parse::<u8>().ok()?);
@@ -146,7 +147,7 @@ mod tests {
         let noon = Ok(Since::At(1_700_049_600_000));
         for text in [
             "2023-11-15T12:00:00Z",
-            "2023-11-15T12:00:00.123456789Z",
+            "2023-11-15T12:00:00.000456789Z",
             "2023-11-15T12:00",
             "2023-11-15 12:00:00",
             "2023-11-15T14:30:00+02:30",
@@ -154,6 +155,10 @@ mod tests {
         ] {
             assert_eq!(since(text), noon, "{text}");
         }
+        assert_eq!(
+            since("2023-11-15T12:00:00.12Z"),
+            Ok(Since::At(1_700_049_600_120))
+        );
         assert_eq!(since("2023-11-15"), Ok(Since::At(1_700_006_400_000)));
         for bad in [
             "yesterday",

@@ -21,6 +21,7 @@ mod joining;
 mod moves;
 mod placing;
 mod projects;
+mod recovery;
 mod remembering;
 mod standby;
 mod stats;

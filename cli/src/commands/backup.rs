@@ -1,14 +1,17 @@
 //! `dunlin backup`
 
+mod recover;
+mod restore;
 mod target;
+mod verify;
 
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use dunlin_api::client::{ExecOutput, ExecReply};
 use dunlin_api::{
-    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, Exit, Recovered, RestoreOrder,
-    RestoredVolume, VolumeQuery,
+    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, Exit, VolumeQuery,
+    WithSet,
 };
 use dunlin_state::model::VolumeId;
 use serde::Serialize;
@@ -17,6 +20,7 @@ use serde::de::DeserializeOwned;
 use crate::context::{Context, names};
 use crate::failure::Failure;
 use crate::output::{Cell, Table, size, timestamp};
+use crate::prompt;
 use crate::words::{self, Since};
 
 /// Arguments of `dunlin backup`.
@@ -33,24 +37,34 @@ pub enum BackupCommand {
     /// Manage backup targets, the places where backups are stored
     #[command(visible_alias = "targets")]
     Target(target::TargetArgs),
-    /// Back up a volume now, while its services run
+    /// Back up a volume and the others of its services now, while they run
     Run(RunArgs),
     /// List backups
     Ls(LsArgs),
     /// Check that all backups can be restored
     Check(CheckArgs),
-    /// Restore a volume, all volumes of a project, or a file or folder
-    Restore(RestoreArgs),
+    /// Restore a volume with its set, all volumes of a project, or a file or folder
+    Restore(restore::RestoreArgs),
+    /// Restore a backup into scratch space, and run a command on it in the service's image
+    Verify(verify::VerifyArgs),
+    /// Delete backups for good, each with the other volumes of its set
+    Rm(RmArgs),
     /// Recover a lost cluster from its backups: secrets, configs, volumes and services
-    Recover(RecoverArgs),
+    Recover(recover::RecoverArgs),
 }
 
-/// Arguments of `dunlin backup recover`.
+/// Arguments of `dunlin backup rm`.
 #[derive(Debug, Args)]
-pub struct RecoverArgs {
-    /// The backup target; not needed if there is only one
-    #[arg(value_name = "TARGET")]
-    pub target: Option<String>,
+pub struct RmArgs {
+    /// The backups, as `dunlin backup ls` shows them
+    #[arg(value_name = "ID", required = true)]
+    pub ids: Vec<String>,
+    /// The backup target; all are searched by default
+    #[arg(long, value_name = "TARGET")]
+    pub from: Option<String>,
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// Arguments of `dunlin backup run`.
@@ -59,7 +73,7 @@ pub struct RunArgs {
     /// The volume, or a project for all of its volumes
     #[arg(value_name = "VOLUME")]
     pub volume: String,
-    /// The backup target; not needed if there is only one
+    /// The backup target; by default the one in the volume's Compose file, or the only one
     #[arg(long, value_name = "TARGET")]
     pub to: Option<String>,
 }
@@ -86,38 +100,16 @@ pub struct CheckArgs {
     pub read_data: bool,
 }
 
-/// Arguments of `dunlin backup restore`.
-#[derive(Debug, Args)]
-pub struct RestoreArgs {
-    /// The volume, or a project for all of its volumes
-    #[arg(value_name = "VOLUME")]
-    pub volume: String,
-    /// The backup with this ID, or the newest one as of this time: an age such as 2h, or a timestamp such as
-    /// 2026-12-22T15:00:00Z [default: the newest backup]
-    #[arg(long, value_name = "TIME|ID")]
-    pub at: Option<String>,
-    /// The node to restore to; by default the node that has the volume if it is reachable, else the connected node
-    #[arg(long, value_name = "NODE")]
-    pub node: Option<String>,
-    /// Only this file or folder of the volume
-    #[arg(long, value_name = "PATH")]
-    pub path: Option<String>,
-    /// Restore into a new volume and keep the existing one
-    #[arg(long = "as", value_name = "NEW")]
-    pub new: Option<String>,
-    /// The backup target; all are searched by default
-    #[arg(long, value_name = "TARGET")]
-    pub from: Option<String>,
-}
-
 pub async fn run(args: &BackupArgs, context: &mut Context) -> Result<Exit, Failure> {
     match &args.command {
         BackupCommand::Target(args) => target::run(args, context).await,
         BackupCommand::Run(args) => save(args, context).await,
         BackupCommand::Ls(args) => list(args, context).await,
         BackupCommand::Check(args) => check(args, context).await,
-        BackupCommand::Restore(args) => restore(args, context).await,
-        BackupCommand::Recover(args) => recover(args, context).await,
+        BackupCommand::Restore(args) => restore::run(args, context).await,
+        BackupCommand::Verify(args) => verify::run(args, context).await,
+        BackupCommand::Rm(args) => remove(args, context).await,
+        BackupCommand::Recover(args) => recover::run(args, context).await,
     }
 }
 
@@ -173,46 +165,95 @@ pub(super) async fn named(
     Ok(vec![found.unwrap_or(exact)])
 }
 
-/// The volumes that have backups, whether or not a node still has their data.
-async fn saved(context: &Context) -> Result<BTreeSet<VolumeId>, Failure> {
+/// Resolves a name among the volumes that have backups. In a project, an id selects the volume that it is a backup of.
+async fn saved(
+    text: &str,
+    id: Option<&str>,
+    context: &mut Context,
+) -> Result<Vec<VolumeId>, Failure> {
     let list = context.client.backups(&BackupQuery::default()).await?;
-    Ok(list
+    for text in &list.skipped {
+        context.out.note(format!("warning: {text}"))?;
+    }
+    let known = list
         .backups
-        .into_iter()
-        .map(|backup| backup.volume)
-        .collect())
+        .iter()
+        .map(|backup| backup.volume.clone())
+        .collect();
+    let mut volumes = named(text, &known, context).await?;
+    if let Some(id) = id {
+        volumes.sort_by_key(|volume| {
+            !list
+                .backups
+                .iter()
+                .any(|backup| backup.volume == *volume && id.starts_with(&backup.id))
+        });
+        volumes.truncate(1);
+    }
+    Ok(volumes)
+}
+
+/// The results for all volumes of a set.
+async fn set<T: DeserializeOwned>(
+    output: ExecOutput,
+    context: &mut Context,
+) -> Result<Vec<T>, Failure> {
+    let WithSet { named, mut others } = answer(output, context).await?;
+    others.insert(0, named);
+    Ok(others)
 }
 
 async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
     let known = context.client.volumes(&VolumeQuery::default()).await?;
     let known = known.into_iter().map(|known| known.volume).collect();
     let is_partial = super::volume::left_out::report(&args.volume, context).await?;
-    let mut all = Vec::new();
-    for volume in named(&args.volume, &known, context).await? {
-        let target = args.to.clone();
-        let (_input, output) = context
-            .client
-            .back_up(&volume, &BackupOrder { target })
-            .await?;
-        let saved: Backup = answer(output, context).await?;
-        if !context.json {
-            let Backup {
-                id,
-                target,
-                files,
-                bytes,
-                added,
-                ..
-            } = &saved;
-            let (bytes, added) = (size(*bytes), size(*added));
-            context.out.line(format!(
-                "{volume} is in {target} as {id}: {files} files, {bytes}, of which {added} are new there"
-            ))?;
+    let (volumes, mut all) = (
+        named(&args.volume, &known, context).await?,
+        Vec::<Backup>::new(),
+    );
+    let order = BackupOrder {
+        target: args.to.clone(),
+    };
+    for volume in &volumes {
+        if all.iter().any(|saved| saved.volume == *volume) {
+            continue;
         }
-        all.push(saved);
+        let (_input, output) = context.client.back_up(volume, &order).await?;
+        for saved in set::<Backup>(output, context).await? {
+            if !context.json {
+                let Backup {
+                    volume,
+                    id,
+                    target,
+                    files,
+                    ..
+                } = &saved;
+                let (bytes, added) = (size(saved.bytes), size(saved.added));
+                context.out.line(format!("{volume} is in {target} as {id}: {files} files, {bytes}, of which {added} are new there"))?;
+            }
+            all.push(saved);
+        }
     }
-    show_json(&all, context)?;
+    show_set(all, volumes.len(), context)?;
     Ok(if is_partial { Exit::Failed } else { Exit::Ok })
+}
+
+/// Like [`show_json`], but the result for one named volume stays an object.
+fn show_set<T: Serialize>(
+    mut all: Vec<T>,
+    named: usize,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    match named {
+        1 => show_json(
+            &[WithSet {
+                named: all.remove(0),
+                others: all,
+            }],
+            context,
+        ),
+        _ => show_json(&all, context),
+    }
 }
 
 /// Prints a single result as an object and several as an array.
@@ -241,7 +282,7 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
         list.backups
             .retain(|backup| backup.volume.namespace() == namespace);
     }
-    for fault in &list.faults {
+    for fault in list.faults.iter().chain(&list.skipped) {
         context.out.note(format!("warning: {fault}"))?;
     }
     let exit = match list.faults.is_empty() {
@@ -253,7 +294,7 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
         return Ok(exit);
     }
     let mut table = Table::new([
-        "ID", "VOLUME", "TIME", "AGE", "FILES", "SIZE", "NEW", "TARGET",
+        "ID", "VOLUME", "TIME", "AGE", "FILES", "SIZE", "NEW", "TARGET", "NOTE",
     ]);
     for backup in &list.backups {
         table.row([
@@ -265,6 +306,7 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
             Cell::from(size(backup.bytes)),
             Cell::from(size(backup.added)),
             Cell::from(&backup.target),
+            Cell::from(remarks(backup)),
         ]);
     }
     context.out.table(&table)?;
@@ -331,126 +373,81 @@ fn is_id(text: &str) -> bool {
     matches!(text.len(), 8 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-async fn restore(args: &RestoreArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let volumes = named(&args.volume, &saved(context).await?, context).await?;
-    let (id, at) = match &args.at {
-        Some(text) if is_id(text) => (Some(text.to_lowercase()), None),
-        Some(text) => {
-            let since: Since = words::since(text).map_err(|error| {
-                Failure::usage(format!(
-                    "--at {text}: {error}; `dunlin backup ls` shows ids of 8 digits"
-                ))
-            })?;
-            (None, Some(since.instant(context.out.now())))
-        }
-        None => (None, None),
+/// Reads `--at` as an id or as a time.
+fn moment(at: Option<&str>, context: &Context) -> Result<(Option<String>, Option<u64>), Failure> {
+    let Some(text) = at.filter(|text| !is_id(text)) else {
+        return Ok((at.map(str::to_lowercase), None));
     };
-    let is_of_one = id.is_some() || args.path.is_some() || args.new.is_some();
-    if is_of_one && volumes.len() > 1 {
-        let names: Vec<String> = volumes.iter().map(ToString::to_string).collect();
-        let text = format!(
-            "name one of the volumes of {}: {}",
-            args.volume,
-            names.join(", ")
-        );
-        return Err(Failure::usage(text));
+    let since = words::since(text).map_err(|error| {
+        Failure::usage(format!(
+            "--at {text}: {error}; `dunlin backup ls` shows ids of 8 digits"
+        ))
+    })?;
+    // restic lists times without their fraction.
+    let rest = if matches!(since, Since::At(_)) && !text.contains('.') {
+        999
+    } else {
+        0
+    };
+    Ok((
+        None,
+        Some(since.instant(context.out.now()).saturating_add(rest)),
+    ))
+}
+
+fn remarks(backup: &Backup) -> String {
+    let is_sound = backup.verified.as_ref().map(|last| last.fault.is_none());
+    let all = [
+        (backup.foreign, "other cluster"),
+        (backup.cluster.is_none(), "unknown origin"),
+        (backup.incomplete, "incomplete set"),
+        (backup.safety, "before a restore"),
+        (is_sound == Some(true), "verified"),
+        (is_sound == Some(false), "verification failed"),
+    ];
+    Vec::from_iter(
+        all.into_iter()
+            .filter_map(|(applies, text)| applies.then_some(text)),
+    )
+    .join(", ")
+}
+
+fn confirm(question: &str) -> Result<(), Failure> {
+    let answer = prompt::line(&format!("{question} [y/N] "), "use --yes in scripts")?;
+    match answer.trim() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => Err(Failure::Refused {
+            message: "nothing was changed".to_owned(),
+            hint: None,
+        }),
     }
-    let mut all = Vec::new();
-    for volume in volumes {
-        // The new volume belongs to the same project unless its name says otherwise.
-        let to = args.new.as_ref().map(|name| match name.contains('/') {
-            true => name.clone(),
-            false => format!("{}/{name}", volume.namespace()),
-        });
-        let order = RestoreOrder {
+}
+
+async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
+    if !args.yes {
+        confirm("Delete these backups for good, each with the other volumes of its set?")?;
+    }
+    let mut all = Vec::<Backup>::new();
+    for id in args.ids.iter().map(|id| id.to_lowercase()) {
+        if all.iter().any(|gone| id.starts_with(&gone.id)) {
+            continue;
+        }
+        let removal = BackupRemoval {
+            id,
             target: args.from.clone(),
-            id: id.clone(),
-            at,
-            node: args.node.clone(),
-            path: args.path.clone(),
-            to,
         };
-        let (_input, output) = context.client.restore(&volume, &order).await?;
-        let restored: RestoredVolume = answer(output, context).await?;
-        if !context.json {
-            report(&restored, context)?;
-        }
-        all.push(restored);
-    }
-    show_json(&all, context)?;
-    Ok(Exit::Ok)
-}
-
-fn report(restored: &RestoredVolume, context: &mut Context) -> Result<(), Failure> {
-    let RestoredVolume {
-        volume,
-        node_name,
-        backup,
-        files,
-        bytes,
-        before,
-        kept,
-    } = restored;
-    let (time, bytes) = (timestamp(backup.at), size(*bytes));
-    let text = format!(
-        "{volume} on {node_name} is restored to its state at {time}: {files} files, {bytes}"
-    );
-    context.out.line(text)?;
-    if let Some(before) = before {
-        let text = format!(
-            "the previous data is saved as backup {} in {}",
-            before.id, before.target
-        );
-        context.out.note(text)?;
-    }
-    if *kept {
-        let text = format!(
-            "the previous data is kept for a day: `dunlin rollback {volume}` brings it back"
-        );
-        context.out.note(text)?;
-    }
-    Ok(())
-}
-
-async fn recover(args: &RecoverArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let target = match &args.target {
-        Some(target) => target.clone(),
-        None => {
-            let targets = context.client.backup_targets().await?;
-            let names: Vec<String> = targets.into_iter().map(|target| target.name).collect();
-            match &names[..] {
-                [only] => only.clone(),
-                [] => {
-                    let text = "there is no backup target; `dunlin backup target add` adds the one of the lost cluster";
-                    return Err(Failure::usage(text));
-                }
-                several => {
-                    let text = format!("name one of the backup targets: {}", several.join(", "));
-                    return Err(Failure::usage(text));
-                }
+        for gone in context.client.remove_backup(&removal).await?.backups {
+            if !context.json {
+                context.out.line(format!(
+                    "backup {} of {} is deleted from {}",
+                    gone.id, gone.volume, gone.target
+                ))?;
             }
+            all.push(gone);
         }
-    };
-    let (_input, output) = context.client.recover(&target).await?;
-    let recovered: Recovered = answer(output, context).await?;
+    }
     if context.json {
-        context.out.json(&recovered)?;
-        return Ok(Exit::Ok);
-    }
-    for restored in &recovered.volumes {
-        let (volume, at) = (&restored.volume, timestamp(restored.backup.at));
-        context
-            .out
-            .line(format!("volume {volume} is restored to its state at {at}"))?;
-    }
-    for service in &recovered.services {
-        let service = context.display(service);
-        context.out.line(format!("service {service} is deployed"))?;
-    }
-    if recovered.services.is_empty() && recovered.volumes.is_empty() {
-        context
-            .out
-            .line("everything in the backup is here already")?;
+        context.out.json(&all)?;
     }
     Ok(Exit::Ok)
 }

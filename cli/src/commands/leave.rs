@@ -10,7 +10,7 @@ use crate::failure::Failure;
 /// Arguments of `dunlin leave`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
-    /// Leave even if this node has replicas; other nodes take them over after it has gone
+    /// Leave even if this node stores backups or has replicas; other nodes take the replicas over after it has gone
     #[arg(short, long)]
     pub force: bool,
 }
@@ -26,6 +26,24 @@ pub async fn run(args: &LeaveArgs, context: &mut Context) -> Result<Exit, Failur
             ),
             hint: Some(format!("`dunlin drain {name}` first, or use --force")),
         });
+    }
+    let targets = context.client.backup_targets().await.unwrap_or_default();
+    for target in targets
+        .iter()
+        .filter(|target| target.node == Some(status.node.id))
+    {
+        let message = format!(
+            "{name} stores the backups of target {}, which leave with it",
+            target.name
+        );
+        if !args.force {
+            let hint = Some(format!(
+                "back up to another target and `dunlin backup target rm {}` first, or use --force",
+                target.name
+            ));
+            return Err(Failure::Refused { message, hint });
+        }
+        context.out.note(format!("warning: {message}"))?;
     }
     let answer = context.client.leave().await?;
     if context.json {

@@ -33,6 +33,14 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
             "{} is removed: its connections are closed, its changes are refused, and the cluster's keys are replaced",
             args.node
         ))?;
+        for target in context.client.backup_targets().await.unwrap_or_default() {
+            if let Some(fault) = target.fault {
+                context.out.note(format!(
+                    "warning: backup target {} cannot be used: {fault}",
+                    target.name
+                ))?;
+            }
+        }
         if answer.had_authority {
             context.out.line(format!(
                 "{} had the key of the certificate authority that devices trust for this cluster: the cluster makes a new one.\n\

@@ -73,6 +73,9 @@ pub async fn run(args: &StateArgs, context: &mut Context) -> Result<Exit, Failur
                 context.out.json(&imported)?;
                 return Ok(Exit::Ok);
             }
+            for note in &imported.notes {
+                context.out.note(format!("warning: {note}"))?;
+            }
             for service in &imported.services {
                 let service = context.display(service);
                 context.out.line(format!("service {service} is deployed"))?;
@@ -90,6 +93,7 @@ async fn import(state: SavedState, context: &Context) -> Result<StateImported, F
         let imported = context.client.import_state(&part).await?;
         all.services.extend(imported.services);
         all.items += imported.items;
+        all.notes.extend(imported.notes);
     }
     Ok(all)
 }

@@ -21,6 +21,9 @@ pub struct BackupMark {
     /// The member whose disk has the backup, if it is not stored outside the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
+    /// The last verification of any backup of the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified: Option<Box<Verification>>,
 }
 
 /// How a volume is backed up.
@@ -41,6 +44,12 @@ pub struct BackupPolicy {
     /// Command that runs alongside a replica after the copy, even if the copy failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
+    /// Whether the volume is saved without the other volumes of its services.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub alone: bool,
+    /// How its backups are verified.
+    #[serde(skip_serializing_if = "VerifyPolicy::is_empty")]
+    pub verify: VerifyPolicy,
 }
 
 impl BackupPolicy {
@@ -71,4 +80,47 @@ pub struct KeepBackups {
     /// Number of yearly backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub yearly: Option<u32>,
+}
+
+/// How the backups of a volume are verified.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct VerifyPolicy {
+    /// When the newest backup is restored into scratch space.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<Schedule>,
+    /// Command that runs on the restored data in the service's image, and must succeed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub command: Vec<String>,
+}
+
+impl VerifyPolicy {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The result of restoring a backup into scratch space.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Verification {
+    /// When it ended, in milliseconds since the Unix epoch.
+    pub at: u64,
+    /// The backup's id; empty if none was found.
+    pub backup: String,
+    /// Why it failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<String>,
+}
+
+impl Verification {
+    /// Shortens the texts, because every node stores them.
+    pub fn new(at: u64, backup: &str, fault: Option<&str>) -> Self {
+        let short = |text: &str| text.chars().filter(|c| !c.is_control()).take(200).collect();
+        Self {
+            at,
+            backup: short(backup),
+            fault: fault.map(short),
+        }
+    }
 }

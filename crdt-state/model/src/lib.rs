@@ -49,7 +49,9 @@ pub use alert::{
     NoticeStage, Problem, Receiver, alert_text,
 };
 pub use autoscale::{Aim, Autoscale, Load, MAX_SCALED, Metric, ScaleDecision, ScaleStamp, Season};
-pub use backup::{BACKUP_TARGETS, BackupMark, BackupPolicy, KeepBackups};
+pub use backup::{
+    BACKUP_TARGETS, BackupMark, BackupPolicy, KeepBackups, Verification, VerifyPolicy,
+};
 pub use constraint::{BadConstraint, Constraint, ConstraintOp, contradiction};
 pub use container::{
     BlkioConfig, ContainerOptions, DeviceMapping, DeviceRequest, HealthTimes, LifecycleHook,

@@ -259,7 +259,12 @@ fn size_of_volumes(report: &NodeReport) -> usize {
         let given = held.given.map_or(0, |_| GIVEN);
         let backup = held.backup.as_ref();
         let backup = backup.map_or(0, |backup| {
-            VOLUME + backup.target.len() + backup.node.map_or(0, |_| GIVEN)
+            VOLUME
+                + backup.target.len()
+                + backup.verified.as_ref().map_or(0, |last| {
+                    VOLUME + last.backup.len() + last.fault.as_ref().map_or(0, String::len)
+                })
+                + backup.node.map_or(0, |_| GIVEN)
         });
         VOLUME + name(&held.volume) + given + backup + line(held.lineage.as_ref())
     });

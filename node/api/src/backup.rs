@@ -1,6 +1,6 @@
 //! Volume backups and backup targets.
 
-use dunlin_model::{CopyKind, DataCopy, Lineage, ServiceKey, VolumeId};
+use dunlin_model::{CopyKind, DataCopy, Lineage, NodeId, ServiceKey, Verification, VolumeId};
 use serde::{Deserialize, Serialize};
 
 /// A location that stores backups.
@@ -13,6 +13,13 @@ pub struct BackupTarget {
     pub address: String,
     /// Whether the answering node has the credentials for this target.
     pub opens_here: bool,
+    /// The member that stores the backups, for `node:NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub node: Option<NodeId>,
+    /// Why that member cannot be used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<String>,
 }
 
 /// The backup targets, ordered by name.
@@ -100,6 +107,22 @@ pub struct Backup {
     /// Whether a restore made it before it changed some files. It is then restored only by its id.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub safety: bool,
+    /// All 64 digits of the id.
+    #[serde(default)]
+    pub full_id: String,
+    /// The other volumes that were saved at the same moment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub with: Vec<VolumeId>,
+    /// Whether the backup of one of those volumes is missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
+    /// Whether another cluster has made it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub foreign: bool,
+    /// The volume's last verification, if it was of this backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified: Option<Verification>,
 }
 
 impl Backup {
@@ -141,6 +164,9 @@ pub struct BackupList {
     pub backups: Vec<Backup>,
     /// Errors from targets that could not be read. Their backups are missing from the list.
     pub faults: Vec<String>,
+    /// Backups that are missing from the list because their own file is damaged.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<String>,
 }
 
 /// Selects the target for a backup.
@@ -149,7 +175,7 @@ pub struct BackupList {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct BackupOrder {
-    /// The target's name; optional if there is only one target.
+    /// The target's name; by default that of the volume's policy, or the only one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
 }
@@ -198,6 +224,12 @@ pub struct RestoreOrder {
     /// Another volume to restore into, named `namespace/name`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
+    /// Also restores the volumes that were saved at the same moment, all or none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub set: bool,
+    /// Further volumes of the namespace to restore on the same node, separated by commas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub also: Option<String>,
 }
 
 /// The result of a restore.
@@ -224,7 +256,7 @@ pub struct RestoredVolume {
 }
 
 /// The state that a new cluster recovered from the backups of a lost cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Recovered {
     /// Services that were deployed.
@@ -234,4 +266,94 @@ pub struct Recovered {
     pub volumes: Vec<RestoredVolume>,
     /// Number of secrets, configs and quotas.
     pub items: usize,
+    /// Services that stay stopped, because something that they need is lacking.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub stopped: Vec<ServiceKey>,
+    /// What did not come back, with advice. The recovery is whole only if this is empty.
+    #[serde(default)]
+    pub lacking: Vec<String>,
+    /// What differs from the lost cluster.
+    #[serde(default)]
+    pub notes: Vec<String>,
+}
+
+/// The result for the volume that a request names, and for the others of its set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithSet<T> {
+    /// The result for the named volume.
+    #[serde(flatten)]
+    pub named: T,
+    /// The results for the other volumes.
+    #[serde(default = "Vec::new", skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<T>,
+}
+
+/// Selects what a recovery brings back.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+pub struct RecoverOrder {
+    /// The target that has the desired state; all by default. Volumes are always searched in all targets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// Recovers the cluster that has made this backup, as it was then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// Recovers the cluster as it was at this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<u64>,
+    /// Changes nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+/// Selects a backup to verify, and a command to run on it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+pub struct VerifyOrder {
+    /// The name of the target that holds the backup; all targets are searched by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// The backup's id or a unique prefix of it; the newest backup by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// Selects the newest backup made at or before this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<u64>,
+    /// The command as a JSON array of words; by default that of the volume's policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    /// The name of the service in whose image the command runs, if several mount the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+}
+
+/// The result of a verification.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BackupVerified {
+    /// The backups of the set.
+    pub backups: Vec<Backup>,
+    /// The services that have a command to run on the data.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub services: Vec<ServiceKey>,
+    /// Why it failed.
+    pub fault: Option<String>,
+}
+
+/// Selects a backup to remove.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+pub struct BackupRemoval {
+    /// The backup's id, with at least 8 digits.
+    pub id: String,
+    /// The name of the target that holds the backup; all targets are searched by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
 }

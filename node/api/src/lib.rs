@@ -64,9 +64,9 @@ pub use alert::{
 };
 pub use alert_rule::{AlertRule, BadAlertRule, Comparison, Trigger, Unit};
 pub use backup::{
-    Backup, BackupCheck, BackupChecked, BackupList, BackupOrder, BackupQuery, BackupTarget,
-    BackupTargetAdded, BackupTargetList, BackupTargetRequest, Recovered, RestoreOrder,
-    RestoredVolume,
+    Backup, BackupCheck, BackupChecked, BackupList, BackupOrder, BackupQuery, BackupRemoval,
+    BackupTarget, BackupTargetAdded, BackupTargetList, BackupTargetRequest, BackupVerified,
+    RecoverOrder, Recovered, RestoreOrder, RestoredVolume, VerifyOrder, WithSet,
 };
 pub use cluster::{
     AuditEntry, AuditList, AvailabilityRequest, Counts, DnsStatus, DocumentStatus, LabelsRequest,

@@ -64,4 +64,7 @@ pub struct StateImported {
     pub services: Vec<ServiceKey>,
     /// Number of new secrets and configs.
     pub items: usize,
+    /// What differs from the saved state.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }

@@ -319,17 +319,29 @@ macro_rules! operations { ($consumer:ident) => { $consumer! {
         json(target VolumeId query VolumeTarget) -> VolumePromoted,
         by dunlin_data::operations::volumes::promote, client promote_volume;
 
-    /// Backs up a point-in-time state of a volume. The response uses exec frames: 5 a ping; 8 a note; 7 the Backup in
-    /// JSON; and last 9 success (0) or 10 an error (ErrorBody).
+    /// Backs up a volume and the others of its services, at one moment. The response uses exec frames: 5 a ping; 8 a
+    /// note; 7 the Backup in JSON, with the rest of its set in `others`; and last 9 success (0) or 10 an error
+    /// (ErrorBody).
     BackUpVolume: POST "/v1/volumes/{namespace}/{volume}/backup" in "backups" needs WriteIn,
         frames(target VolumeId query BackupOrder) -> String,
         by dunlin_data::operations::backups::save, client back_up;
 
-    /// Restores a volume or a part of it. The response uses the same frames as a backup; 7 is the RestoredVolume. The
-    /// existing data is backed up first. Refused while a replica runs with the volume.
+    /// Restores a volume, its set or a part of it. The response uses the same frames as a backup; 7 is the
+    /// RestoredVolume, with `others`. The existing data is kept. Refused while a replica runs with the volume.
     RestoreVolume: POST "/v1/volumes/{namespace}/{volume}/restore" in "backups" needs WriteIn,
         frames(target VolumeId query RestoreOrder) -> String,
         by dunlin_data::operations::backups::restore, client restore;
+
+    /// Restores a set into scratch space, runs a command on it, and records the result. The response uses the same
+    /// frames as a backup; 7 is the BackupVerified.
+    VerifyBackup: POST "/v1/volumes/{namespace}/{volume}/backup/verification" in "backups" needs WriteIn,
+        frames(target VolumeId query VerifyOrder) -> String,
+        by dunlin_data::operations::backups::verify, client verify_backup;
+
+    /// Deletes a backup and the rest of its set, and lists them.
+    RemoveBackup: DELETE "/v1/backups" in "backups" needs Everywhere,
+        json(query BackupRemoval) -> BackupList,
+        by dunlin_data::operations::backups::delete, client remove_backup;
 
     /// Lists the backups found in the backup targets.
     Backups: GET "/v1/backups" in "backups" needs Read,
@@ -351,15 +363,26 @@ macro_rules! operations { ($consumer:ident) => { $consumer! {
         json(target String) -> ChangeResponse,
         by dunlin_data::operations::backups::remove, client remove_backup_target;
 
+    /// Gives a backup target a new passphrase, which plain nodes do not get.
+    RekeyBackupTarget: POST "/v1/backup-targets/{target}/passphrase" in "backups" needs Admin,
+        json(target String) -> BackupTargetAdded,
+        by dunlin_data::operations::backups::rekey, client rekey_backup_target;
+
     /// Checks a backup target. The response uses the same frames as a backup; 7 is the BackupChecked.
     CheckBackupTarget: POST "/v1/backup-targets/{target}/check" in "backups" needs Everywhere,
         frames(target String query BackupCheck) -> String,
         by dunlin_data::operations::backups::check, client check_backup_target;
 
     /// Recovers a lost cluster from a backup target. The response uses the same frames as a backup; 7 is the Recovered.
-    /// Objects that already exist are kept.
+    /// Objects that already exist are kept. It ends with an error if anything lacks.
     Recover: POST "/v1/backup-targets/{target}/recovery" in "backups" needs Admin,
         frames(target String) -> String,
+        by dunlin_data::operations::backups::recover_from, client recover_from;
+
+    /// Recovers a lost cluster from all backup targets. The response uses the same frames as a backup; 7 is the
+    /// Recovered, which lists what lacks. Objects that already exist are kept.
+    RecoverCluster: POST "/v1/recovery" in "backups" needs Admin,
+        frames(query RecoverOrder) -> String,
         by dunlin_data::operations::backups::recover, client recover;
 
     /// Exchanges a user ticket for a certificate for the key of this TLS connection. Needs no certificate: the ticket's

@@ -14,6 +14,7 @@ mod http;
 mod index;
 mod keys;
 mod lock;
+mod members;
 mod pack;
 mod repository;
 mod rescue;
@@ -36,7 +37,7 @@ use tokio::runtime::Handle;
 pub use address::{Address, BadAddress, Url};
 pub use fault::{Fault, Stop};
 pub use keys::Keys;
-pub use repository::{Backup, Keep, Repository, Subject};
+pub use repository::{Backup, Repository, Subject};
 pub use restore::{Restored, SQLITE_LOGS};
 pub use serve::serve;
 

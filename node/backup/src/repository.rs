@@ -5,13 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustic_core::jiff::Zoned;
 use rustic_core::repofile::{KeyId, SnapshotFile};
 use rustic_core::{
-    ConfigOptions, Credentials, FileType, Id, IndexedFullStatus, KeepOptions, KeyOptions,
-    OpenStatus, ReadBackend as _, RepositoryBackends, RepositoryOptions, RusticResult,
+    ConfigOptions, Credentials, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus,
+    ReadBackend as _, RepositoryBackends, RepositoryOptions, RusticResult,
 };
-use serde::{Deserialize, Serialize};
 
 use crate::cipher::Cipher;
 use crate::fault::{Fault, Faults, brief, locked};
@@ -66,18 +64,6 @@ pub struct Backup {
     pub added: u64,
 }
 
-/// How many backups of a volume are kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Keep {
-    pub last: Option<u32>,
-    pub hourly: Option<u32>,
-    pub daily: Option<u32>,
-    pub weekly: Option<u32>,
-    pub monthly: Option<u32>,
-    pub yearly: Option<u32>,
-}
-
 impl Repository {
     fn new(open: rustic_core::Repository<OpenStatus>, faults: Faults, place: Arc<Backend>) -> Self {
         let locks = Locks {
@@ -106,9 +92,10 @@ impl Repository {
         let mut config = ConfigOptions::default();
         config.set_datapack_size = FILE_SIZE.parse().ok();
         config.set_datapack_size_limit = MAX_FILE_SIZE.parse().ok();
-        let credentials = Credentials::password(&access.passphrase);
+        let credentials = Credentials::Masterkey(crate::members::marked_key());
         let open = faults.run(|| repository.init(&credentials, &KeyOptions::default(), &config))?;
-        remember(&open, access, network);
+        let file = faults.run(|| open.add_key(&access.passphrase, &KeyOptions::default()))?;
+        network.keys.remember(&access.passphrase, file, open.key());
         Ok(Self::new(open, faults, place))
     }
 
@@ -123,7 +110,10 @@ impl Repository {
         }
         let files = faults.run(|| place.list(FileType::Key))?;
         let has = |file: &KeyId| files.contains(file);
-        let credentials = match network.keys.find(&access.passphrase, has) {
+        let credentials = match access
+            .master_key()
+            .or_else(|| network.keys.find(&access.passphrase, has))
+        {
             Some(key) => Credentials::Masterkey(key),
             None => {
                 show_sound_keys(&place)?;
@@ -235,28 +225,6 @@ impl Repository {
     pub(crate) fn short_wait(&self) -> Duration {
         self.long_wait().min(Duration::from_secs(15))
     }
-
-    /// Forgets the backups of this name that `keep` does not retain, and frees data that has been unused for a day.
-    /// Returns the number of backups forgotten.
-    ///
-    /// # Errors
-    /// When the repository cannot be read or written.
-    pub fn tidy(&self, name: &str, keep: &Keep) -> Result<usize, Fault> {
-        let Some(options) = keep.options() else {
-            return Ok(0);
-        };
-        let all = self.snapshots()?;
-        let own = all
-            .into_iter()
-            .filter(|snapshot| snapshot.paths.contains(name));
-        let judged = self
-            .faults
-            .run(|| options.apply(own.collect(), &Zoned::now()))?;
-        let old = judged.iter().filter(|judged| !judged.keep);
-        let old: Vec<_> = old.map(|judged| judged.snapshot.id.to_string()).collect();
-        self.remove(&old)?;
-        Ok(old.len())
-    }
 }
 
 fn unreadable(snapshot: &Id) -> String {
@@ -326,23 +294,5 @@ impl Backup {
             bytes: summary.map_or(0, |s| s.total_bytes_processed),
             added: summary.map_or(0, |s| s.data_added_packed),
         })
-    }
-}
-
-impl Keep {
-    fn options(&self) -> Option<KeepOptions> {
-        if *self == Self::default() {
-            return None;
-        }
-        let number = |count: Option<u32>| count.map(|n| i32::try_from(n).unwrap_or(i32::MAX));
-        let mut options = KeepOptions::default();
-        // Always keep the newest backup.
-        options.keep_last = Some(number(self.last).unwrap_or(1).max(1));
-        options.keep_hourly = number(self.hourly);
-        options.keep_daily = number(self.daily);
-        options.keep_weekly = number(self.weekly);
-        options.keep_monthly = number(self.monthly);
-        options.keep_yearly = number(self.yearly);
-        Some(options)
     }
 }

@@ -13,7 +13,8 @@ mod request;
 
 pub use admission::{Admitted, admit};
 pub use request::{
-    BackupRequest, CertificateRequest, CopyAct, Restore, StoredAct, StreamRequest, VolumeAct,
+    BackupRequest, CertificateRequest, CopyAct, Restore, StoredAct, StreamRequest, Verify,
+    VolumeAct,
 };
 
 use std::io;

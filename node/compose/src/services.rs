@@ -86,6 +86,7 @@ pub(super) fn services(
         }
     }
     let keys: Vec<ServiceKey> = left_out.keys().cloned().collect();
+    super::volumes::assign_commands(report, scope, &mut found);
     (linked(report, found, &keys), left_out)
 }
 

@@ -1,23 +1,22 @@
 //! `volumes`, of services and at the top level.
 
+mod backup;
+
 use std::collections::BTreeMap;
 use std::path::{Component, MAIN_SEPARATOR, Path, PathBuf};
 
 use dunlin_state::model::{
-    BackupPolicy, Failover, KeepBackups, Standby, VolumeDriver, VolumeMount, VolumeScope,
-    is_volume_name,
+    BackupPolicy, Failover, Standby, VolumeDriver, VolumeMount, VolumeScope, is_volume_name,
 };
 
+pub(super) use self::backup::assign_commands;
+use self::backup::{Backup, backup};
 use super::Scope;
 use super::deploy::labels;
-use super::job::schedule;
 use super::read::View;
 use super::report::Report;
-use super::service::command;
 use super::suggest::closest;
-use super::support::{
-    BACKUP_KEEP, BIND_DUNLIN, STANDBY, TOP_VOLUME, VOLUME, VOLUME_BACKUP, VOLUME_DUNLIN,
-};
+use super::support::{BIND_DUNLIN, STANDBY, TOP_VOLUME, VOLUME, VOLUME_DUNLIN};
 use crate::units::{bytes, duration_ms};
 
 /// Short-syntax options that control how the engine treats a mount. The relevant ones are read as container options.
@@ -41,9 +40,6 @@ const SEPARATORS: &[char] = &['-', '_', '.'];
 
 const MAX_MOUNTS: usize = 128;
 
-/// Maximum number of backups of one kind to keep: three years of daily backups.
-const MAX_KEPT: u32 = 1_100;
-
 /// Declared volumes, by their keys in the file.
 pub(super) type Declared = BTreeMap<String, Volume>;
 
@@ -55,7 +51,7 @@ pub(super) struct Volume {
     allow_empty: bool,
     standby: Option<Standby>,
     driver: Option<VolumeDriver>,
-    backup: Option<BackupPolicy>,
+    backup: Option<Backup>,
     /// The declaration as written, if the volume is a host path.
     bound: Option<BoundVolume>,
 }
@@ -218,53 +214,12 @@ fn describe_own(report: &mut Report, view: &View<'_>, volume: &mut Volume) {
     }
 }
 
-fn backup(report: &mut Report, view: &View<'_>) -> BackupPolicy {
-    let mut policy = BackupPolicy::default();
-    let mut is_scheduled = false;
-    for (key, field) in report.section(view, &VOLUME_BACKUP) {
-        match key {
-            "schedule" => {
-                is_scheduled = true;
-                policy.schedule = schedule(report, &field);
-            }
-            "to" => policy.to = report.line(&field).map(str::to_owned),
-            "keep" => policy.keep = keep(report, &field),
-            "before" => policy.before = command(report, &field),
-            "after" => policy.after = command(report, &field),
-            _ => report.unhandled(&field),
-        }
-    }
-    if !is_scheduled {
-        let hint =
-            "write for example 'schedule: \"0 3 * * *\"'; `dunlin backup run` needs nothing here";
-        report.fault_hint(view, "this backup has no schedule", hint);
-    }
-    policy
-}
-
-fn keep(report: &mut Report, view: &View<'_>) -> KeepBackups {
-    let mut keep = KeepBackups::default();
-    for (key, field) in report.section(view, &BACKUP_KEEP) {
-        let number = report.number(&field, 0, MAX_KEPT);
-        match key {
-            "last" => keep.last = number,
-            "hourly" => keep.hourly = number,
-            "daily" => keep.daily = number,
-            "weekly" => keep.weekly = number,
-            "monthly" => keep.monthly = number,
-            "yearly" => keep.yearly = number,
-            _ => report.unhandled(&field),
-        }
-    }
-    keep
-}
-
 /// The backup policies of the mounted volumes, keyed by name.
 pub(super) fn backups(scope: &Scope<'_>, mounts: &[VolumeMount]) -> BTreeMap<String, BackupPolicy> {
     let used = |name: &str| mounts.iter().any(|mount| mount.source == name);
     let saved = scope.volumes.values().filter(|volume| used(&volume.name));
     saved
-        .filter_map(|volume| Some((volume.name.clone(), volume.backup.clone()?)))
+        .filter_map(|volume| Some((volume.name.clone(), volume.backup.as_ref()?.policy.clone())))
         .collect()
 }
 

@@ -1,41 +1,45 @@
 //! Backs up and restores this node's volumes, and serves the repositories that it hosts for other nodes.
 
+mod catalog;
+mod commands;
+pub mod doctor;
 mod part;
 mod recover;
+mod restore;
+mod save;
 mod schedule;
-mod state;
+pub(crate) mod state;
+mod turns;
+mod verify;
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_api::{
-    Backup, BackupChecked, ErrorBody, ErrorCode, ExecFrame, PING_EVERY, RestoredVolume,
+    Backup, BackupChecked, ErrorBody, ErrorCode, ExecFrame, PING_EVERY, RecoverOrder, Recovered,
+    WithSet,
 };
-use dunlin_backup::{Restored, Subject};
 use dunlin_base::Caller;
 use dunlin_base::clock::wall_millis;
-use dunlin_base::streams::{BackupRequest, Restore, Stream, VolumeAct, frames};
-use dunlin_core::io::{VolumeEvent, WorkloadId};
-use dunlin_core::services::backups::commands_in;
-use dunlin_runtime::archive::{PIECE, discard, scratch, sync};
-use dunlin_runtime::{Snapshot, times_are_reliable};
+use dunlin_base::streams::{BackupRequest, Stream, frames};
+use dunlin_core::io::VolumeEvent;
+use dunlin_runtime::archive::PIECE;
 use dunlin_state::model::{BACKUP_TARGETS, BackupMark, VolumeId};
+use serde::Serialize;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::targets::{Target, due_of, key, name_of, shown, tag};
-use crate::volume::{self, failed, unanswered};
-use crate::{Data, copies, removed};
+use crate::targets::key;
+use crate::volume::failed;
+use crate::{Data, removed, switch};
 
+pub(crate) use catalog::Listing;
 pub(crate) use schedule::follow;
+pub(crate) use turns::Turns;
 
-/// Timeout of a command before or after a snapshot: enough to dump a large database.
+/// Timeout of a command of a backup or verification: enough to dump a large database.
 const COMMAND: Duration = Duration::from_secs(3_600);
-/// Two changes of a file within this many milliseconds may have the same timestamp.
-const UNSETTLED: u64 = 2_000;
 
 pub async fn serve(
     server: &Data,
@@ -111,23 +115,24 @@ async fn act(
     let author = &caller.author();
     let answer = match request {
         BackupRequest::Save { volume, target } => {
-            let saved = save(server, volume, target, None, to).await;
-            record(
-                server,
-                &format!("{author} backs up volume {volume} to {target}"),
-                &saved,
-            );
-            serde_json::to_vec(&saved?)
+            let set = save::set_of(server, volume).await?;
+            let saved = save::save(server, &set, target, &save::Reason::Manual, to).await;
+            let text = format!("{author} backs up {} to {target}", names(&set));
+            record(server, &text, &saved);
+            with_set(saved?)
         }
         BackupRequest::Restore(order) => {
-            let restored = restore(server, order, author, to).await;
-            let (volume, backup) = (&order.volume, &order.backup);
-            let text = format!(
-                "{author} restores volume {volume} from backup {} of {}",
-                backup.id, backup.target
-            );
+            let set = names(&one_namespace(&order.volume, &order.with)?);
+            let restored = restore::restore(server, order, to).await;
+            let Backup { id, target, .. } = &order.backup;
+            let text = format!("{author} restores {set} from backup {id} of {target}");
             record(server, &text, &restored);
-            serde_json::to_vec(&restored?)
+            with_set(restored?)
+        }
+        BackupRequest::Verify(order) => {
+            one_namespace(&order.backup.volume, &order.with)?;
+            let confined = order.confined || caller.confined().is_some();
+            serde_json::to_vec(&verify::verify(server, order, confined, author, to).await?)
         }
         BackupRequest::Check { target, all } => {
             let (opened, all) = (server.backups.target(target)?, *all);
@@ -137,13 +142,15 @@ async fn act(
             serde_json::to_vec(&BackupChecked { target, faults })
         }
         BackupRequest::Recover { target } => {
-            let recovered = recover::recover(server, target, caller, to).await;
-            record(
-                server,
-                &format!("{author} recovers the cluster from {target}"),
-                &recovered,
-            );
-            serde_json::to_vec(&recovered?)
+            let order = RecoverOrder {
+                target: Some(target.clone()),
+                ..RecoverOrder::default()
+            };
+            // Clients of this request do not read what lacks.
+            serde_json::to_vec(whole(&recover(server, &order, caller, to).await)?)
+        }
+        BackupRequest::RecoverCluster(order) => {
+            serde_json::to_vec(&recover(server, order, caller, to).await?)
         }
         BackupRequest::Removed { namespace } => {
             serde_json::to_vec(&removed::list(server, namespace).await?)
@@ -181,258 +188,82 @@ pub(crate) async fn patiently<T>(
     }
 }
 
-/// Backs up a point-in-time view of a local volume. `due` is the scheduled time, for a scheduled backup.
-async fn save(
-    server: &Data,
-    volume: &VolumeId,
-    target: &str,
-    due: Option<u64>,
-    to: &mut (impl AsyncWrite + Unpin),
-) -> Result<Backup, ErrorBody> {
-    let opened = server.backups.target(target)?;
-    if let Some(made) = made_elsewhere(server, &opened, volume, due).await? {
-        mark(server, volume, &made)?;
-        return Ok(made);
-    }
-    let path = server.volumes.path(volume);
-    loop {
-        let settled = settled(&path).await?;
-        let writers = copies::writers(&server.engine, std::slice::from_ref(volume)).await?;
-        let copy = match writers.is_empty() {
-            true => None,
-            false => Some(take(server, volume, writers.clone(), &path, to).await?),
-        };
-        let (name, tag, path) = (name_of(volume), tag(due), path.clone());
-        let work = server.backups.with(&opened, move |open| {
-            let subject = Subject {
-                name,
-                tags: Vec::from_iter(tag),
-                at: None,
-                settled,
-            };
-            match &copy {
-                Some(copy) => open.save_copy(copy.directory(), &subject),
-                None => open.save(&path, &subject),
-            }
-        });
-        let saved = patiently(to, work).await?;
-        // A volume that was read in place may have been changed by a replica that started in the meantime.
-        let is_torn = writers.is_empty()
-            && !copies::writers(&server.engine, std::slice::from_ref(volume))
-                .await?
-                .is_empty();
-        let is_replaced = is_replaced(server, volume).await?;
-        if is_torn || is_replaced {
-            let id = saved.id;
-            let work = server.backups.with(&opened, move |open| open.forget(&id));
-            patiently(to, work).await?;
-            match is_replaced {
-                true => {
-                    return Err(failed(
-                        &"another node has the active copy of the volume now",
-                    ));
-                }
-                false => continue,
-            }
+/// Sends a line to the client. The work continues if the client has gone.
+async fn note(to: &mut (impl AsyncWrite + Unpin), text: String) {
+    let _gone = frames::note(to, text).await;
+}
+
+fn names(set: &[VolumeId]) -> String {
+    let all = Vec::from_iter(set.iter().map(ToString::to_string)).join(", ");
+    format!("volume{} {all}", if set.len() == 1 { "" } else { "s" })
+}
+
+fn with_set<T: Serialize>(all: Vec<T>) -> serde_json::Result<Vec<u8>> {
+    let mut all = all.into_iter();
+    serde_json::to_vec(&all.next().map(|named| WithSet {
+        named,
+        others: all.collect(),
+    }))
+}
+
+/// The volumes of a request. Its sender has proven a right only for the namespace of the first.
+fn one_namespace(first: &VolumeId, others: &[Backup]) -> Result<Vec<VolumeId>, ErrorBody> {
+    let mut set = vec![first.clone()];
+    for Backup { volume, .. } in others {
+        if volume.namespace() != first.namespace() || set.contains(volume) {
+            return Err(failed(&format!(
+                "volume {volume} is named twice, or is of another namespace"
+            )));
         }
-        let saved = shown(saved, target).ok_or_else(|| failed(&"it has no name"))?;
-        mark(server, volume, &saved)?;
-        return Ok(saved);
+        set.push(volume.clone());
     }
+    Ok(set)
 }
 
-/// Whether another node's copy is active. A backup of the copy here would then pass for the newest data.
-async fn is_replaced(server: &Data, volume: &VolumeId) -> Result<bool, ErrorBody> {
-    let (volume, me) = (volume.clone(), server.node);
-    let asked = server.engine.ask(move |engine| {
-        let mut copies = engine.volumes().into_iter();
-        copies.any(|copy| copy.held.volume == volume && copy.counts && copy.node != me)
-    });
-    asked.await.map_err(unanswered)
-}
-
-/// The time before which file timestamps reliably show changes in this directory; `None` if they can miss changes.
-async fn settled(directory: &Path) -> Result<Option<u64>, ErrorBody> {
-    let (directory, before) = (
-        directory.to_owned(),
-        wall_millis().saturating_sub(UNSETTLED),
-    );
-    let reported = spawn_blocking(move || {
-        // Writes through a memory mapping may update the timestamps only after a sync.
-        sync(&directory)?;
-        times_are_reliable(&directory)
-    });
-    let reported = reported.await.map_err(|panic| failed(&panic))?;
-    Ok(reported.map_err(|error| failed(&error))?.then_some(before))
-}
-
-/// Finds a backup that another node made for this due time before the volume moved here.
-async fn made_elsewhere(
+async fn recover(
     server: &Data,
-    target: &Target,
-    volume: &VolumeId,
-    due: Option<u64>,
-) -> Result<Option<Backup>, ErrorBody> {
-    if due.is_none() {
-        return Ok(None);
-    }
-    let name = name_of(volume);
-    let work = server.backups.list(target);
-    let mut found = work.await?.into_iter();
-    let found = found.find(|backup| backup.name == name && due_of(&backup.tags) >= due);
-    Ok(found.and_then(|found| shown(found, &target.name)))
-}
-
-/// Takes a snapshot of a volume that is in use, between the service's `before` and `after` commands.
-async fn take(
-    server: &Data,
-    volume: &VolumeId,
-    writers: Vec<WorkloadId>,
-    path: &Path,
+    order: &RecoverOrder,
+    caller: &Caller,
     to: &mut (impl AsyncWrite + Unpin),
-) -> Result<Snapshot, ErrorBody> {
-    let asked = volume.clone();
-    let found = server.engine.ask(move |engine| {
-        writers.into_iter().find_map(|writer| {
-            let (service, running) = (&writer.slot.service, engine.running_spec(&writer.slot));
-            let policy = commands_in(engine.desired(), service, running.as_deref(), &asked);
-            Some(policy.transpose()?.map(|policy| (writer, policy.clone())))
-        })
-    });
-    let Some(found) = found.await.map_err(unanswered)? else {
-        return copies::take_one(server, volume, path, to).await;
-    };
-    let (writer, policy) = found.map_err(|outdated| failed(&outdated))?;
-    let ready = patiently(to, run(server, &writer, &policy.before)).await;
-    let copy = match ready {
-        Ok(()) => copies::take_one(server, volume, path, to).await,
-        Err(body) => Err(body),
-    };
-    let after = patiently(to, run(server, &writer, &policy.after)).await;
-    let copy = copy?;
-    after.map(|()| copy)
+) -> Result<Recovered, ErrorBody> {
+    let recovered = Box::pin(recover::recover(server, order, caller, to)).await;
+    if !order.dry_run {
+        record(
+            server,
+            &format!("{} recovers the cluster from its backups", caller.author()),
+            &whole(&recovered),
+        );
+    }
+    recovered
 }
 
-/// Runs one of a service's backup commands.
-async fn run(server: &Data, beside: &WorkloadId, command: &[String]) -> Result<(), ErrorBody> {
-    let Some(program) = command.first() else {
-        return Ok(());
-    };
-    let ran = server.runtimes.execute(beside, command, COMMAND).await;
-    ran.map_err(|why| failed(&format!("'{program}' has failed in {}: {why}", beside.slot)))
+fn whole(recovered: &Result<Recovered, ErrorBody>) -> Result<&Recovered, ErrorBody> {
+    let recovered = recovered.as_ref().map_err(Clone::clone)?;
+    match &recovered.lacking[..] {
+        [] => Ok(recovered),
+        [first, rest @ ..] => Err(failed(&format!(
+            "the recovery is not whole (lack 1 of {}): {first}",
+            rest.len() + 1
+        ))),
+    }
 }
 
-fn mark(server: &Data, volume: &VolumeId, backup: &Backup) -> Result<(), ErrorBody> {
+/// Reports a backup of a local volume to the cluster.
+async fn mark(server: &Data, backup: &Backup) -> Result<(), ErrorBody> {
+    let now = wall_millis();
     let mark = BackupMark {
-        at: backup.at,
-        due: backup.due,
+        // A time in the future would hide all later backups, and hold up the schedule.
+        at: backup.at.min(now),
+        due: backup.due.filter(|due| *due <= now),
         target: backup.target.clone(),
-        node: None,
+        node: server
+            .backups
+            .target(&backup.target)?
+            .host(server.node)
+            .await,
+        verified: None,
     };
-    let event = VolumeEvent::Saved(volume.clone(), mark);
-    server.engine.volume(event).map_err(unanswered)
-}
-
-async fn restore(
-    server: &Data,
-    order: &Restore,
-    author: &str,
-    to: &mut (impl AsyncWrite + Unpin),
-) -> Result<RestoredVolume, ErrorBody> {
-    let Restore {
-        volume,
-        backup,
-        path,
-    } = order;
-    let import = volume::Order {
-        volume: volume.clone(),
-        act: VolumeAct::Import { force: true },
-        author: author.to_owned(),
-    };
-    volume::allows(server, &import).await?;
-    let opened = server.backups.target(&backup.target)?;
-    let (asked, me) = (volume.clone(), server.node);
-    let here = server.engine.ask(move |engine| {
-        let mut copies = engine.volumes().into_iter();
-        copies.any(|copy| copy.node == me && copy.held.volume == asked && copy.held.used)
-    });
-    let here = here.await.map_err(unanswered)?;
-    // A mistaken restore loses nothing: a full restore keeps the old data for a day, and a partial one makes a backup
-    // first.
-    let part = path.as_ref().filter(|_| here);
-    let before = match part {
-        Some(_) => Some(save(server, volume, &backup.target, None, to).await?),
-        None => None,
-    };
-    let (new, Restored { files, bytes }) =
-        fetch(server, &opened, order, part.is_some(), to).await?;
-    // A replica may have started meanwhile.
-    if let Err(body) = volume::allows(server, &import).await {
-        volume::delete(new, volume).await;
-        return Err(body);
-    }
-    let mut kept = false;
-    match part {
-        Some(path) => {
-            let (place, path) = (server.volumes.path(volume), path.clone());
-            let put = spawn_blocking(move || part::graft(&place, Path::new(&path), &new)).await;
-            put.map_err(|panic| failed(&panic))?
-                .map_err(|error| failed(&format!("nothing was changed: {error}")))?;
-        }
-        None => {
-            let new = crate::switch::Incoming {
-                volume: volume.clone(),
-                data: new,
-                parent: Some((backup.lineage.clone(), Some(backup.at))),
-            };
-            kept = crate::switch::activate(server, vec![new], dunlin_state::model::Cause::Restore)
-                .await?;
-        }
-    }
-    if *volume == backup.volume {
-        mark(server, volume, before.as_ref().unwrap_or(backup))?;
-    }
-    Ok(RestoredVolume {
-        volume: volume.clone(),
-        node_name: server.name.clone(),
-        backup: backup.clone(),
-        files,
-        bytes,
-        before,
-        kept,
-    })
-}
-
-/// Restores the data into a new folder next to the volumes.
-async fn fetch(
-    server: &Data,
-    target: &Target,
-    order: &Restore,
-    is_grafted: bool,
-    to: &mut (impl AsyncWrite + Unpin),
-) -> Result<(PathBuf, Restored), ErrorBody> {
-    let root = server.volumes.root().to_owned();
-    let (id, part) = (
-        order.backup.id.clone(),
-        order.path.clone().unwrap_or_default(),
-    );
-    let work = server.backups.with(target, move |open| {
-        let broken = |error: std::io::Error| dunlin_backup::Fault::Failed(error.to_string());
-        let new = scratch(&root).map_err(broken)?;
-        let restored = match is_grafted {
-            true => open.restore_with_parents(&id, Path::new(&part), &new),
-            false => open.restore(&id, Path::new(&part), &new),
-        };
-        match restored.and_then(|done| sync(&new).map(|()| done).map_err(broken)) {
-            Ok(done) => Ok((new, done)),
-            Err(fault) => {
-                // Leftovers are deleted at the next start.
-                let _left = discard(&new);
-                Err(fault)
-            }
-        }
-    });
-    patiently(to, work).await
+    switch::tell(server, VolumeEvent::Saved(backup.volume.clone(), mark)).await
 }
 
 fn record<T>(server: &Data, what: &str, done: &Result<T, ErrorBody>) {

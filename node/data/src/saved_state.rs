@@ -9,7 +9,12 @@ use dunlin_base::handle::EngineHandle;
 use dunlin_core::engine::Engine;
 use dunlin_runtime::SecretVault;
 use dunlin_state::desired::{Command, Desired, MAX_COMMANDS, NewItem};
-use dunlin_state::model::{BACKUP_TARGETS, ItemKey, ItemKind, Rebalancing, ServiceSpec};
+use dunlin_state::model::{
+    BACKUP_TARGETS, Failover, ItemKey, ItemKind, Rebalancing, ServiceSpec, Standby,
+};
+
+use crate::targets::RECOVERY;
+use crate::volume::unanswered;
 
 /// Collects the desired state without the values of secrets. Leaves out job runs, which are over, and backup targets,
 /// because a user who restores already has their credentials.
@@ -38,7 +43,7 @@ pub(crate) fn gather(engine: &Engine) -> SavedState {
     SavedState {
         services: services.collect(),
         items: items
-            .filter(|item| item.name.namespace() != BACKUP_TARGETS)
+            .filter(|item| ![BACKUP_TARGETS, RECOVERY].contains(&item.name.namespace()))
             .collect(),
         quotas: BTreeMap::clone(&desired.quotas),
         rebalancing: Rebalancing {
@@ -111,6 +116,37 @@ fn put(vault: &SecretVault, item: &SavedItem) -> Result<Command, ErrorBody> {
     })
 }
 
+/// Replaces the voters of a strict singleton, which may be lost. Returns a note if this cluster has too few nodes.
+pub(crate) async fn adapt(
+    engine: &EngineHandle,
+    saved: &mut SavedService,
+) -> Result<Option<String>, ErrorBody> {
+    let (service, policy) = (&saved.service, &mut saved.spec.policy);
+    if std::mem::take(&mut policy.voters).is_empty() {
+        return Ok(None);
+    }
+    let nodes = engine
+        .ask(|engine| engine.reachable().count())
+        .await
+        .map_err(unanswered)?;
+    policy.chooses_voters = nodes >= Standby::LEAST_VOTERS;
+    if policy.chooses_voters {
+        return Ok(None);
+    }
+    let mut change = "is not a strict singleton";
+    for standby in policy
+        .standby
+        .values_mut()
+        .filter(|standby| standby.failover == Failover::Auto)
+    {
+        standby.failover = Failover::Ask;
+        change = "has 'failover: ask' and is not a strict singleton";
+    }
+    Ok(Some(format!(
+        "{service} {change} now, because voters need three nodes; add them and deploy its file again"
+    )))
+}
+
 /// The commands that deploy a service without its references to particular nodes, which may be lost.
 pub(crate) fn deploy(saved: SavedService) -> [Command; 2] {
     let SavedService {
@@ -120,7 +156,7 @@ pub(crate) fn deploy(saved: SavedService) -> [Command; 2] {
         running,
     } = saved;
     spec.original = None;
-    spec.policy.voters.clear();
+
     let constraints = &mut spec.placement.constraints;
     constraints.retain(|constraint| !constraint.is_about_names());
     [

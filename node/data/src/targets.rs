@@ -1,12 +1,13 @@
 //! Backup targets: their credentials, and how a node connects to them.
 //!
-//! Each target is a secret in the namespace [`BACKUP_TARGETS`], which every member may decrypt.
+//! Each target is a secret in the namespace [`BACKUP_TARGETS`], which every member may decrypt. It holds the
+//! repository's key. The passphrase is a secret in [`RECOVERY`], which only nodes with the right to all secrets get.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use dunlin_api::{Backup, ErrorBody, ErrorCode};
+use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_backup::{
     Access, Address, Backup as Saved, Connect, Connection, Fault, Network, Repository, Stop,
 };
@@ -15,16 +16,36 @@ use dunlin_base::events::EventLog;
 use dunlin_base::handle::EngineHandle;
 use dunlin_base::nodes::place;
 use dunlin_base::streams::{BackupRequest, StreamRequest, Streams};
+use dunlin_core::engine::Engine;
+use dunlin_core::liveness::NodeHealth;
 use dunlin_gossip::membership::Distance;
 use dunlin_runtime::SecretVault;
-use dunlin_state::model::{BACKUP_TARGETS, ItemKey, NodeId, VolumeId};
+use dunlin_state::model::{BACKUP_TARGETS, BackupPolicy, ItemKey, NodeId, VolumeId};
+use dunlin_trust::PublicKey;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
+use crate::backup::Turns;
+use crate::volume::{failed, unanswered};
+
 /// The label on a target's secret that holds its address.
 pub(crate) const ADDRESS: &str = "address";
+/// The namespace of the passphrases.
+pub(crate) const RECOVERY: &str = "dunlin-recovery";
+/// The types of file systems whose data is on other hosts: NFS, three of SMB, FUSE, Ceph, 9P, AFS and Lustre.
+const REMOTE: [u32; 9] = [
+    0x6969,
+    0x517b,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x6573_5546,
+    0x00c3_6400,
+    0x0102_1997,
+    0x5346_414f,
+    0x0bd0_0bd0,
+];
 /// The folder in the data directory with the repositories that this node hosts for others.
 const KEPT: &str = "backups";
 /// Maximum concurrent heavy repository operations. Each may take 200 MB and run for hours.
@@ -37,16 +58,30 @@ const SHORT: usize = 4;
 pub(crate) struct Target {
     #[serde(skip)]
     pub(crate) name: String,
-    address: String,
+    pub(crate) address: String,
     /// The member that hosts the repository. The id stays valid if the member is renamed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    node: Option<NodeId>,
+    pub(crate) node: Option<NodeId>,
+    /// Whether no plain node ever had the passphrase, so that a state without a seal is forged.
+    #[serde(default)]
+    pub(crate) sealed_only: bool,
     #[serde(flatten)]
     pub(crate) access: Access,
 }
 
+/// The content of a secret in [`RECOVERY`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RecoveryKey {
+    pub(crate) passphrase: String,
+    /// Keys the hash of a state, against which members could otherwise test guesses of secrets.
+    pub(crate) salt: [u8; 32],
+}
+
 #[derive(Clone)]
 pub(crate) struct Backups {
+    pub(crate) turns: Turns,
+    /// Held during a verification, which needs room for a whole set.
+    pub(crate) verifying: Arc<tokio::sync::Mutex<()>>,
     pub(crate) engine: EngineHandle,
     pub(crate) vault: Arc<SecretVault>,
     streams: Streams,
@@ -67,7 +102,73 @@ impl Target {
             address: address.to_string(),
             node,
             access,
+            sealed_only: false,
         }
+    }
+
+    /// Decrypts a target's address and credentials.
+    pub(crate) fn open(vault: &SecretVault, name: &str) -> Result<Self, ErrorBody> {
+        let key = key(name)?;
+        let value = vault.value(&key).ok_or_else(|| {
+            let text = format!("this node cannot open a backup target '{name}'");
+            let hint = "`dunlin backup target ls` lists them; a node gets the key of a new one within seconds";
+            ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint)
+        })?;
+        let read = serde_json::from_slice::<Self>(&value);
+        let read = read.map_err(|_unlike| {
+            let text = format!("secret '{key}' is not a backup target that this release can read");
+            ErrorBody::new(ErrorCode::Refused, text)
+        })?;
+        let name = name.to_owned();
+        Ok(Self { name, ..read })
+    }
+
+    /// `None` if release 0.1.0 has added the target: every member then has the passphrase.
+    pub(crate) fn recovery_key(
+        &self,
+        vault: &SecretVault,
+    ) -> Result<Option<RecoveryKey>, ErrorBody> {
+        if !self.access.is_member_key() {
+            return Ok(None);
+        }
+        let key = vault
+            .value(&recovery_secret(&self.name)?)
+            .and_then(|value| serde_json::from_slice(&value).ok());
+        let text = format!(
+            "this node lacks the passphrase of backup target '{}'",
+            self.name
+        );
+        key.map(Some)
+            .ok_or_else(|| failed(&text).with_hint("ask an admin's node, or add the target again"))
+    }
+
+    pub(crate) fn lacks_recovery_key(&self, engine: &Engine) -> bool {
+        recovery_secret(&self.name)
+            .is_ok_and(|secret| !engine.desired().items.secrets.contains_key(&secret))
+    }
+
+    /// Why the member that hosts the repository cannot be used.
+    pub(crate) fn fault(&self, engine: &Engine) -> Option<String> {
+        let node = self.node.filter(|node| *node != engine.me().node)?;
+        let name = place(engine, node, self.address.trim_start_matches("node:")).name;
+        match has_left(engine, node) {
+            true => Some(format!("{name}, which has it, has left the cluster")),
+            false => (!engine.health(node).holds_claims())
+                .then(|| format!("{name}, which has it, is down")),
+        }
+    }
+
+    /// The member whose own disk has the backups that `me` saves.
+    pub(crate) async fn host(&self, me: NodeId) -> Option<NodeId> {
+        if !self.address.starts_with('/') {
+            return self.node;
+        }
+        let folder = self.address.clone();
+        let found = spawn_blocking(move || rustix::fs::statfs(folder))
+            .await
+            .ok()?
+            .ok()?;
+        (!REMOTE.contains(&(found.f_type as u32))).then_some(me)
     }
 }
 
@@ -77,39 +178,46 @@ pub(crate) fn key(name: &str) -> Result<ItemKey, ErrorBody> {
         .map_err(|bad| ErrorBody::new(ErrorCode::BadRequest, bad.to_string()))
 }
 
-/// The name of a volume in repositories.
-pub(crate) fn name_of(volume: &VolumeId) -> String {
-    format!("/{volume}")
+/// The key of the secret with a target's passphrase. Its name is a hash, because some names have a meaning to nodes.
+pub(crate) fn recovery_secret(target: &str) -> Result<ItemKey, ErrorBody> {
+    let name = format!(
+        "passphrase-{}",
+        &blake3::hash(target.as_bytes()).to_hex()[..16]
+    );
+    ItemKey::new(RECOVERY, &name).map_err(|bad| failed(&bad))
 }
 
-/// The tag prefix of a scheduled backup. The due time follows, in milliseconds.
-const DUE: &str = "due=";
-
-/// The tag of a scheduled backup.
-pub(crate) fn tag(due: Option<u64>) -> Option<String> {
-    due.map(|due| format!("{DUE}{due}"))
+/// The address of each target.
+pub(crate) fn addresses(engine: &Engine) -> BTreeMap<String, String> {
+    let targets = engine
+        .desired()
+        .items
+        .secrets
+        .iter()
+        .filter(|(key, _)| key.namespace() == BACKUP_TARGETS);
+    targets
+        .map(|(key, item)| {
+            (
+                key.name().to_owned(),
+                item.labels.get(ADDRESS).cloned().unwrap_or_default(),
+            )
+        })
+        .collect()
 }
 
-pub(crate) fn due_of(tags: &[String]) -> Option<u64> {
-    tags.iter()
-        .find_map(|tag| tag.strip_prefix(DUE)?.parse().ok())
+pub(crate) fn has_left(engine: &Engine, node: NodeId) -> bool {
+    engine.health(node) == NodeHealth::Left
+        || engine
+            .desired()
+            .trust
+            .revoked
+            .contains_key(&PublicKey(*node.as_bytes()))
 }
 
-/// Converts a backup to its API form; `None` if it is not a backup of a volume.
-pub(crate) fn shown(found: Saved, target: &str) -> Option<Backup> {
-    Some(Backup {
-        volume: found.name.strip_prefix('/')?.parse().ok()?,
-        id: found.id,
-        target: target.to_owned(),
-        at: found.at,
-        due: due_of(&found.tags),
-        files: found.files,
-        bytes: found.bytes,
-        added: found.added,
-        cluster: None,
-        lineage: Default::default(),
-        safety: false,
-    })
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], ErrorBody> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| failed(&error))?;
+    Ok(bytes)
 }
 
 pub(crate) fn explain(fault: &Fault) -> ErrorBody {
@@ -125,6 +233,8 @@ pub(crate) fn explain(fault: &Fault) -> ErrorBody {
 impl Backups {
     pub(crate) fn new(context: &Context) -> Self {
         Self {
+            turns: Turns::default(),
+            verifying: Arc::default(),
             engine: context.engine.clone(),
             vault: Arc::clone(&context.vault),
             streams: context.streams.clone(),
@@ -143,21 +253,8 @@ impl Backups {
         self.kept.join(target)
     }
 
-    /// Decrypts a target's address and credentials.
     pub(crate) fn target(&self, name: &str) -> Result<Target, ErrorBody> {
-        let key = key(name)?;
-        let value = self.vault.value(&key).ok_or_else(|| {
-            let text = format!("this node cannot open a backup target '{name}'");
-            let hint = "`dunlin backup target ls` lists them; a node gets the key of a new one within seconds";
-            ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint)
-        })?;
-        let read = serde_json::from_slice::<Target>(&value);
-        let read = read.map_err(|_unlike| {
-            let text = format!("secret '{key}' is not a backup target that this release can read");
-            ErrorBody::new(ErrorCode::Refused, text)
-        })?;
-        let name = name.to_owned();
-        Ok(Target { name, ..read })
+        Target::open(&self.vault, name)
     }
 
     /// Whether a metered link leads to a target. Any server counts as outside of this site.
@@ -193,18 +290,42 @@ impl Backups {
         }
     }
 
-    pub(crate) async fn names(&self) -> Result<Vec<String>, ErrorBody> {
-        let names = self.engine.ask(|engine| {
-            let secrets = engine.desired().items.secrets.keys();
-            let targets = secrets.filter(|key| key.namespace() == BACKUP_TARGETS);
-            targets.map(|key| key.name().to_owned()).collect()
-        });
-        let names = names.await;
-        names.map_err(|error| ErrorBody::new(ErrorCode::Unavailable, error.to_string()))
+    pub(crate) async fn policy(
+        &self,
+        volume: &VolumeId,
+    ) -> Result<Option<BackupPolicy>, ErrorBody> {
+        let volume = volume.clone();
+        self.engine
+            .ask(move |engine| engine.backup_policy(&volume).cloned())
+            .await
+            .map_err(unanswered)
     }
 
-    /// The backups of a target, the oldest first.
-    pub(crate) async fn list(&self, target: &Target) -> Result<Vec<Saved>, ErrorBody> {
+    /// The first target that the policies of these volumes name, or the only one.
+    pub(crate) async fn target_of(&self, volumes: &[VolumeId]) -> Result<String, ErrorBody> {
+        for volume in volumes {
+            if let Some(name) = self.policy(volume).await?.and_then(|policy| policy.to) {
+                return Ok(name);
+            }
+        }
+        self.choose(None).await
+    }
+
+    pub(crate) async fn names(&self) -> Result<Vec<String>, ErrorBody> {
+        Ok(self
+            .engine
+            .ask(addresses)
+            .await
+            .map_err(unanswered)?
+            .into_keys()
+            .collect())
+    }
+
+    /// The backups of a target, the oldest first, and a text for each that cannot be read.
+    pub(crate) async fn list(
+        &self,
+        target: &Target,
+    ) -> Result<(Vec<Saved>, Vec<String>), ErrorBody> {
         let list = |open: Repository| Ok((open.backups()?, open.skipped()));
         let (found, skipped) = self.run(target, false, Repository::open, list).await?;
         let text = skipped[..skipped.len().min(3)].join("; ");
@@ -217,13 +338,15 @@ impl Backups {
                 format!("backup target {}: {text}", target.name),
             );
         }
-        Ok(found)
+        Ok((found, skipped))
     }
 
-    /// Lists the backups of a new target, and creates its repository if none exists.
-    pub(crate) async fn create(&self, target: &Target) -> Result<Vec<Saved>, ErrorBody> {
-        let list = |open: Repository| open.backups();
-        self.run(target, false, Repository::create, list).await
+    pub(crate) async fn remove(&self, target: &str, ids: Vec<String>) -> Result<(), ErrorBody> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        self.with(&self.target(target)?, move |open| open.remove(&ids))
+            .await
     }
 
     /// Runs `act` on a target's repository.
@@ -236,7 +359,7 @@ impl Backups {
     }
 
     /// Runs `act` on a blocking thread. The operation is cancelled if the caller drops the future.
-    async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         target: &Target,
         is_long: bool,
@@ -251,14 +374,9 @@ impl Backups {
         };
         let (address, access) = (target.address.parse::<Address>(), target.access.clone());
         let address = address.map_err(|error| failed(&error))?;
-        if let Some(node) = target.node {
-            let lost = self.engine.ask(move |engine| {
-                let is_lost = node != engine.me().node && !engine.health(node).holds_claims();
-                is_lost.then(|| place(engine, node, &node.short()).name)
-            });
-            if let Ok(Some(name)) = lost.await {
-                return Err(failed(&format!("{name}, which has it, is down")));
-            }
+        let asked = target.clone();
+        if let Ok(Some(fault)) = self.engine.ask(move |engine| asked.fault(engine)).await {
+            return Err(failed(&fault));
         }
         let turns = if is_long { &self.long } else { &self.short };
         let turn = Arc::clone(turns).acquire_owned().await;

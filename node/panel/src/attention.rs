@@ -5,6 +5,7 @@ use dunlin_api::{Node, NodeState, OpenAlert, Replica, Volume};
 use maud::{Markup, html};
 
 use crate::frame::Frame;
+use crate::lost_data::{LostData, is_stranded};
 use crate::overview::{Glance, Overview};
 use crate::parts::{command, node_link, node_path, path, service_link, status};
 use crate::state::State;
@@ -26,7 +27,6 @@ pub(crate) struct Item {
 
 /// Collects all problems, worst first.
 pub(crate) fn find(of: &Overview, glances: &[Glance<'_>], frame: &Frame) -> Vec<Item> {
-    let services = glances.iter().filter(|glance| glance.state.is_trouble());
     let nodes = of.nodes.iter().filter_map(|node| lost(node, of, frame.at));
     // A suspect node will soon either answer again or be marked down.
     let is_settled = |volume: &&Volume| {
@@ -34,11 +34,23 @@ pub(crate) fn find(of: &Overview, glances: &[Glance<'_>], frame: &Frame) -> Vec<
         let data = volume.copies.iter().find(|copy| copy.counts);
         !data.is_some_and(|copy| silent.any(|node| node.id == copy.node))
     };
-    let volumes = of
+    let away: Vec<_> = of
         .volumes
         .iter()
         .filter(is_settled)
-        .filter_map(|volume| stranded(volume, frame));
+        .filter(|volume| is_stranded(volume))
+        .collect();
+    let volumes = away
+        .iter()
+        .filter_map(|volume| stranded(volume, &of.volumes, frame));
+    // The item of the data names the services that wait for it.
+    let waits = |glance: &Glance<'_>| {
+        away.iter()
+            .any(|volume| volume.used_by.contains(&glance.service.service))
+    };
+    let services = glances
+        .iter()
+        .filter(|glance| glance.state.is_trouble() && !waits(glance));
     let alerts = of.alerts.iter().filter(|alert| !is_known_here(alert));
     let mut items: Vec<Item> = services
         .map(service)
@@ -191,11 +203,9 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
 }
 
 /// Reports a volume that has its data on an unreachable node.
-fn stranded(volume: &Volume, frame: &Frame) -> Option<Item> {
+fn stranded(volume: &Volume, all: &[Volume], frame: &Frame) -> Option<Item> {
     let counts = volume.copies.iter().find(|copy| copy.counts)?;
-    if counts.reachable || volume.used_by.is_empty() {
-        return None;
-    }
+
     let (id, users) = (&volume.volume, words::list(&volume.used_by, 3));
     let lost = words::plain(&counts.node_name);
     let title =
@@ -216,17 +226,24 @@ fn stranded(volume: &Volume, frame: &Frame) -> Option<Item> {
             ),
         });
     }
-    let backup = match volume.copies.iter().filter_map(|copy| copy.backed_up).max() {
-        Some(_) => "Start the host again, or restore the newest backup.",
-        None => "There is no other copy and no backup. Start the host again.",
+    let Some(lost_data) = LostData::with(volume, all) else {
+        return Some(Item {
+            state: State::Fail,
+            title,
+            reason: format!(
+                "{users} cannot start without it. No other copy and no backup is known. Start the host again."
+            ),
+            button: html! { a.button href="/volumes" { "See volumes" } },
+            command: format!("dunlin volume history {id}"),
+        });
     };
-    Some(Item {
-        state: State::Fail,
-        title,
-        reason: format!("{users} cannot start without it. {backup}"),
-        button: html! { a.button href="/volumes#restore" { "Restore" } },
-        command: format!("dunlin backup restore {id}"),
-    })
+    lost_data.begins_with(volume).then(|| Item {
+state: State::Fail,
+title: html! { "The data of " a href="/volumes" { (lost_data.name()) } " is on " (lost) ", which is lost" },
+reason: format!("{} cannot start without it. Start the host again, or restore the newest backup.", lost_data.users()),
+button: lost_data.button(frame),
+command: lost_data.command(),
+})
 }
 
 /// The button that promotes a reachable standby copy of a volume.

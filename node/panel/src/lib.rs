@@ -10,6 +10,7 @@ mod events;
 mod frame;
 mod login;
 mod logs;
+mod lost_data;
 mod nodes;
 mod overview;
 mod parts;

@@ -84,7 +84,7 @@ impl Nodes {
         };
         match self.vacant.len() {
             0 => run,
-            n => format!("No node has room for {}. {run}", words::count(n, "replica")),
+            n => format!("No node can run {} now. {run}", words::count(n, "replica")),
         }
     }
 

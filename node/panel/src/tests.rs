@@ -197,3 +197,27 @@ fn what_is_wrong_comes_first() {
     assert!(down < lost);
     assert!(todo.contains("code 1: “&lt;b&gt;SMTP_HOST&lt;/b&gt; is not set”"));
 }
+
+#[test]
+fn the_lost_data_of_a_project_is_one_item_with_one_button() {
+    let mut cluster = large();
+    cluster.services[7].ready = 0;
+    let copy = json!({"node": cluster.nodes[3].id, "node_name": "node3", "reachable": false, "counts": true, "used": true, "generation": 1, "since": 0, "backed_up": 1});
+    for name in ["project0/db", "project0/files"] {
+        cluster.volumes.push(read(
+            "{}",
+            json!({"volume": name, "used_by": ["project0/service7"], "copies": [copy]}),
+        ));
+    }
+    let page = cluster.page(&frame()).into_string();
+    let todo = page.split("Needs attention").nth(1).unwrap();
+    let todo = todo.split("</section>").next().unwrap();
+    assert_eq!(todo.matches("<li>").count(), 1, "{todo}");
+    for part in [
+        "backup restore project0",
+        "value=\"project0/db\"",
+        "value=\"files\"",
+    ] {
+        assert!(todo.contains(part), "{todo}");
+    }
+}

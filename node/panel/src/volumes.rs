@@ -6,6 +6,7 @@ use maud::{Markup, html};
 
 use crate::attention::promote;
 use crate::frame::{Frame, Screen};
+use crate::lost_data::LostData;
 use crate::parts::{command, empty, status};
 use crate::state::State;
 use crate::words::{self, ago};
@@ -92,7 +93,7 @@ impl Volumes {
     fn of<'a>(&'a self, volume: &'a VolumeId) -> impl Iterator<Item = &'a Backup> {
         self.backups
             .iter()
-            .filter(move |backup| backup.volume == *volume)
+            .filter(move |backup| backup.volume == *volume && !backup.foreign && !backup.incomplete)
     }
 
     fn table(&self, frame: &Frame) -> Markup {
@@ -151,7 +152,8 @@ impl Volumes {
                 td.act {
                     @let is_lost = counting(volume).is_some_and(|copy| !copy.reachable);
                     @if let Some(promote) = promote(volume, frame).filter(|_| is_lost) { (promote) }
-                    @else if may_write && !self.targets.is_empty() {
+                    @else if let Some(lost) = LostData::with(volume, &self.volumes) { (lost.button(frame)) }
+                    @else if may_write && !is_lost && !self.targets.is_empty() {
                         form method="post" action="/volumes" {
                             (frame.token())
                             input type="hidden" name="volume" value=(id);
@@ -198,10 +200,12 @@ impl Volumes {
                         (frame.token())
                         p {
                             label for="b" { "Backup" } " "
-                            select #b name="backup" {
+                            select #b name="backup" required {
+                                option value="" { "Choose one" }
                                 @for backup in newest {
                                     option value={ (backup.volume) " " (backup.target) " " (backup.id) } {
                                         (backup.volume) ", " (ago(frame.at, backup.at)) ", " (words::bytes(backup.bytes))
+                                        @if backup.foreign { ", of another cluster" }
                                     }
                                 }
                             }
@@ -231,7 +235,7 @@ impl Volumes {
 }
 
 /// The copy that replicas mount.
-fn counting(volume: &Volume) -> Option<&VolumeCopy> {
+pub(crate) fn counting(volume: &Volume) -> Option<&VolumeCopy> {
     volume.copies.iter().find(|copy| copy.counts)
 }
 

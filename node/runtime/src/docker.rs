@@ -80,6 +80,7 @@ mod sources;
 mod start;
 mod stop;
 mod subnets;
+mod trial;
 mod usage;
 mod volumes;
 mod waiters;

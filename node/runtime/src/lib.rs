@@ -71,6 +71,7 @@ mod snapshot;
 mod stops;
 pub mod supervisor;
 pub mod transfer;
+mod trial;
 mod usage;
 mod volumes;
 
@@ -92,7 +93,10 @@ pub use usage::Usage;
 pub use docker::{MemberAddresses, RoutingRules, engines_of_users, forget_rules};
 
 pub use secrets::SecretVault;
-pub use snapshot::{NoSnapshot, Snapshot, Writers, disk_usage, times_are_reliable};
+pub use snapshot::{
+    NoSnapshot, Snapshot, Writers, disk_usage, has_room, snapshots_fit, times_are_reliable,
+};
+pub use trial::Trial;
 pub use volumes::VolumeRoot;
 
 /// Size in bytes at which a replica's log file is rotated. Two files are kept, so a replica uses at most twice this
@@ -316,6 +320,7 @@ struct Shared {
     kept_logs: KeptLogs,
     offer: watch::Sender<Offer>,
     freezer: Arc<Freezer>,
+    trial: tokio::sync::Mutex<()>,
 }
 
 pub struct Runtimes {
@@ -362,6 +367,7 @@ impl Runtimes {
             files,
             offer: watch::Sender::new(Offer::default()),
             freezer,
+            trial: tokio::sync::Mutex::default(),
         });
         shared.refresh_offer();
         let handle = RuntimesHandle {

@@ -87,6 +87,21 @@ struct Inner {
 }
 
 impl ProcessRuntime {
+    pub(super) async fn trial(
+        &self,
+        workload: &Workload,
+        trial: &crate::Trial,
+    ) -> Result<Executed, String> {
+        let (inner, workload, own) = (self.inner.clone(), workload.clone(), trial.clone());
+        let command = blocking(move || inner.trial(&workload, &own)).await;
+        execute::run(
+            command.ok_or("preparing the command failed")??,
+            trial.limit,
+            drop,
+        )
+        .await
+    }
+
     /// Creates the directories and detects cgroups.
     pub(super) async fn open(config: &RuntimesConfig, files: Files) -> Result<Self, OpenError> {
         if config.supervisor_command.is_empty() {

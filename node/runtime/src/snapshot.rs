@@ -28,8 +28,8 @@ use self::copy::LiveCopy;
 pub(crate) use self::copy::{Limit, clear, is_gone, next_data, read_at};
 pub(crate) use self::freeze::Freezer;
 use self::room::FreeSpace;
-pub use self::room::disk_usage;
 pub(crate) use self::room::{Guarded, RESERVE, no_room};
+pub use self::room::{disk_usage, has_room, snapshots_fit};
 use crate::archive::{discard, scratch};
 use crate::supervisor::freezer::Target;
 

@@ -35,7 +35,7 @@ pub(crate) mod session;
 mod sys;
 mod watch;
 
-pub(crate) use beside::{Beside, Difference, beside};
+pub(crate) use beside::{Beside, Difference, alone, beside};
 pub(crate) use launch::{check, user_ids};
 pub(crate) use logfile::{Stream, files as log_files, parse_record};
 pub(crate) use record::{

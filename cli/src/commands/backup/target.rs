@@ -1,10 +1,10 @@
 //! `dunlin backup target`
 
-use std::io::Read as _;
+use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use dunlin_api::{BackupTargetRequest, Exit};
+use dunlin_api::{BackupTargetAdded, BackupTargetRequest, Exit};
 
 use crate::context::Context;
 use crate::environment::variable;
@@ -37,6 +37,12 @@ pub enum TargetCommand {
     Add(AddArgs),
     /// List the backup targets
     Ls,
+    /// Give a backup target a new passphrase, which plain nodes do not get
+    Rekey {
+        /// The backup target
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
     /// Forget a backup target; its backups stay where they are
     Rm(RmArgs),
 }
@@ -62,11 +68,17 @@ pub struct RmArgs {
     /// The backup targets
     #[arg(value_name = "NAME", required = true)]
     pub names: Vec<String>,
+    /// Do not ask in a terminal
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 pub(super) async fn run(args: &TargetArgs, context: &mut Context) -> Result<Exit, Failure> {
     match &args.command {
         TargetCommand::Add(args) => add(args, context).await,
+        TargetCommand::Rekey { name } => {
+            show(&context.client.rekey_backup_target(name).await?, context)
+        }
         TargetCommand::Ls => list(context).await,
         TargetCommand::Rm(args) => remove(args, context).await,
     }
@@ -135,8 +147,17 @@ async fn add(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
         .client
         .add_backup_target(&args.name, &request)
         .await?;
+    if args.passphrase_file.is_some() && added.backups == 0 && !context.json {
+        context.out.note(
+            "warning: this repository is new or empty; if you expected backups, check the address",
+        )?;
+    }
+    show(&added, context)
+}
+
+fn show(added: &BackupTargetAdded, context: &mut Context) -> Result<Exit, Failure> {
     if context.json {
-        context.out.json(&added)?;
+        context.out.json(added)?;
         return Ok(Exit::Ok);
     }
     let text = match added.backups {
@@ -169,9 +190,10 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
         table.row([
             Cell::from(&target.name),
             Cell::from(&target.address),
-            match target.opens_here {
-                true => Cell::toned("ready", Tone::Good),
-                false => Cell::toned("waits for its key", Tone::Bad),
+            match (&target.fault, target.opens_here) {
+                (Some(fault), _) => Cell::toned(fault, Tone::Bad),
+                (None, true) => Cell::toned("ready", Tone::Good),
+                (None, false) => Cell::toned("waits for its key", Tone::Bad),
             },
         ]);
     }
@@ -180,11 +202,16 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
 }
 
 async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
+    if !args.yes && !context.json && context.out.look().live && std::io::stdin().is_terminal() {
+        super::confirm(
+            "The cluster forgets the passphrase, without which the backups cannot be read. Continue?",
+        )?;
+    }
     for name in &args.names {
         context.client.remove_backup_target(name).await?;
         if !context.json {
             context.out.line(format!(
-                "{name} is removed; its backups stay where they are"
+                "{name} is removed; its backups stay where they are, and only its passphrase opens them"
             ))?;
         }
     }

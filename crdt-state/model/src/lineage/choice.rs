@@ -103,8 +103,8 @@ impl Wanted<'_> {
         });
         let past = past.min_by_key(|(distance, copy)| (*distance, Reverse(order(copy))));
         // A backup of unknown origin is no reason to pass over the later ones of a lost cluster.
-let is_named = |copy: &&DataCopy| self.cluster == copy.cluster.as_deref().or(Some(""));
-if past.is_some() || copies.iter().any(is_named) {
+        let is_named = |copy: &&DataCopy| self.cluster == copy.cluster.as_deref().or(Some(""));
+        if past.is_some() || copies.iter().any(is_named) {
             copies.retain(|copy| self.is_own(copy));
         }
         let mut tips = tips(copies);

@@ -95,7 +95,13 @@ fn check_backups(backups: &BTreeMap<String, BackupPolicy>) -> Result<(), SpecFau
     }
     for policy in backups.values() {
         Timetable::of(&policy.schedule)?;
-        let commands = [&policy.before, &policy.after];
+        policy
+            .verify
+            .schedule
+            .as_ref()
+            .map(Timetable::of)
+            .transpose()?;
+        let commands = [&policy.before, &policy.after, &policy.verify.command];
         for argument in commands.into_iter().flatten() {
             super::check_no_nul("a command argument of a backup", argument)?;
         }

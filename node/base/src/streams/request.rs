@@ -1,6 +1,6 @@
 //! The requests that open a stream, and the closed table of the rights that they need.
 
-use dunlin_api::{Backup, ExecStart, Right};
+use dunlin_api::{Backup, ExecStart, RecoverOrder, Right};
 use dunlin_runtime::transfer::CopyState;
 use dunlin_state::model::{KeptData, NodeId, ServiceKey, SlotId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -119,6 +119,9 @@ pub enum BackupRequest {
     Recover {
         target: String,
     },
+    RecoverCluster(RecoverOrder),
+    /// Older releases close the stream.
+    Verify(Box<Verify>),
     /// Serve the files of a repository that this node hosts.
     Files {
         target: String,
@@ -139,6 +142,21 @@ pub struct Restore {
     pub backup: Backup,
     /// Only this file or folder.
     pub path: Option<String>,
+    /// Backups of other volumes of the namespace, which are restored in the same step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<Backup>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Verify {
+    pub backup: Backup,
+    /// The rest of its set.
+    pub with: Vec<Backup>,
+    /// If it is empty, the commands of the volumes' policies run.
+    pub command: Vec<String>,
+    pub service: Option<String>,
+    /// Whether the user is confined to namespaces.
+    pub confined: bool,
 }
 
 /// A request from the node with a volume's data to a node that has, or should get, a standby copy.
@@ -211,7 +229,10 @@ impl StreamRequest {
                 BackupRequest::Restore(restore) => Always(WriteIn, restore.volume.namespace()),
                 BackupRequest::PutBack(kept) => Always(WriteIn, kept.volume.namespace()),
                 BackupRequest::Forget(volume) => Always(WriteIn, volume.namespace()),
-                BackupRequest::Recover { .. } => Always(Everywhere, ""),
+                BackupRequest::Verify(verify) => Always(WriteIn, verify.backup.volume.namespace()),
+                BackupRequest::Recover { .. } | BackupRequest::RecoverCluster(_) => {
+                    Always(Everywhere, "")
+                }
                 BackupRequest::Files { .. } => Repository,
             },
             Self::LoadImage { namespace } => Remotely(WriteIn, namespace),

@@ -143,6 +143,32 @@ pub const VOLUME_BACKUP: Section = Section {
             "a command in a running replica before its data is copied, such as `pg_dump`; the copy waits for its success",
         ),
         yes("after", "likewise, when the data is copied"),
+        yes(
+            "service",
+            "the service that runs `before`, `after` and the command of `verify`, if several mount the volume",
+        ),
+        yes(
+            "alone",
+            "saves it without the other volumes of its services, at a moment of its own",
+        ),
+        yes(
+            "verify",
+            "how its backups are [verified](../guides/backups.md#verify)",
+        ),
+    ],
+};
+
+pub const BACKUP_VERIFY: Section = Section {
+    path: "volumes.<name>.x-dunlin.backup.verify",
+    keys: &[
+        yes(
+            "schedule",
+            "when the newest backup is restored into scratch space; like `schedule` of a job",
+        ),
+        yes(
+            "command",
+            "runs on the restored data in the service's image, and must succeed",
+        ),
     ],
 };
 

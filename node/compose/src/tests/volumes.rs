@@ -212,6 +212,14 @@ services:
     assert_eq!(policy.after.len(), 2);
     for (backup, fault) in [
         ("{to: offsite}", "no schedule"),
+        (
+            "{schedule: '0 3 * * *', service: b}",
+            "writes to this volume",
+        ),
+        (
+            "{schedule: '0 3 * * *', verify: {schedule: often}}",
+            "not a cron pattern",
+        ),
         ("{schedule: nightly}", "not a cron pattern"),
         ("{schedule: '0 3 * * *', keep: {last: -1}}", "whole number"),
     ] {

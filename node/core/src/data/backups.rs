@@ -1,5 +1,12 @@
-//! Retries failed backups, and keeps a service from starting on an empty volume although a backup of it exists, as
-//! after the loss of all nodes.
+//! Decides about backups. This file retries failed ones, and keeps a service from starting on an empty volume although
+//! a backup of it exists, as after the loss of all nodes.
+
+mod catalog;
+#[cfg(test)]
+mod choice_tests;
+mod keep;
+pub mod recovery;
+mod sets;
 
 use std::collections::BTreeMap;
 
@@ -9,6 +16,9 @@ use dunlin_state::model::{BackupPolicy, Slot, SlotId, VolumeId};
 use super::VolumeError;
 use crate::engine::VolumeCopy;
 use crate::services::backups::DueBackup;
+pub use catalog::{Catalog, Stored};
+pub use keep::{Retention, expired, retained};
+pub use sets::{due_verifications, saved_with};
 
 /// The backoff doubles with each failure.
 const FIRST_BACKOFF_MS: u64 = 60_000;

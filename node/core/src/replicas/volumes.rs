@@ -505,10 +505,17 @@ impl Volumes {
         };
         let known = own.held.backup.as_ref();
         let due = mark.due.max(known.and_then(|known| known.due));
-        if known.is_none_or(|known| known.at <= mark.at) {
-            own.held.backup = Some(BackupMark { due, ..mark });
-            self.has_changed = true;
-        }
+        let verified = mark.verified.clone().or_else(|| known?.verified.clone());
+        let newest = known
+            .filter(|known| known.at > mark.at)
+            .cloned()
+            .unwrap_or(mark);
+        own.held.backup = Some(BackupMark {
+            due,
+            verified,
+            ..newest
+        });
+        self.has_changed = true;
     }
 
     /// Forgets a volume after its data was deleted; returns whether it was known.

@@ -42,7 +42,7 @@ fn among<'a>(
 }
 
 /// A service's policy for a volume. It counts only if the service mounts the volume: rights are checked on mounts.
-fn declared<'a>(
+pub fn declared<'a>(
     service: &ServiceKey,
     spec: &'a ServiceSpec,
     volume: &VolumeId,
@@ -284,6 +284,7 @@ mod tests {
                     due: Some(due.at),
                     target: "offsite".to_owned(),
                     node: None,
+                    verified: None,
                 };
                 copies.get_mut(&home).unwrap().backup = Some(mark);
             }

@@ -2,22 +2,36 @@
 //!
 //! Every node that can decrypt all secrets takes part: when the desired state has changed and a repository does not
 //! have it yet, the node saves it. The state is identified by its hash, so several nodes save it only once.
+//!
+//! Every member can read and write a repository. So the state is sealed with the passphrase, which plain nodes lack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, SavedState};
-use dunlin_backup::{Keep, Subject};
+use dunlin_backup::{Backup as Snapshot, Fault, Subject};
+use dunlin_base::clock::wall_millis;
+use dunlin_core::data::backups::retained;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use dunlin_state::model::{KeepBackups, Lineage, VolumeId};
+use dunlin_trust::SealedFile;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
-use super::record;
+use super::catalog::{CLUSTER, active_lines, cluster_of};
+use super::{Listing, record};
 use crate::Data;
 use crate::saved_state::{fill, gather};
+use crate::targets::{addresses, random};
+use crate::volume::{failed, unanswered};
 
 /// The name of desired state in repositories. No volume can have it.
 pub(super) const NAME: &str = "/.dunlin/state";
+/// The tag of a sealed state.
+const SEALED: &str = "sealed";
+/// The size up to which a saved state is read.
+const MAX_BYTES: u64 = 256 << 20;
 
 /// Interval between checks for a changed desired state.
 const LOOK: Duration = Duration::from_secs(60);
@@ -25,93 +39,229 @@ const LOOK: Duration = Duration::from_secs(60);
 const TURN: Duration = Duration::from_secs(20);
 /// Maximum nodes that take turns. Further nodes share the last turn.
 const TURNS: usize = 10;
-/// Retention: the newest states, and one per day for a month.
-const KEEP: Keep = Keep {
+/// Retention: the newest states, one per day for a month, and one per month for a year.
+const KEEP: KeepBackups = KeepBackups {
     last: Some(5),
     daily: Some(30),
     hourly: None,
     weekly: None,
-    monthly: None,
+    monthly: Some(12),
     yearly: None,
 };
 
-/// The desired state, and the number of live nodes that come before this one.
-fn look(engine: &Engine) -> (SavedState, usize) {
-    let me = engine.me().node;
-    let before = engine
-        .observed()
-        .filter(|register| register.node < me && engine.health(register.node) == NodeHealth::Alive);
-    (gather(engine), before.count())
+/// The saved file. Release 0.1.0 wrote only `state`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Document {
+    /// It is parsed on its own, because `flatten` changes how nested values are read.
+    #[serde(flatten, skip_deserializing)]
+    pub(super) state: SavedState,
+    /// The cluster and the time, which a member could change in the snapshot.
+    origin: Option<(String, u64)>,
+    /// The active line of each named volume.
+    pub(super) volumes: Option<BTreeMap<VolumeId, Lineage>>,
+    /// The address of each backup target.
+    #[serde(default)]
+    pub(super) targets: BTreeMap<String, String>,
+}
+
+fn look(engine: &Engine) -> Document {
+    let mut volumes = active_lines(engine);
+    volumes.retain(|volume, _| !volume.is_anonymous());
+    Document {
+        state: gather(engine),
+        origin: None,
+        volumes: Some(volumes),
+        targets: addresses(engine),
+    }
+}
+
+fn nodes_before(engine: &Engine) -> usize {
+    let nodes = engine.observed().map(|register| register.node);
+    nodes
+        .filter(|node| *node < engine.me().node && engine.health(*node) == NodeHealth::Alive)
+        .count()
+}
+
+/// A state that is ready for one target.
+struct Prepared {
+    document: Document,
+    passphrase: Option<String>,
+    tag: String,
+}
+
+/// `None` if there is nothing to save, or this node lacks a secret.
+async fn prepare(server: &Data, target: &str) -> Result<Option<Prepared>, ErrorBody> {
+    let Ok(key) = server
+        .backups
+        .target(target)
+        .and_then(|target| target.recovery_key(&server.vault))
+    else {
+        return Ok(None);
+    };
+    let mut document = server.engine.ask(look).await.map_err(unanswered)?;
+    if document.state.services.is_empty() || fill(&server.vault, &mut document.state).is_err() {
+        return Ok(None);
+    }
+    let text = serde_json::to_vec(&document).map_err(|error| failed(&error))?;
+    let digest = blake3::keyed_hash(&key.as_ref().map_or([0; 32], |key| key.salt), &text);
+    let (passphrase, tag) = (
+        key.map(|key| key.passphrase),
+        format!("state={}", &digest.to_hex()[..32]),
+    );
+    Ok(Some(Prepared {
+        document,
+        passphrase,
+        tag,
+    }))
 }
 
 /// Saves desired state whenever it has changed, for as long as it is polled.
 pub(super) async fn follow(server: &Data) {
-    let mut ticks = interval(LOOK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut saved: BTreeMap<String, String> = BTreeMap::new();
-    let mut reported = BTreeSet::new();
+    let (mut saved, mut failing) = (BTreeMap::new(), BTreeSet::new());
     loop {
-        ticks.tick().await;
-        let targets = server.backups.names().await.unwrap_or_default();
-        if targets.is_empty() {
-            continue;
-        }
-        let Ok((mut state, before)) = server.engine.ask(look).await else {
-            continue;
-        };
-        if state.services.is_empty() || fill(&server.backups.vault, &mut state).is_err() {
-            continue;
-        }
-        let Ok(text) = serde_json::to_vec(&state) else {
-            continue;
-        };
-        let digest = blake3::hash(&text).to_hex()[..32].to_owned();
-        let todo = targets
-            .iter()
-            .filter(|target| saved.get(*target) != Some(&digest));
-        let todo: Vec<String> = todo.cloned().collect();
-        if todo.is_empty() {
-            continue;
-        }
-        sleep(TURN * u32::try_from(before.min(TURNS)).unwrap_or(0)).await;
-        for target in todo {
-            let done = save(server, &target, &text, &digest).await;
-            let is_saved = done.is_ok();
+        let mut before = server.engine.ask(nodes_before).await.unwrap_or(0);
+        for target in server.backups.names().await.unwrap_or_default() {
+            let now = prepare(server, &target)
+                .await
+                .ok()
+                .flatten()
+                .map(|now| now.tag);
+            if now.is_none() || saved.get(&target) == Some(&now) {
+                continue;
+            }
+            sleep(TURN * u32::try_from(std::mem::take(&mut before).min(TURNS)).unwrap_or(0)).await;
+            let done = async {
+                saved.insert(target.clone(), save(server, &target).await?);
+                tidy(server, &target).await
+            };
+            let done = done.await;
             // A failure is retried every minute but reported only once.
-            if !is_saved && reported.insert((target.clone(), digest.clone())) {
+            if done.is_ok() {
+                failing.remove(&target);
+            } else if failing.insert(target.clone()) {
                 record(
                     server,
                     &format!("desired state is saved to {target}"),
                     &done,
                 );
             }
-            if is_saved {
-                saved.insert(target, digest.clone());
-            }
         }
+        sleep(LOOK).await;
     }
 }
 
-/// Saves the state unless the repository has it.
-async fn save(server: &Data, target: &str, text: &[u8], digest: &str) -> Result<(), ErrorBody> {
-    let opened = server.backups.target(target)?;
-    let tag = format!("state={digest}");
-    let known = server.backups.list(&opened).await?;
-    let newest = known.iter().rev().find(|backup| backup.name == NAME);
-    if newest.is_some_and(|newest| newest.tags.contains(&tag)) {
-        return Ok(());
+/// This cluster's states, the newest first.
+async fn own(server: &Data, target: &str) -> Result<Vec<Snapshot>, ErrorBody> {
+    let states = Listing::read(server, Some(target))
+        .await?
+        .states
+        .into_iter()
+        .rev()
+        .map(|(_, state)| state);
+    let (cluster, now) = (Some(server.info.cluster.to_string()), wall_millis());
+    Ok(states
+        .filter(|state| cluster_of(state) == cluster && state.at <= now)
+        .collect())
+}
+
+/// Saves the state unless the target has it. Returns its tag, or `None` if this node has none to save.
+pub(crate) async fn save(server: &Data, target: &str) -> Result<Option<String>, ErrorBody> {
+    let (cluster, at) = (server.info.cluster.to_string(), wall_millis());
+    let Some(Prepared {
+        mut document,
+        passphrase,
+        tag,
+    }) = prepare(server, target).await?
+    else {
+        return Ok(None);
+    };
+    if own(server, target)
+        .await?
+        .first()
+        .is_some_and(|newest| newest.tags.contains(&tag))
+    {
+        return Ok(Some(tag));
     }
-    let text = text.to_vec();
-    let done = server.backups.with(&opened, move |open| {
-        let subject = Subject {
-            name: NAME.to_owned(),
-            tags: vec![tag],
-            at: None,
-            settled: None,
-        };
-        open.save_text(text, &subject).map(drop)
+    let mut tags = vec![format!("{CLUSTER}{cluster}"), tag.clone()];
+    document.origin = Some((cluster, at));
+    let (mut text, random) = (
+        serde_json::to_vec(&document).map_err(|error| failed(&error))?,
+        random()?,
+    );
+    let target = server.backups.target(target)?;
+    let done = server.backups.with(&target, move |open| {
+        if let Some(passphrase) = passphrase {
+            let sealed = SealedFile::seal(&passphrase, random, &text);
+            text = sealed
+                .map_err(|error| Fault::Failed(error.to_string()))?
+                .into_bytes();
+            tags.push(SEALED.to_owned());
+        }
+        open.save_text(
+            text,
+            &Subject {
+                name: NAME.to_owned(),
+                tags,
+                at: Some(at),
+                settled: None,
+            },
+        )
     });
-    done.await?;
-    let tidied = server.backups.with(&opened, |open| open.tidy(NAME, &KEEP));
-    tidied.await.map(drop)
+    done.await.map(|_| Some(tag))
+}
+
+async fn tidy(server: &Data, target: &str) -> Result<(), ErrorBody> {
+    let states = own(server, target).await?;
+    let kept = retained(&Vec::from_iter(states.iter().map(|state| state.at)), &KEEP);
+    let old = states
+        .into_iter()
+        .enumerate()
+        .filter(|(index, _)| !kept.contains(index));
+    server
+        .backups
+        .remove(target, old.map(|(_, state)| state.full_id).collect())
+        .await
+}
+
+pub(super) fn is_sealed(state: &Snapshot) -> bool {
+    state.tags.iter().any(|tag| tag == SEALED)
+}
+
+/// Reads a saved state. The inner error says why this one cannot be trusted or used.
+pub(super) async fn open(
+    server: &Data,
+    target: &str,
+    state: &Snapshot,
+) -> Result<Result<Document, String>, ErrorBody> {
+    let target = server.backups.target(target)?;
+    let key = target.recovery_key(&server.vault)?;
+    let passphrase = key.map_or_else(|| target.access.passphrase.clone(), |key| key.passphrase);
+    let (id, is_sealed) = (state.full_id.clone(), is_sealed(state));
+    if target.sealed_only && !is_sealed {
+        return Ok(Err(
+            "it is not sealed, so any node may have written it".to_owned()
+        ));
+    } else if state.bytes > MAX_BYTES {
+        return Ok(Err("it is too large".to_owned()));
+    }
+    let origin = cluster_of(state).map(|cluster| (cluster, state.at));
+    let parse = move |mut text: Vec<u8>| {
+        if is_sealed {
+            let opened = SealedFile::open(&passphrase, &String::from_utf8_lossy(&text));
+            text = opened.or(Err("it is sealed with another passphrase, or forged"))?;
+        }
+        let unreadable = |_| "this release cannot read it";
+        let mut document: Document = serde_json::from_slice(&text).map_err(unreadable)?;
+        document.state = serde_json::from_slice(&text).map_err(unreadable)?;
+        (document.origin == origin)
+            .then_some(document)
+            .ok_or("its cluster or time was changed")
+    };
+    let read = server
+        .backups
+        .with(&target, move |open| match open.text(&id) {
+            Err(Fault::Damaged(text)) => Ok(Err(text)),
+            text => Ok(parse(text?).map_err(str::to_owned)),
+        });
+    read.await
 }

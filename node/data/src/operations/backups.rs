@@ -1,157 +1,36 @@
-//! Backup targets, and the routes that save and restore volumes.
+//! The operations that save, list, restore, verify and delete backups.
 
 mod guard;
+mod targets;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use dunlin_api::{
-    Backup, BackupList, BackupTarget, BackupTargetAdded, BackupTargetList, ChangeResponse,
-    ErrorBody, ErrorCode, RestoreOrder, VolumeTarget, op,
-};
-use dunlin_backup::{Access, Address, new_passphrase};
+use dunlin_api::{Backup, BackupList, ErrorBody, ErrorCode, RestoreOrder, VolumeTarget, op};
 use dunlin_base::nodes::{self, place};
 use dunlin_base::streams::relay::converse;
-use dunlin_base::streams::{BackupRequest, Destination, Restore, StreamRequest};
-use dunlin_base::{Answer, ByteStream, Call, Failure, Upload};
+use dunlin_base::streams::{BackupRequest, Destination, Restore, StreamRequest, Verify};
+use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::VolumeError;
+use dunlin_core::data::backups::saved_with;
 use dunlin_core::data::create::check_unused;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use dunlin_state::desired::Command;
-use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId, VolumeId};
-use dunlin_state::windows::in_words;
-use futures::future::join_all;
+use dunlin_state::model::VolumeId;
+use tokio::time::timeout;
 
 use super::volumes::source;
 use crate::Data;
-use crate::backup::unknown as no_such_target;
-use crate::targets::{ADDRESS, Target, key, shown};
+use crate::backup::{Listing, state};
 
 pub use self::guard::check_deploy;
+pub use self::targets::{add, rekey, remove, targets};
 
-pub async fn targets(context: &Data, _call: Call<op::BackupTargets>) -> Answer<BackupTargetList> {
-    let targets = context.engine.ask(|engine| {
-        let secrets = engine.desired().items.secrets.iter();
-        let targets = secrets.filter(|(key, _)| key.namespace() == BACKUP_TARGETS);
-        let targets = targets.map(|(key, item)| BackupTarget {
-            name: key.name().to_owned(),
-            address: item.labels.get(ADDRESS).cloned().unwrap_or_default(),
-            opens_here: engine.opens(key),
-        });
-        targets.collect()
-    });
-    let targets = targets.await?;
-    Ok(BackupTargetList { targets })
-}
+/// How long a request waits for the desired state to be saved.
+const STATE: Duration = Duration::from_secs(30);
 
-/// Adds a target, and creates its repository if none exists.
-pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<BackupTargetAdded> {
-    let (caller, name, request) = (call.caller, call.target, call.body);
-    let secret = key(&name).map_err(Failure)?;
-    let (address, login) = Address::read(&request.address)
-        .map_err(|bad| Failure::new(ErrorCode::BadRequest, bad.to_string()))?;
-    let (node, recipients) = may_add(context, &name, &address).await?;
-    let (user, password) = login.unwrap_or((request.user, request.password));
-    let made = match &request.passphrase {
-        Some(_) => None,
-        None => Some(new_passphrase().map_err(|e| internal(&e))?),
-    };
-    let access = Access {
-        passphrase: request
-            .passphrase
-            .or_else(|| made.clone())
-            .unwrap_or_default(),
-        user,
-        password,
-        region: request.region,
-        session_token: request.session_token,
-    };
-    let target = Target::new(&name, &address, node, access);
-    let created = context.backups.create(&target).await;
-    let backups = created.map_err(|body| with_passphrase(body, made.is_some()))?;
-    let value = serde_json::to_vec(&target).map_err(|e| internal(&e))?;
-    let sealed = context.vault.seal(&secret, &value, &recipients);
-    let mut new = sealed.map_err(|error| internal(&error))?;
-    let address = address.to_string();
-    new.labels = Some(BTreeMap::from([(ADDRESS.to_owned(), address.clone())]));
-    new.existing = Some(false);
-    let (kind, item) = (ItemKind::Secret, secret);
-    context
-        .change(&caller, Command::PutItem { kind, item, new })
-        .await?;
-    Ok(BackupTargetAdded {
-        name,
-        address,
-        passphrase: made,
-        backups: backups.len(),
-    })
-}
-
-/// Checks that a target can be added. Returns the node that would store the repository, and the nodes that get its key
-/// at once.
-async fn may_add(
-    context: &Data,
-    name: &str,
-    address: &Address,
-) -> Result<(Option<NodeId>, BTreeSet<NodeId>), Failure> {
-    let secret = key(name).map_err(Failure)?;
-    let member = match address {
-        Address::Node(node) => Some(node.clone()),
-        _ => None,
-    };
-    let asked = secret.clone();
-    let found = context.engine.ask(move |engine| {
-        let known = engine.desired().items.secrets.contains_key(&asked);
-        let mut roles = engine
-            .credentials()
-            .iter()
-            .filter_map(|own| own.verified().role());
-        let may = roles.any(|role| role.may_write_in(BACKUP_TARGETS));
-        let node = member.map(|text| nodes::resolve(engine, &text)).transpose();
-        (known, may, node, engine.secret_recipients(&asked))
-    });
-    let (known, may, node, recipients) = found.await?;
-    if known {
-        let text = format!("there is a backup target '{name}' already");
-        let hint = format!("`dunlin backup target rm {name}` removes it; its backups stay");
-        return Err(Failure(
-            ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
-        ));
-    }
-    if !may {
-        let key = format!("{}/{secret}", ItemKind::Secret);
-        return Err(context.engine.not_allowed(key).await.into());
-    }
-    Ok((node?, recipients))
-}
-
-fn internal(error: &dyn std::fmt::Display) -> Failure {
-    Failure::new(ErrorCode::Internal, error.to_string())
-}
-
-/// Adds a hint if the repository already exists and the caller did not give its passphrase.
-fn with_passphrase(body: ErrorBody, is_new: bool) -> Failure {
-    match is_new && body.message.contains("passphrase") {
-        true => Failure(body.with_hint(
-            "give the passphrase of the repository that is there with --passphrase-file",
-        )),
-        false => Failure(body),
-    }
-}
-
-pub async fn remove(context: &Data, call: Call<op::RemoveBackupTarget>) -> Answer<ChangeResponse> {
-    let (caller, name) = (call.caller, call.target);
-    let (kind, item) = (ItemKind::Secret, key(&name).map_err(Failure)?);
-    let asked = item.clone();
-    let known = context
-        .engine
-        .ask(move |engine| engine.desired().items.secrets.contains_key(&asked));
-    if !known.await? {
-        return Err(Failure(no_such_target(&name)));
-    }
-    context
-        .change(&caller, Command::RemoveItem { kind, item })
-        .await
+fn bad(error: impl std::fmt::Display) -> Failure {
+    Failure::new(ErrorCode::BadRequest, error.to_string())
 }
 
 pub async fn list(context: &Data, call: Call<op::Backups>) -> Answer<BackupList> {
@@ -168,145 +47,251 @@ pub async fn list(context: &Data, call: Call<op::Backups>) -> Answer<BackupList>
         caller.sees(backup.volume.namespace())
             && volume.as_ref().is_none_or(|v| *v == backup.volume)
     });
+    let active = context
+        .engine
+        .ask(Engine::volumes)
+        .await?
+        .into_iter()
+        .filter(|copy| copy.counts);
+    let verified: BTreeMap<_, _> = active
+        .filter_map(|copy| Some((copy.held.volume, *copy.held.backup?.verified?)))
+        .collect();
+    for backup in &mut list.backups {
+        backup.verified = verified
+            .get(&backup.volume)
+            .filter(|last| last.backup == backup.id)
+            .cloned();
+    }
     Ok(list)
 }
 
 /// The backups in all targets, or in one of them.
 async fn find(context: &Data, target: Option<&str>) -> Result<BackupList, Failure> {
-    let backups = &context.backups;
-    let names = match target {
-        Some(name) => vec![name.to_owned()],
-        None => backups.names().await.map_err(Failure)?,
-    };
-    let read = names.iter().map(|name| async move {
-        let opened = backups.target(name)?;
-        let found = backups.list(&opened).await?;
-        let found = found.into_iter().filter_map(|backup| shown(backup, name));
-        Ok::<Vec<Backup>, ErrorBody>(found.collect())
-    });
-    let mut list = BackupList::default();
-    for (name, read) in names.iter().zip(join_all(read).await) {
-        match read {
-            Ok(found) => list.backups.extend(found),
-            Err(body) if target.is_some() => return Err(Failure(body)),
-            Err(body) => list.faults.push(format!("{name}: {}", body.message)),
+    let Listing {
+        backups,
+        faults,
+        skipped,
+        ..
+    } = Listing::read(context, target).await.map_err(Failure)?;
+    Ok(BackupList {
+        backups,
+        faults,
+        skipped,
+    })
+}
+
+pub async fn delete(context: &Data, call: Call<op::RemoveBackup>) -> Answer<BackupList> {
+    let (id, target) = (call.query.id, call.query.target);
+    let listing = Listing::read(context, target.as_deref())
+        .await
+        .map_err(Failure)?;
+    let found = listing
+        .backups
+        .iter()
+        .filter(|backup| id.len() >= 8 && backup.full_id.starts_with(&id));
+    let named = match Vec::from_iter(found)[..] {
+        [only] => only,
+        [] => {
+            let text = [vec![format!("there is no backup '{id}'")], listing.faults]
+                .concat()
+                .join("; ");
+            return Err(Failure(
+                ErrorBody::new(ErrorCode::NoSuchItem, text)
+                    .with_hint("`dunlin backup ls` shows ids of 8 digits"),
+            ));
         }
+        _ => {
+            return Err(bad(format!(
+                "several backups begin with '{id}': give more digits, or name the target with --from"
+            )));
+        }
+    };
+    targets::may_store(context, &named.target).await?;
+    let backups = listing.set_of(&named.volume, &named.full_id)?;
+    let ids = backups
+        .iter()
+        .map(|backup| backup.full_id.clone())
+        .collect();
+    context
+        .backups
+        .remove(&named.target, ids)
+        .await
+        .map_err(Failure)?;
+    for Backup {
+        id, volume, target, ..
+    } in &backups
+    {
+        let text = format!(
+            "{} deletes backup {id} of volume {volume} from {target}",
+            call.caller.author()
+        );
+        context.events.note(context.node, false, text);
     }
-    list.backups.sort_by_key(|backup| backup.at);
-    Ok(list)
+    Ok(BackupList {
+        backups,
+        ..BackupList::default()
+    })
+}
+
+/// Performs a request on this node.
+async fn here(
+    context: &Data,
+    caller: &Caller,
+    input: ByteStream,
+    request: BackupRequest,
+) -> Answer<ByteStream> {
+    let to = context
+        .engine
+        .ask(|engine| place(engine, engine.me().node, "this node"))
+        .await?;
+    converse(context, caller, input, to, StreamRequest::Backup(request)).await
 }
 
 pub async fn check(context: &Data, call: Upload<op::CheckBackupTarget>) -> Answer<ByteStream> {
-    let (caller, target, check, request) = (call.caller, call.target, call.query, call.body);
-    let to = context
-        .engine
-        .ask(|engine| place(engine, engine.me().node, "this node"))
-        .await?;
-    let purpose = BackupRequest::Check {
-        target,
-        all: check.all,
+    let (target, all) = (call.target, call.query.all);
+    let request = BackupRequest::Check { target, all };
+    here(context, &call.caller, call.body, request).await
+}
+
+pub async fn recover(context: &Data, call: Upload<op::RecoverCluster>) -> Answer<ByteStream> {
+    let request = BackupRequest::RecoverCluster(call.query);
+    here(context, &call.caller, call.body, request).await
+}
+
+pub async fn recover_from(context: &Data, call: Upload<op::Recover>) -> Answer<ByteStream> {
+    let request = BackupRequest::Recover {
+        target: call.target,
     };
-    let work = StreamRequest::Backup(purpose);
-    converse(context, &caller, request, to, work).await
+    here(context, &call.caller, call.body, request).await
 }
 
-/// Recovers a lost cluster from a backup target, on this node.
-pub async fn recover(context: &Data, call: Upload<op::Recover>) -> Answer<ByteStream> {
-    let (caller, target, request) = (call.caller, call.target, call.body);
+/// Saves the desired state now. After a failure, the periodic save reports it and tries again.
+async fn save_state(context: &Data, target: &str) {
+    let _later = timeout(STATE, state::save(context, target)).await;
+}
+
+/// Saves a volume with its set, on the node that has its data.
+pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<ByteStream> {
+    let (volume, asked) = (call.target.clone(), call.target);
+    let found = context.engine.ask(move |engine| {
+        let to = source(engine, &asked, &VolumeTarget::default())?;
+        let set = saved_with(engine, to.node, &asked);
+        Ok::<_, Failure>((to, Vec::from_iter([asked].into_iter().chain(set))))
+    });
+    let (to, set) = found.await??;
+    let target = match call.query.target {
+        Some(named) => named,
+        None => context.backups.target_of(&set).await.map_err(Failure)?,
+    };
+    // The node with the data may lack the secrets.
+    save_state(context, &target).await;
+    let work = StreamRequest::Backup(BackupRequest::Save { volume, target });
+    converse(context, &call.caller, call.body, to, work).await
+}
+
+/// Restores a volume, its set or a part of it, on the node that has it or on another one.
+pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<ByteStream> {
+    let (caller, volume, order) = (call.caller, call.target, call.query);
+    if (order.set || order.also.is_some()) && (order.to.is_some() || order.path.is_some()) {
+        return Err(bad("a path or a new name is for one volume, not for a set"));
+    }
+    let into: VolumeId = order
+        .to
+        .as_deref()
+        .map_or(Ok(volume.clone()), str::parse)
+        .map_err(bad)?;
+    caller.may_write(into.namespace())?;
+    let (asked, wanted) = (into.clone(), order.clone());
+    // Refuse an impossible restore before the slow read of a remote repository.
     let to = context
         .engine
-        .ask(|engine| place(engine, engine.me().node, "this node"))
-        .await?;
-    let work = StreamRequest::Backup(BackupRequest::Recover { target });
-    converse(context, &caller, request, to, work).await
-}
-
-/// Saves a volume, on the node that has its data.
-pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<ByteStream> {
-    let (caller, volume, order, request) = (call.caller, call.target, call.query, call.body);
-    let target = context
-        .backups
-        .choose(order.target.as_deref())
+        .ask(move |engine| destination(engine, &asked, &wanted))
+        .await??;
+    let listing = Listing::read(context, order.target.as_deref())
         .await
         .map_err(Failure)?;
-    let asked = volume.clone();
-    let found = context
-        .engine
-        .ask(move |engine| source(engine, &asked, &VolumeTarget::default()));
-    let to = found.await??;
-    let work = StreamRequest::Backup(BackupRequest::Save { volume, target });
-    converse(context, &caller, request, to, work).await
-}
-
-/// Restores a volume, or a part of it, on the node that has it or on another one.
-pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<ByteStream> {
-    let (caller, volume, order, request) = (call.caller, call.target, call.query, call.body);
-    let to = match &order.to {
-        Some(text) => text
+    let mut set = listing.choose(context, &volume, &order).await?;
+    for name in order.also.iter().flat_map(|names| names.split(',')) {
+        let other: VolumeId = format!("{}/{name}", volume.namespace())
             .parse()
-            .map_err(|bad: dunlin_state::model::BadVolumeName| {
-                Failure::new(ErrorCode::BadRequest, bad.to_string())
-            })?,
-        None => volume.clone(),
-    };
-    caller.may_write(to.namespace())?;
-    let (asked, wanted) = (to.clone(), order.clone());
-    // Refuse an impossible restore before the slow read of a remote repository.
-    let found = context
-        .engine
-        .ask(move |engine| destination(engine, &asked, &wanted));
-    let found = found.await??;
-    let backup = choose(context, &volume, &order).await?;
+            .map_err(bad)?;
+        if set.iter().all(|backup| backup.volume != other) {
+            set.extend(listing.choose(context, &other, &order).await?);
+        }
+    }
+    if set.len() > 1 {
+        check_upgraded(context, &to, "restore several volumes in one step").await?;
+    }
+    let (backup, with) = split(set);
     let restore = Restore {
-        volume: to,
+        volume: into,
         backup,
         path: order.path,
+        with,
     };
     let work = StreamRequest::Backup(BackupRequest::Restore(Box::new(restore)));
-    converse(context, &caller, request, found, work).await
+    converse(context, &caller, call.body, to, work).await
 }
 
-async fn choose(
-    context: &Data,
-    volume: &VolumeId,
-    order: &RestoreOrder,
-) -> Result<Backup, Failure> {
-    let list = find(context, order.target.as_deref()).await?;
-    let id = order.id.as_deref().unwrap_or_default();
-    let fits = |backup: &&Backup| {
-        backup.volume == *volume
-            && backup.id.starts_with(id)
-            && order.at.is_none_or(|at| backup.at <= at)
+/// Verifies a set on the node that has its volume, or else on this one.
+pub async fn verify(context: &Data, call: Upload<op::VerifyBackup>) -> Answer<ByteStream> {
+    let (caller, volume, order) = (call.caller, call.target, call.query);
+    let command = serde_json::from_str(order.command.as_deref().unwrap_or("[]"));
+    let command = command
+        .map_err(|error| bad(format!("the command is not a JSON array of words: {error}")))?;
+    let listing = Listing::read(context, order.target.as_deref())
+        .await
+        .map_err(Failure)?;
+    let wanted = RestoreOrder {
+        id: order.id,
+        at: order.at,
+        set: true,
+        ..RestoreOrder::default()
     };
-    let mut found = list.backups.iter().filter(fits);
-    let mut ids: Vec<&str> = found.clone().map(|backup| backup.id.as_str()).collect();
-    ids.dedup();
-    if !id.is_empty() && ids.len() > 1 {
-        let text = format!("several backups begin with '{id}': {}", ids.join(", "));
-        return Err(Failure::new(ErrorCode::BadRequest, text));
+    let (backup, with) = split(listing.choose(context, &volume, &wanted).await?);
+    let to = context.engine.ask(move |engine| {
+        let home = engine.volumes().into_iter().find(|copy| {
+            copy.held.volume == volume && copy.counts && copy.health == NodeHealth::Alive
+        });
+        place(engine, home.map_or(engine.me().node, |home| home.node), "")
+    });
+    let to = to.await?;
+    check_upgraded(context, &to, "verify backups").await?;
+    let verify = Verify {
+        backup,
+        with,
+        command,
+        service: order.service,
+        confined: caller.confined().is_some(),
+    };
+    let work = StreamRequest::Backup(BackupRequest::Verify(Box::new(verify)));
+    converse(context, &caller, call.body, to, work).await
+}
+
+/// Splits off the first backup. Only it names the set, so that a request does not grow with the square of its size.
+fn split(mut set: Vec<Backup>) -> (Backup, Vec<Backup>) {
+    let first = set.remove(0);
+    set.iter_mut().for_each(|other| other.with.clear());
+    (first, set)
+}
+
+async fn check_upgraded(context: &Data, to: &Destination, act: &str) -> Answer<()> {
+    let node = to.node;
+    let is_older = context.engine.ask(move |engine| {
+        engine
+            .register(node)
+            .is_some_and(|known| targets::is_older(known))
+    });
+    match is_older.await? {
+        true => Err(Failure::new(
+            ErrorCode::Refused,
+            format!(
+                "{} runs release 0.1.0, which cannot {act}: upgrade it",
+                to.name
+            ),
+        )),
+        false => Ok(()),
     }
-    let newest = found.next_back();
-    if let (Some(newest), Some(fault), "") = (newest, list.faults.first(), id) {
-        let text = format!(
-            "a target that cannot be read may have a newer backup of volume {volume}: {fault}"
-        );
-        let hint = format!(
-            "`--from {}` restores the backup of {}",
-            newest.target,
-            in_words(newest.at)
-        );
-        return Err(Failure(
-            ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
-        ));
-    }
-    newest.cloned().ok_or_else(|| {
-        let mut text = format!("there is no such backup of volume {volume}");
-        for fault in &list.faults {
-            text.push_str(&format!("; {fault}"));
-        }
-        let hint = "`dunlin backup ls` lists the backups";
-        Failure(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint))
-    })
 }
 
 /// The node that gets the data: the named node, else the node that has the volume, else this node.
@@ -349,10 +334,20 @@ fn destination(
             ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
         ));
     }
+    let active = home.as_ref().map(|home| home.node);
     let (node, name) = match (&order.node, home) {
         (Some(text), _) => (nodes::resolve(engine, text)?, text.clone()),
         (None, Some(home)) => (home.node, home.name),
         (None, None) => (engine.me().node, String::new()),
     };
+    if order.path.is_some() && active.is_some_and(|active| active != node) {
+        let text = format!(
+            "{name} does not have volume {volume}, so the restored part would become the whole volume"
+        );
+        let hint = "leave out --node, or restore the part as a new volume with --as";
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+        ));
+    }
     Ok(place(engine, node, &name))
 }

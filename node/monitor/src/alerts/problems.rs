@@ -114,6 +114,7 @@ async fn look(context: &Monitor, before: &[Problem], rules: &mut Rules) -> Vec<P
     });
     let mut found = disks.await.unwrap_or_default();
     found.extend(certificates(context));
+    found.extend(context.engine.ask(unverified).await.unwrap_or_default());
     found.extend(unshipped(context, &node));
     found.extend(late);
     found
@@ -145,6 +146,24 @@ fn unprotected(engine: &Engine, now: u64) -> Vec<Problem> {
         })
     });
     lapsed.collect()
+}
+
+/// Finds volumes on this node whose last verification of a backup has failed.
+fn unverified(engine: &Engine) -> Vec<Problem> {
+    let own = engine
+        .volumes()
+        .into_iter()
+        .filter(|copy| copy.node == engine.me().node && copy.counts);
+    let failed = own.filter_map(|copy| {
+        let (volume, fault) = (copy.held.volume, copy.held.backup?.verified?.fault?);
+        let text = format!("the backup of volume {volume} has failed its verification: {fault}");
+        Some(problem(
+            format!("backup-unverified/{volume}"),
+            Some(volume.namespace().to_owned()),
+            &text,
+        ))
+    });
+    failed.collect()
 }
 
 /// Finds log targets to which this node cannot deliver.

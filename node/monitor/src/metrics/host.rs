@@ -98,6 +98,7 @@ mod tests {
             due: None,
             target: "offsite".to_owned(),
             node: None,
+            verified: None,
         };
         let mut text = Text::default();
         of_backups(&mut text, &[("shop/data".parse().unwrap(), mark)]);

@@ -56,6 +56,10 @@ impl Owner {
         format!("{slot}{}-{}-{node}", id.epoch, id.attempt)
     }
 
+    pub(super) fn trial_name(&self) -> String {
+        format!("dunlin-trial-{}", self.node_part())
+    }
+
     /// Parses the attempt from the name of a container of this slot.
     fn attempt(&self, name: &str, slot: &SlotId) -> Option<WorkloadId> {
         let name = name.trim_start_matches('/');

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::io::Workload;
-use dunlin_state::model::{PortSpec, PublishMode, ServiceKey, networks_of, variable_part};
+use dunlin_state::model::{
+    PortSpec, PublishMode, ServiceKey, VolumeMount, networks_of, variable_part,
+};
 use rustix::process::{Pid, PidfdFlags};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
@@ -20,12 +22,12 @@ use tokio::net::unix::pipe;
 use super::super::{LOG_FILE_BYTES, bound, environment, outputs, signal};
 use super::watch::Watched;
 use super::{Inner, Live, StartError, blocking, directory, is_held};
-use crate::Deadline;
 use crate::supervisor::proc;
 use crate::supervisor::{
     self, Handshake, LaunchSpec, Paths, Refusal, RunRecord, StoredId, WantedPort, read_json,
     user_ids, write_json,
 };
+use crate::{Deadline, Trial};
 
 /// Timeout for a supervisor's handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -167,24 +169,27 @@ impl Inner {
         workload: &Workload,
         environment: &mut BTreeMap<String, String>,
     ) -> Result<Vec<PathBuf>, StartError> {
-        let project = workload.spec.policy.project.as_deref();
-        let (mut volumes, mut short) = (Vec::new(), Vec::new());
-        for volume in &workload.spec.volumes {
-            if let Some((_, path)) = self.volumes.open(workload, volume)? {
-                let namespace = ServiceKey::DEFAULT_NAMESPACE;
-                let name = ServiceKey::place_of(namespace, &volume.source).1;
-                let text = path.to_string_lossy().into_owned();
-                environment.insert(volume_variable(name), text.clone());
-                let own = own_name(name, project);
-                short.extend(own.map(|own| (volume_variable(own), text)));
-                volumes.push(path);
-            }
+        let mut volumes = Vec::new();
+        for mount in &workload.spec.volumes {
+            volumes.extend(
+                self.volumes
+                    .open(workload, mount)?
+                    .map(|(_, path)| (mount, path)),
+            );
         }
-        // If a short name collides with another volume's full name, the full name wins.
-        for (name, path) in short {
-            environment.entry(name).or_insert(path);
-        }
-        Ok(volumes)
+        Ok(name_volumes(workload, volumes, environment))
+    }
+
+    /// The command of a trial; blocking.
+    pub(super) fn trial(&self, workload: &Workload, trial: &Trial) -> Result<Command, String> {
+        let mut spec = self
+            .launch_spec(workload)
+            .map_err(|error| error.to_string())?;
+        let volumes = trial
+            .mounts()
+            .map(|(mount, folder)| (mount, folder.clone()));
+        spec.volumes = name_volumes(workload, volumes.collect(), &mut spec.environment);
+        supervisor::alone(&spec).map_err(|refusal| refusal.reason)
     }
 
     fn launch_spec(&self, workload: &Workload) -> Result<LaunchSpec, StartError> {
@@ -239,6 +244,26 @@ impl Inner {
             log_file_bytes: LOG_FILE_BYTES,
         })
     }
+}
+
+/// Adds the paths of volumes to an environment, and returns them.
+fn name_volumes(
+    workload: &Workload,
+    volumes: Vec<(&VolumeMount, PathBuf)>,
+    environment: &mut BTreeMap<String, String>,
+) -> Vec<PathBuf> {
+    for (mount, path) in &volumes {
+        let name = ServiceKey::place_of(ServiceKey::DEFAULT_NAMESPACE, &mount.source).1;
+        let text = path.to_string_lossy().into_owned();
+        // If a short name collides with another volume's full name, the full name wins.
+        if let Some(own) = own_name(name, workload.spec.policy.project.as_deref()) {
+            environment
+                .entry(volume_variable(own))
+                .or_insert(text.clone());
+        }
+        environment.insert(volume_variable(name), text);
+    }
+    volumes.into_iter().map(|(_, path)| path).collect()
 }
 
 fn volume_variable(name: &str) -> String {

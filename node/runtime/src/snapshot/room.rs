@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{fstatvfs, ioctl_ficlone};
 
@@ -106,4 +106,37 @@ pub fn disk_usage(directory: &Path) -> u64 {
         }
     }
     used
+}
+
+/// Whether the disk of a directory can take these bytes and keep its reserve.
+pub fn has_room(directory: &Path, bytes: u64) -> bool {
+    let free = rustix::fs::statvfs(directory)
+        .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    bytes.saturating_add(RESERVE) <= free
+}
+
+/// Whether the disk of the volumes has room for snapshots of these directories at once; blocking.
+pub fn snapshots_fit(root: &Path, directories: &[PathBuf]) -> bool {
+    let of_disk = |directory: &PathBuf| {
+        rustix::fs::statvfs(directory).map_or(0, |disk| {
+            disk.f_blocks
+                .saturating_sub(disk.f_bfree)
+                .saturating_mul(disk.f_frsize)
+        })
+    };
+    let can_share = || {
+        let probe = crate::archive::scratch(root)?;
+        let shares = shares(&probe);
+        crate::archive::discard(&probe).and(shares)
+    };
+    // Walking the files takes longest.
+    has_room(root, directories.iter().map(of_disk).sum())
+        || can_share().unwrap_or(false)
+        || has_room(
+            root,
+            directories
+                .iter()
+                .map(|directory| disk_usage(directory))
+                .sum(),
+        )
 }

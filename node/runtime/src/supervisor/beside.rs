@@ -3,13 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
-use std::fs::File;
+use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::launch::{User, program, set_environment, working_dir};
+use super::Refusal;
+use super::launch::{User, give, program, set_environment, working_dir};
 use super::record::{LaunchSpec, Paths, RunRecord, read_json};
 use super::sys::{self, Inside};
 
@@ -83,4 +85,27 @@ pub(crate) fn beside(
         cgroup: spec.cgroup,
         user,
     })
+}
+
+/// A command without a supervisor, on volumes in scratch space. By default it runs in the first of them.
+pub(crate) fn alone(spec: &LaunchSpec) -> Result<Command, Refusal> {
+    let user = spec.user.as_deref().map(User::find).transpose()?;
+    let mut command = Command::new(program(spec)?);
+    command.args(spec.argv.iter().skip(1));
+    set_environment(&mut command, spec, &[], user.as_ref());
+    if let Some(directory) = spec.working_dir.as_ref().or(spec.volumes.first()) {
+        command.current_dir(directory);
+    }
+    if let Some(user) = user.filter(|user| !user.is_self()) {
+        for volume in &spec.volumes {
+            give(volume, Some(&user))?;
+        }
+        if let Some(scratch) = spec.volumes.first().and_then(|volume| volume.parent()) {
+            // As among live volumes, each folder's own mode then decides who enters it.
+            fs::set_permissions(scratch, Permissions::from_mode(0o711))
+                .map_err(|error| Refusal::transient(error.to_string()))?;
+        }
+        command.uid(user.uid).gid(user.gid);
+    }
+    Ok(command)
 }

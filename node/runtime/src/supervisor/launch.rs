@@ -279,7 +279,7 @@ fn named_directory(spec: &LaunchSpec) -> Option<Result<PathBuf, Refusal>> {
     })
 }
 
-fn give(volume: &Path, user: Option<&User>) -> Result<(), Refusal> {
+pub(super) fn give(volume: &Path, user: Option<&User>) -> Result<(), Refusal> {
     let Some(user) = user.filter(|user| !user.is_self()) else {
         return Ok(());
     };

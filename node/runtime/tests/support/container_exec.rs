@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dunlin_core::io::WorkloadId;
-use dunlin_runtime::{ExecInput, ExecOrder, ExecOutput, ExecStdio};
+use dunlin_runtime::{ExecInput, ExecOrder, ExecOutput, ExecStdio, Trial};
+use dunlin_state::model::VolumeMount;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -156,4 +157,33 @@ fn is_there(word: &str) -> bool {
             .split(|byte| *byte == 0)
             .any(|arg| arg == word.as_bytes())
     })
+}
+
+#[tokio::test]
+async fn a_trial_has_its_own_data_and_neither_a_network_nor_files_of_the_host() {
+    let Some(lab) = lab().await else { return };
+    let (copy, slot) = (tempfile::tempdir().unwrap(), super::support::id(0).slot);
+    std::fs::write(copy.path().join("f"), "saved").unwrap();
+    let mut spec = container("exit 9");
+    for (source, target) in [("data", "/data"), (copy.path().to_str().unwrap(), "/host")] {
+        spec.volumes.push(VolumeMount {
+            source: source.into(),
+            target: target.into(),
+            ..VolumeMount::default()
+        });
+    }
+    let mut trial = Trial {
+        folders: [(spec.volumes[0].volume(&slot).unwrap(), copy.path().into())].into(),
+        command: shell("test ! -e /host -a ! -e /sys/class/net/eth0").command,
+        slot,
+        spec: spec.into(),
+        node_name: "n1".into(),
+        limit: PATIENCE,
+    };
+    assert_eq!(lab.handle.trial(&trial).await, Ok(()));
+    trial.command = shell("cat /data/f; exit 3").command;
+    assert_eq!(
+        lab.handle.trial(&trial).await.unwrap_err(),
+        "exit code 3: saved"
+    );
 }

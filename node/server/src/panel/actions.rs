@@ -41,6 +41,7 @@ pub(super) struct Pressed {
     node: String,
     volume: String,
     backup: String,
+    also: String,
     #[serde(rename = "as")]
     new: String,
     receiver: String,
@@ -269,6 +270,16 @@ fn order(form: &Pressed) -> Result<(String, String), ErrorBody> {
             let path = routes::fill(op::BackUpVolume::PATH, &volume);
             let path = routes::with_query(&path, &BackupOrder::default());
             Ok((format!("Back up {volume}"), path))
+        }
+        "replace" => {
+            let volume = volume_id(&form.volume)?;
+            let order = RestoreOrder {
+                set: true,
+                also: Some(form.also.clone()).filter(|names| !names.is_empty()),
+                ..RestoreOrder::default()
+            };
+            let path = routes::with_query(&routes::fill(op::RestoreVolume::PATH, &volume), &order);
+            Ok((format!("Restore the data of {}", volume.namespace()), path))
         }
         "restore" => {
             let mut words = form.backup.splitn(3, ' ');

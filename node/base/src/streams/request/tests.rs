@@ -34,6 +34,8 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (json!({"backup": {"put_back": {"volume": volume, "generation": 1, "at": 1}}}), writer, writer),
         (json!({"backup": {"forget": volume}}), writer, writer),
         (json!({"backup": {"recover": {"target": "t"}}}), "operator", "operator"),
+        (json!({"backup": {"recover_cluster": {}}}), "operator", "operator"),
+        (json!({"backup": {"verify": {"backup": backup, "with": [], "command": [], "confined": false}}}), writer, writer),
         (json!({"backup": {"files": {"target": "t"}}}), "node", "node"),
         (json!({"load_image": {"namespace": "shop"}}), writer, "node"),
         (json!({"stored_images": {"act": "list"}}), "node", "node"),

@@ -1,0 +1,141 @@
+//! `dunlin backup restore`
+
+use clap::Args;
+use dunlin_api::{Exit, RestoreOrder, RestoredVolume, VolumeQuery};
+
+use super::{moment, saved, set, show_set};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{size, timestamp};
+
+/// Arguments of `dunlin backup restore`.
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// The volume, or a project for all of its volumes
+    #[arg(value_name = "VOLUME")]
+    pub volume: String,
+    /// The backup with this ID, or the newest one as of this time: an age such as 2h, or a timestamp such as
+    /// 2026-12-22T15:00:00Z [default: the newest backup]
+    #[arg(long, value_name = "TIME|ID")]
+    pub at: Option<String>,
+    /// The node to restore to; by default the node that has the volume if it is reachable, else the connected node
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
+    /// Only this file or folder of the volume
+    #[arg(long, value_name = "PATH")]
+    pub path: Option<String>,
+    /// Restore into a new volume and keep the existing one
+    #[arg(long = "as", value_name = "NEW")]
+    pub new: Option<String>,
+    /// The backup target; all are searched by default
+    #[arg(long, value_name = "TARGET")]
+    pub from: Option<String>,
+    /// Only this volume, without those that were saved with it
+    #[arg(long)]
+    pub only: bool,
+}
+
+pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let (id, at) = moment(args.at.as_deref(), context)?;
+    let volumes = saved(&args.volume, id.as_deref(), context).await?;
+    let is_whole = args.path.is_none() && args.new.is_none();
+    if (args.only || !is_whole) && volumes.len() > 1 {
+        let names = Vec::from_iter(volumes.iter().map(ToString::to_string)).join(", ");
+        return Err(Failure::usage(format!(
+            "name one of the volumes of {}: {names}",
+            args.volume
+        )));
+    }
+    let mut all = Vec::<RestoredVolume>::new();
+    for volume in &volumes {
+        if all.iter().any(|restored| restored.volume == *volume) {
+            continue;
+        }
+        // The new volume belongs to the same project unless its name says otherwise.
+        let to = args.new.as_ref().map(|name| match name.contains('/') {
+            true => name.clone(),
+            false => format!("{}/{name}", volume.namespace()),
+        });
+        let order = RestoreOrder {
+            target: args.from.clone(),
+            id: id.clone(),
+            at,
+            node: args.node.clone(),
+            path: args.path.clone(),
+            to,
+            set: is_whole && !args.only,
+            also: None,
+        };
+        let (_input, output) = context.client.restore(volume, &order).await?;
+        for restored in set(output, context).await? {
+            if !context.json {
+                report(&restored, context)?;
+            }
+            all.push(restored);
+        }
+    }
+    if is_whole && !context.json {
+        warn_of_mixed_moments(&all, context).await?;
+    }
+    show_set(all, volumes.len(), context)?;
+    Ok(Exit::Ok)
+}
+
+/// Names the volumes that share a service with a restored one, but have the data of another moment.
+async fn warn_of_mixed_moments(
+    all: &[RestoredVolume],
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let mut known = context.client.volumes(&VolumeQuery::default()).await?;
+    known.retain(|known| known.volume.replica().is_none());
+    let moment = |volume| {
+        all.iter()
+            .find(|restored| restored.volume == volume)
+            .map(|restored| restored.backup.at)
+    };
+    let known = Vec::from_iter(
+        known
+            .iter()
+            .map(|known| (known, moment(known.volume.clone()))),
+    );
+    for (one, at) in &known {
+        let other = known.iter().find(|(other, then)| {
+            then > at && other.used_by.iter().any(|user| one.used_by.contains(user))
+        });
+        if let Some((other, _)) = other {
+            context.out.note(format!("warning: {} and {} belong to one service, and now have the data of different moments", other.volume, one.volume))?;
+        }
+    }
+    Ok(())
+}
+
+fn report(restored: &RestoredVolume, context: &mut Context) -> Result<(), Failure> {
+    let RestoredVolume {
+        volume,
+        node_name,
+        backup,
+        files,
+        bytes,
+        before,
+        kept,
+    } = restored;
+    let (time, bytes) = (timestamp(backup.at), size(*bytes));
+    let text = format!(
+        "{volume} on {node_name} is restored to its state at {time}: {files} files, {bytes}"
+    );
+    context.out.line(text)?;
+    if let Some(before) = before {
+        let text = format!(
+            "the previous data is saved as backup {} in {}",
+            before.id, before.target
+        );
+        context.out.note(text)?;
+    }
+    if *kept {
+        let text = format!(
+            "the previous data is kept for a day: `dunlin rollback {volume}` brings it back"
+        );
+        context.out.note(text)?;
+    }
+    Ok(())
+}

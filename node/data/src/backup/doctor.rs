@@ -1,0 +1,117 @@
+//! Finds, for `dunlin doctor`, what would make backups fail or unsafe.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dunlin_api::{Check, CheckStatus};
+use dunlin_base::Context;
+use dunlin_core::data::backups::saved_with;
+use dunlin_core::engine::Engine;
+use dunlin_runtime::{VolumeRoot, snapshots_fit};
+use dunlin_state::model::VolumeId;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::names;
+use crate::targets::{Target, addresses};
+
+/// Time for measuring volumes.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+fn warn(name: &str, detail: String, fix: String) -> Check {
+    Check {
+        name: name.to_owned(),
+        status: CheckStatus::Warn,
+        detail,
+        fix: Some(fix),
+    }
+}
+
+pub async fn checks(context: &Context) -> Vec<Check> {
+    let vault = context.vault.clone();
+    let found = context.engine.ask(move |engine| {
+        let targets = addresses(engine)
+            .into_keys()
+            .filter_map(|name| Target::open(&vault, &name).ok());
+        let checks = targets.filter_map(|target| of_target(engine, &target));
+        (
+            Vec::from_iter(checks.chain(unverified(engine))),
+            sets(engine),
+        )
+    });
+    let (mut checks, sets) = found.await.unwrap_or_default();
+    let root = VolumeRoot::below(&context.info.data_dir);
+    let large = spawn_blocking(move || {
+        sets.into_iter().find(|set| {
+            !snapshots_fit(
+                root.root(),
+                &Vec::from_iter(set.iter().map(|volume| root.path(volume))),
+            )
+        })
+    });
+    let detail = match timeout(PATIENCE, large).await {
+        Ok(Ok(None)) => return checks,
+        Ok(Ok(Some(set))) => format!("the disk has no room for a copy of {}, so backups fail while its services run", names(&set)),
+        _ => "the disk is half full, and its volumes have too many files to tell whether a backup's copy fits".to_owned(),
+    };
+    checks.push(warn(
+        "room for backups",
+        detail,
+        "free space, give a large volume 'backup: {alone: true}', or use Btrfs or XFS".to_owned(),
+    ));
+    checks
+}
+
+fn of_target(engine: &Engine, target: &Target) -> Option<Check> {
+    let name = &target.name;
+    let rekey = format!("`dunlin backup target rekey {name}`, once all nodes are upgraded");
+    let (fault, fix) = match target.fault(engine) {
+        Some(fault) => (
+            fault,
+            "bring that node back, or add another target".to_owned(),
+        ),
+        None if !target.access.is_member_key() => (
+            "every node has its passphrase, and can read all secrets in the saved state".to_owned(),
+            rekey,
+        ),
+        None if target.lacks_recovery_key(engine) => (
+            "its passphrase was deleted from the cluster, so no state is saved".to_owned(),
+            rekey,
+        ),
+        None if !target.sealed_only => (
+            "its passphrase also accepts saved states that are not sealed".to_owned(),
+            rekey,
+        ),
+        None => return None,
+    };
+    Some(warn("backup target", format!("{name}: {fault}"), fix))
+}
+
+fn unverified(engine: &Engine) -> impl Iterator<Item = Check> {
+    engine
+        .volumes()
+        .into_iter()
+        .filter(|copy| copy.counts)
+        .filter_map(|copy| {
+            let (volume, fault) = (copy.held.volume, copy.held.backup?.verified?.fault?);
+            Some(warn(
+                "backup verification",
+                format!("failed for volume {volume}: {fault}"),
+                format!("remove the cause, then `dunlin backup verify {volume}`"),
+            ))
+        })
+}
+
+/// The sets on this node that have a schedule or a backup.
+fn sets(engine: &Engine) -> BTreeSet<Vec<VolumeId>> {
+    let own = engine
+        .volumes()
+        .into_iter()
+        .filter(|copy| copy.counts && copy.node == engine.me().node);
+    let saved = own.filter(|copy| {
+        copy.held.backup.is_some() || engine.backup_policy(&copy.held.volume).is_some()
+    });
+    saved
+        .map(|copy| Vec::from_iter(saved_with(engine, copy.node, &copy.held.volume)))
+        .collect()
+}

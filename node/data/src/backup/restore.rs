@@ -1,0 +1,172 @@
+//! Restores a set of volumes, or a part of one volume.
+
+use std::path::{Path, PathBuf};
+
+use dunlin_api::{Backup, ErrorBody, RestoredVolume};
+use dunlin_backup::{Fault, Repository, Restored};
+use dunlin_base::Failure;
+use dunlin_base::streams::Restore;
+use dunlin_core::data::switch::{Content, plan};
+use dunlin_runtime::archive::{discard, scratch, sync};
+use dunlin_state::model::{Cause, VolumeId};
+use tokio::io::AsyncWrite;
+use tokio::task::spawn_blocking;
+
+use super::save::{Reason, lines_here, save};
+use super::{mark, note, part, patiently};
+use crate::Data;
+use crate::switch::{Incoming, activate};
+use crate::volume::{failed, unanswered};
+
+/// A folder beside the volumes, which is deleted when it is dropped.
+pub(super) struct Scratch(pub(super) PathBuf);
+
+impl Scratch {
+    fn release(self) -> PathBuf {
+        std::mem::take(&mut std::mem::ManuallyDrop::new(self).0)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let folder = std::mem::take(&mut self.0);
+        // Leftovers are deleted at the next start.
+        drop(spawn_blocking(move || discard(&folder)));
+    }
+}
+
+/// Restores all volumes of the order or none. The result has the named volume first.
+pub(super) async fn restore(
+    server: &Data,
+    order: &Restore,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<Vec<RestoredVolume>, ErrorBody> {
+    let others = order.with.iter().map(|backup| (&backup.volume, backup));
+    let all: Vec<_> = [(&order.volume, &order.backup)]
+        .into_iter()
+        .chain(others)
+        .collect();
+    check_free(
+        server,
+        all.iter().map(|(volume, _)| (*volume).clone()).collect(),
+    )
+    .await?;
+    if order.backup.foreign {
+        note(
+            to,
+            format!("note: another cluster has made backup {}", order.backup.id),
+        )
+        .await;
+    }
+    if let Some(path) = &order.path
+        && order.volume == order.backup.volume
+    {
+        return Ok(vec![graft(server, &order.backup, path, to).await?]);
+    }
+    let (mut fetched, mut restored) = (Vec::new(), Vec::new());
+    for (volume, backup) in all {
+        let path = order.path.as_deref().unwrap_or_default();
+        let (new, written) =
+            patiently(to, fetch(server, backup, path, Repository::restore)).await?;
+        let parent = (*volume == backup.volume).then(|| (backup.lineage.clone(), Some(backup.at)));
+        fetched.push((volume.clone(), new, parent));
+        restored.push(result(server, volume, backup, written));
+    }
+    let incoming = fetched
+        .into_iter()
+        .map(|(volume, new, parent)| Incoming {
+            volume,
+            data: new.release(),
+            parent,
+        })
+        .collect();
+    let kept = patiently(to, activate(server, incoming, Cause::Restore)).await?;
+    for one in &mut restored {
+        one.kept = kept;
+        if one.volume == one.backup.volume {
+            mark(server, &one.backup).await?;
+        }
+    }
+    Ok(restored)
+}
+
+/// Replaces one file or folder of the active copy, after a backup that makes a mistake harmless.
+async fn graft(
+    server: &Data,
+    backup: &Backup,
+    path: &str,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<RestoredVolume, ErrorBody> {
+    let only = [backup.volume.clone()];
+    lines_here(server, &only).await?;
+    let (new, written) = patiently(
+        to,
+        fetch(server, backup, path, Repository::restore_with_parents),
+    )
+    .await?;
+    let before = save(server, &only, &backup.target, &Reason::Safety, to)
+        .await?
+        .pop();
+    // A replica may have started meanwhile.
+    check_free(server, only.to_vec()).await?;
+    let (place, path) = (server.volumes.path(&backup.volume), PathBuf::from(path));
+    let put = patiently(
+        to,
+        spawn_blocking(move || part::graft(&place, &path, &new.0)),
+    )
+    .await;
+    put.map_err(|panic| failed(&panic))?
+        .map_err(|error| failed(&format!("nothing was changed: {error}")))?;
+    Ok(RestoredVolume {
+        before,
+        ..result(server, &backup.volume, backup, written)
+    })
+}
+
+/// Fails if this node could not take new data for these volumes now.
+async fn check_free(server: &Data, volumes: Vec<VolumeId>) -> Result<(), ErrorBody> {
+    let changes: Vec<_> = volumes
+        .into_iter()
+        .map(|volume| (volume, Content::Active(Cause::Restore, None)))
+        .collect();
+    let planned = server
+        .engine
+        .ask(move |engine| plan(engine, &changes, 0).map(drop));
+    planned
+        .await
+        .map_err(unanswered)?
+        .map_err(|error| Failure::from(error).0)
+}
+
+fn result(server: &Data, volume: &VolumeId, backup: &Backup, written: Restored) -> RestoredVolume {
+    RestoredVolume {
+        volume: volume.clone(),
+        node_name: server.name.clone(),
+        backup: backup.clone(),
+        files: written.files,
+        bytes: written.bytes,
+        before: None,
+        kept: false,
+    }
+}
+
+/// Restores a backup, or a path of it, into a new folder.
+pub(super) async fn fetch(
+    server: &Data,
+    backup: &Backup,
+    path: &str,
+    read: fn(Repository, &str, &Path, &Path) -> Result<Restored, Fault>,
+) -> Result<(Scratch, Restored), ErrorBody> {
+    let target = server.backups.target(&backup.target)?;
+    // Older nodes send only the short id.
+    let id = (&backup.full_id).max(&backup.id).clone();
+    let (root, path) = (server.volumes.root().to_owned(), PathBuf::from(path));
+    let work = server.backups.with(&target, move |open| {
+        let broken = |error: std::io::Error| Fault::Failed(error.to_string());
+        let new = Scratch(scratch(&root).map_err(broken)?);
+        let written = read(open, &id, &path, &new.0)?;
+        sync(&new.0).map_err(broken)?;
+        Ok((new, written))
+    });
+    work.await
+}

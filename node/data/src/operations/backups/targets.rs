@@ -1,0 +1,265 @@
+//! Adds, lists, rekeys and removes backup targets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_api::{
+    BackupTarget, BackupTargetAdded, BackupTargetList, ChangeResponse, ErrorBody, ErrorCode, op,
+};
+use dunlin_backup::{Access, Address, Repository, new_passphrase};
+use dunlin_base::{Answer, Call, Caller, Failure, nodes};
+use dunlin_core::engine::Engine;
+use dunlin_state::desired::Command;
+use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId, NodeRegister};
+
+use super::save_state;
+use crate::Data;
+use crate::backup::unknown;
+use crate::targets::{ADDRESS, RecoveryKey, Target, addresses, key, random, recovery_secret};
+
+/// Begins the passphrase that `rekey` makes. It tells a recovery, beyond the reach of members, that only sealed states
+/// count in an older repository.
+const REKEYED: &str = "sealed-";
+
+pub async fn targets(context: &Data, _call: Call<op::BackupTargets>) -> Answer<BackupTargetList> {
+    let vault = context.vault.clone();
+    let targets = context.engine.ask(move |engine| {
+        let targets = addresses(engine).into_iter().map(|(name, address)| {
+            let target = Target::open(&vault, &name).ok();
+            let (node, fault) = target
+                .as_ref()
+                .map_or((None, None), |target| (target.node, target.fault(engine)));
+            BackupTarget {
+                name,
+                address,
+                opens_here: target.is_some(),
+                node,
+                fault,
+            }
+        });
+        targets.collect()
+    });
+    Ok(BackupTargetList {
+        targets: targets.await?,
+    })
+}
+
+/// Adds a target, and creates its repository if none exists.
+pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<BackupTargetAdded> {
+    let (caller, name, request) = (call.caller, call.target, call.body);
+    let (address, login) = Address::read(&request.address)
+        .map_err(|bad| Failure::new(ErrorCode::BadRequest, bad.to_string()))?;
+    let node = may_add(context, &name, &address).await?;
+    let (user, password) = login.unwrap_or((request.user, request.password));
+    let is_made = request.passphrase.is_none();
+    let passphrase = request
+        .passphrase
+        .map_or_else(new_passphrase, Ok)
+        .map_err(|error| internal(&error))?;
+    let access = Access {
+        passphrase: passphrase.clone(),
+        user,
+        password,
+        region: request.region,
+        session_token: request.session_token,
+    };
+    if access.is_member_key() {
+        return Err(Failure::new(
+            ErrorCode::BadRequest,
+            "this is the key that every node has, not the repository's passphrase",
+        ));
+    }
+    let mut target = Target::new(&name, &address, node, access);
+    let has_older = context.engine.ask(older_node).await?.is_some();
+    let opened = context
+        .backups
+        .run(&target, false, Repository::create, move |open| {
+            let key = open.member_key()?;
+            if has_older {
+                // Older nodes take the key for a passphrase.
+                open.add_passphrase(&key)?;
+            }
+            Ok((key, open.is_marked(), open.backups()?.len()))
+        });
+    let (key, is_marked, backups) = opened
+        .await
+        .map_err(|body| with_passphrase(body, is_made))?;
+    target.access.passphrase = key;
+    target.sealed_only = is_marked || passphrase.starts_with(REKEYED);
+    store(context, &caller, &target, &passphrase, false).await?;
+    Ok(BackupTargetAdded {
+        name,
+        address: target.address,
+        passphrase: is_made.then_some(passphrase),
+        backups,
+    })
+}
+
+/// Gives a target a new passphrase, which plain nodes do not get.
+pub async fn rekey(context: &Data, call: Call<op::RekeyBackupTarget>) -> Answer<BackupTargetAdded> {
+    let mut target = context.backups.target(&call.target).map_err(Failure)?;
+    may_store(context, &target.name).await?;
+    if let Some(node) = context.engine.ask(older_node).await? {
+        let text = format!(
+            "{node} runs release 0.1.0, which would save the new passphrase where every node can read it"
+        );
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Refused, text).with_hint("upgrade or remove it first"),
+        ));
+    }
+    let passphrase = format!(
+        "{REKEYED}{}",
+        new_passphrase().map_err(|error| internal(&error))?
+    );
+    let added = passphrase.clone();
+    let opened = context
+        .backups
+        .run(&target, false, Repository::open, move |open| {
+            open.add_passphrase(&added)?;
+            Ok((open.member_key()?, open.backups()?.len()))
+        });
+    let (key, backups) = opened.await.map_err(Failure)?;
+    (target.access.passphrase, target.sealed_only) = (key, true);
+    store(context, &call.caller, &target, &passphrase, true).await?;
+    save_state(context, &target.name).await;
+    Ok(BackupTargetAdded {
+        name: target.name,
+        address: target.address,
+        passphrase: Some(passphrase),
+        backups,
+    })
+}
+
+pub(super) fn is_older(node: &NodeRegister) -> bool {
+    node.report.dunlin_version.starts_with("0.1.")
+}
+
+/// The name of a member that runs release 0.1.0.
+fn older_node(engine: &Engine) -> Option<String> {
+    let mut older = engine.observed().filter(|node| is_older(node));
+    older
+        .find(|node| !crate::targets::has_left(engine, node.node))
+        .map(|node| node.report.name.clone())
+}
+
+/// Stores the target for every member, and its passphrase for the nodes that may read all secrets.
+async fn store(
+    context: &Data,
+    caller: &Caller,
+    target: &Target,
+    passphrase: &str,
+    exists: bool,
+) -> Answer<()> {
+    let (shared, own) = (
+        key(&target.name).map_err(Failure)?,
+        recovery_secret(&target.name).map_err(Failure)?,
+    );
+    let asked = shared.clone();
+    let members = context
+        .engine
+        .ask(move |engine| engine.secret_recipients(&asked))
+        .await?;
+    let recovery = RecoveryKey {
+        passphrase: passphrase.to_owned(),
+        salt: random().map_err(Failure)?,
+    };
+    let secrets = [
+        (shared, serde_json::to_vec(target), members, Some(exists)),
+        (own, serde_json::to_vec(&recovery), BTreeSet::new(), None),
+    ];
+    let mut commands = Vec::new();
+    for (item, value, nodes, existing) in secrets {
+        let sealed = context
+            .vault
+            .seal(&item, &value.map_err(|error| internal(&error))?, &nodes);
+        let mut new = sealed.map_err(|error| internal(&error))?;
+        new.labels = Some(BTreeMap::from([(
+            ADDRESS.to_owned(),
+            target.address.clone(),
+        )]));
+        new.existing = existing;
+        commands.push(Command::PutItem {
+            kind: ItemKind::Secret,
+            item,
+            new,
+        });
+    }
+    context.engine.propose(caller, commands).await?;
+    Ok(())
+}
+
+/// Fails, before a repository is changed, if this node could not sign the target.
+pub(super) async fn may_store(context: &Data, name: &str) -> Answer<()> {
+    let secret = key(name).map_err(Failure)?;
+    let may = context.engine.ask(|engine| {
+        let mut roles = engine
+            .credentials()
+            .iter()
+            .filter_map(|own| own.verified().role());
+        roles.any(|role| role.may_write_in(BACKUP_TARGETS))
+    });
+    match may.await? {
+        true => Ok(()),
+        false => Err(context
+            .engine
+            .not_allowed(format!("{}/{secret}", ItemKind::Secret))
+            .await
+            .into()),
+    }
+}
+
+/// Checks that a target can be added. Returns the node that would store the repository.
+async fn may_add(context: &Data, name: &str, address: &Address) -> Answer<Option<NodeId>> {
+    if context.engine.ask(addresses).await?.contains_key(name) {
+        let text = format!("there is a backup target '{name}' already");
+        let hint = format!("`dunlin backup target rm {name}` removes it; its backups stay");
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
+        ));
+    }
+    may_store(context, name).await?;
+    let Address::Node(member) = address.clone() else {
+        return Ok(None);
+    };
+    context
+        .engine
+        .ask(move |engine| nodes::resolve(engine, &member).map(Some))
+        .await?
+}
+
+fn internal(error: &dyn std::fmt::Display) -> Failure {
+    Failure::new(ErrorCode::Internal, error.to_string())
+}
+
+/// Adds a hint if the repository already exists and the caller did not give its passphrase.
+fn with_passphrase(body: ErrorBody, is_new: bool) -> Failure {
+    match is_new && body.message.contains("passphrase") {
+        true => Failure(body.with_hint(
+            "give the passphrase of the repository that is there with --passphrase-file",
+        )),
+        false => Failure(body),
+    }
+}
+
+pub async fn remove(context: &Data, call: Call<op::RemoveBackupTarget>) -> Answer<ChangeResponse> {
+    let (caller, name) = (call.caller, call.target);
+    let secrets = [
+        key(&name).map_err(Failure)?,
+        recovery_secret(&name).map_err(Failure)?,
+    ];
+    let commands = context.engine.ask(move |engine| {
+        let known = secrets
+            .into_iter()
+            .filter(|item| engine.desired().items.secrets.contains_key(item));
+        Vec::from_iter(known.map(|item| Command::RemoveItem {
+            kind: ItemKind::Secret,
+            item,
+        }))
+    });
+    let commands = commands.await?;
+    if commands.is_empty() {
+        return Err(Failure(unknown(&name)));
+    }
+    Ok(ChangeResponse {
+        changed: context.engine.propose(&caller, commands).await?,
+    })
+}
