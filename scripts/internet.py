@@ -1,4 +1,4 @@
-"""An internet with homes, routers and Dunlin hosts, made of network namespaces, for `scripts/sites`."""
+"""An internet with homes, routers and Dunlin hosts, made of network namespaces, for `scripts/sites` and `copies`."""
 
 import argparse
 import contextlib
@@ -288,7 +288,8 @@ class Host(Namespace):
         return self.nodes().get(other.name, {}).get("path") or {}
 
     def zone(self, other: "Host") -> str | None:
-        return self.nodes()[other.name]["labels"].get("zone")
+        labels: dict[str, str] = self.nodes()[other.name]["labels"]
+        return labels.get("zone")
 
     def replicas(self) -> set[tuple[str, str, int]]:
         """The service, node and epoch of each ready replica. A move raises the epoch."""
@@ -322,7 +323,16 @@ def answering_node(connection: socket.socket, name: str) -> str:
     connection.sendall(f"GET / HTTP/1.0\r\nHost: {name}\r\n\r\n".encode())
     head, _, body = connection.makefile("rb").read().partition(b"\r\n\r\n")
     require(b" 200 " in head[:16] and body.rstrip().endswith(b"}"), f"the answer is {head[:40]!r}")
-    return json.loads(body)["node"]
+    return str(json.loads(body)["node"])
+
+
+def create_internet() -> None:
+    """Makes the caller's new network namespace the internet. The caller needs a mount namespace of its own."""
+    run("mount", "-t", "tmpfs", "run", "/run")
+    run("ip", "netns", "attach", "internet", str(os.getpid()))
+    OPTIONS.internet = Namespace("internet", router=True)
+    OPTIONS.internet.nft(INTERNET)
+    OPTIONS.internet.ip("route add blackhole 0.0.0.0/0", "route add blackhole ::/0")
 
 
 def public(name: str, *, ipv6: bool = False, rtt: float = 0) -> Host:
