@@ -7,8 +7,8 @@ use crate::commands::{
     add, alert, audit, backup, completions, context, cordon, cp, deploy, diff, doctor, down, drain,
     events, exec, explain, history, image, inspect, item, job, join, label, leave, login, logout,
     logs, ls, maintenance, man, metrics, namespace, nodes, panel, plan, ps, rebalance, remove,
-    restart, rm, rollout, routes, run, scale, ship, start, state, stats, stop, ticket, version,
-    volume, webhook,
+    restart, rm, rollout, routes, run, scale, ship, start, state, stats, stop, ticket, token, user,
+    version, volume, webhook,
 };
 #[cfg(feature = "daemon")]
 use crate::{
@@ -30,7 +30,7 @@ Exit codes:
   2    invalid arguments or invalid file
   3    the daemon, or a node that had to be asked, does not answer
   4    the operation is still in progress and did not finish in time (--timeout)
-  5    no such service, node, slot, secret, config or volume
+  5    no such service, node, slot, secret, config, volume, user or token
   6    understood and refused: a conflict, an ambiguous name, an invalid specification
   7    not allowed: by role, namespace or certificate
   130  Ctrl-C stopped the wait; the operation continues
@@ -62,7 +62,8 @@ pub struct Cli {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// The daemon to talk to: unix:///run/dunlin/api.sock, or tcp://10.0.0.5:7443 with a context
+    /// The daemon to talk to: unix:///run/dunlin/api.sock or ssh://USER@HOST; with a context or DUNLIN_TOKEN also
+    /// https://PANEL or tcp://10.0.0.5:7443
     #[arg(
         short = 'H',
         long,
@@ -119,6 +120,14 @@ pub enum Command {
     Join(join::JoinArgs),
     /// Print a ticket that lets another host join
     Ticket(ticket::TicketArgs),
+    /// Add, list and remove the people who may use the cluster
+    User(user::UserArgs),
+    /// Create, list and remove tokens for pipelines and scripts
+    Token(token::TokenArgs),
+    /// Connect standard input and output to the daemon's socket, for clients that use ssh://
+    #[command(hide = true)]
+    #[cfg(feature = "daemon")]
+    DialStdio,
     /// List the nodes
     #[command(visible_alias = "node")]
     Nodes(nodes::NodesArgs),

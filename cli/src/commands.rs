@@ -9,6 +9,8 @@ pub mod context;
 pub mod cordon;
 pub mod cp;
 pub mod deploy;
+#[cfg(feature = "daemon")]
+mod dial_stdio;
 pub mod diff;
 #[cfg(feature = "daemon")]
 pub mod dns;
@@ -68,8 +70,10 @@ pub mod systemd;
 #[cfg(test)]
 mod tests;
 pub mod ticket;
+pub mod token;
 #[cfg(feature = "daemon")]
 pub mod up;
+pub mod user;
 pub mod version;
 pub mod volume;
 pub mod webhook;
@@ -107,6 +111,10 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Add(args) => add::run(&args, context).await,
         Command::Join(args) => join::run(&args, context).await,
         Command::Ticket(args) => ticket::run(&args, context).await,
+        Command::User(args) => user::run(args, context).await,
+        Command::Token(args) => token::run(args, context).await,
+        #[cfg(feature = "daemon")]
+        Command::DialStdio => dial_stdio::run(context),
         Command::Nodes(args) => nodes::run(&args, context).await,
         Command::Deploy(args) => deploy::run(&args, context).await,
         Command::Down(args) => down::run(&args, context).await,

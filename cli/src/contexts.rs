@@ -5,20 +5,24 @@
 //! $XDG_CONFIG_HOME/dunlin/          0700
 //!   current                         the name of the one in use; absent for the local daemon
 //!   contexts/NAME.json              0600, because it holds the key
+//!   contexts/NAME.hosts             the cluster's other nodes, one a line
 //! ```
 //!
 //! Each file is written under a temporary name, synced and renamed, so that a crash leaves the old file.
+
+mod fallbacks;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
-use dunlin_api::client::{Credentials, Host};
+use dunlin_api::client::{Client, ClientError, Credentials, Host};
+use dunlin_api::tls::Proof;
 use dunlin_files::durable::{FileError, io_error, write_durably};
 use dunlin_files::modes;
 use dunlin_state::model::check_label;
-use dunlin_trust::{Chain, PublicKey, SecretKey, Verified};
+use dunlin_trust::{Chain, ClusterId, PublicKey, SecretKey, Token};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -26,8 +30,6 @@ use crate::environment::{HOME, variable};
 
 /// Name of the context for the local daemon.
 pub const LOCAL: &str = "default";
-/// Version of the context file's format.
-const VERSION: u32 = 1;
 
 /// An error of reading or changing contexts; nothing was changed.
 #[derive(Debug, Error)]
@@ -52,22 +54,35 @@ pub enum ContextError {
 pub struct Remote {
     /// One of the cluster's nodes.
     pub host: Host,
-    /// The user's key in that cluster.
-    pub key: SecretKey,
-    pub root: PublicKey,
-    /// Certificates of the cluster for the user's key.
-    pub chain: Chain,
+    pub identity: Identity,
 }
 
-/// Format of the context file.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Clone)]
+pub enum Identity {
+    /// A key with certificates of the cluster.
+    Certificate(SecretKey, Proof),
+    /// A key that the cluster has recorded, and its role at that time.
+    Login(Token, String),
+    /// ssh authenticates the user.
+    Ssh,
+}
+
+/// Format of the context file. Version 1 has a certificate, and version 2 a token or nothing.
+#[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Kept {
     version: u32,
     host: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     key: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     root: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     chain: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    token: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    role: String,
 }
 
 #[derive(Debug, Clone)]
@@ -164,13 +179,23 @@ impl Contexts {
 
     pub fn add(&self, name: &str, remote: &Remote) -> Result<(), ContextError> {
         self.check_free(name)?;
-        let kept = Kept {
-            version: VERSION,
+        let mut kept = Kept {
+            version: 2,
             host: remote.host.to_string(),
-            key: HEXLOWER.encode(&remote.key.seed()),
-            root: remote.root.to_string(),
-            chain: HEXLOWER.encode(&remote.chain.encode()),
+            ..Kept::default()
         };
+        match &remote.identity {
+            Identity::Certificate(key, Proof { root, chain }) => {
+                kept.version = 1;
+                kept.key = HEXLOWER.encode(&key.seed());
+                kept.root = root.to_string();
+                kept.chain = HEXLOWER.encode(&chain.encode());
+            }
+            Identity::Login(token, role) => {
+                (kept.token, kept.role) = (token.reveal(), role.clone())
+            }
+            Identity::Ssh => {}
+        }
         let path = self.path(name)?;
         let text = serde_json::to_vec_pretty(&kept)
             .map_err(|error| io_error("write", &path)(io::Error::other(error)))?;
@@ -187,6 +212,7 @@ impl Contexts {
             }
             Err(source) => return Err(io_error("remove", &path)(source).into()),
         }
+        self.forget_fallbacks(name);
         if self.current()?.as_deref() == Some(name) {
             self.set_current(LOCAL)?;
         }
@@ -205,36 +231,70 @@ impl Contexts {
 }
 
 impl Remote {
-    pub fn credentials(&self) -> Result<Credentials, dunlin_api::client::ClientError> {
-        Credentials::certified(self.key.clone(), self.root, self.chain.clone())
+    /// A client with this context's key. `host` may be another node of the cluster.
+    pub fn client(&self, host: Host) -> Result<Client, ClientError> {
+        let credentials = match self.identity.clone() {
+            // Over HTTPS the key itself is sent, and any site has a valid certificate.
+            _ if matches!(host, Host::Https(_)) && host != self.host => {
+                return Ok(Client::new(host));
+            }
+            Identity::Ssh => return Ok(Client::new(host)),
+            Identity::Certificate(key, proof) => {
+                Credentials::certified(key, proof.root, proof.chain)?
+            }
+            Identity::Login(token, _) => Credentials::bare(token.key, token.cluster)?,
+        };
+        Ok(Client::new(host).with_credentials(credentials))
     }
 
-    /// Claims proven by the certificate, or `None` if it is damaged.
-    pub fn verified(&self) -> Option<Verified> {
-        self.chain.verify(&self.root).ok()
+    pub fn role_and_cluster(&self) -> (String, String) {
+        match &self.identity {
+            Identity::Certificate(_, Proof { root, chain }) => {
+                let role = chain
+                    .verify(root)
+                    .map(|verified| verified.power.to_string());
+                (
+                    role.unwrap_or_else(|_bad| "damaged".to_owned()),
+                    ClusterId::of(root).to_string(),
+                )
+            }
+            Identity::Login(token, role) => (role.clone(), token.cluster.to_string()),
+            Identity::Ssh => Default::default(),
+        }
     }
 }
 
 fn decode(text: &str) -> Result<Remote, String> {
     let kept: Kept = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    if kept.version != VERSION {
-        return Err(format!("it is of version {}", kept.version));
-    }
+    let host = kept.host.parse::<Host>().map_err(|bad| bad.to_string())?;
+    let identity = match (kept.version, &host) {
+        (1, _) => certificate(&kept)?,
+        (2, Host::Ssh { .. }) => Identity::Ssh,
+        (2, _) => Identity::Login(
+            kept.token.parse::<Token>().map_err(|bad| bad.to_string())?,
+            kept.role,
+        ),
+        (other, _) => return Err(format!("it is of version {other}")),
+    };
+    Ok(Remote { host, identity })
+}
+
+fn certificate(kept: &Kept) -> Result<Identity, String> {
     let hex = |what: &str, text: &str| {
         let bytes = HEXLOWER.decode(text.as_bytes());
         bytes.map_err(|_malformed| format!("its {what} is malformed"))
     };
     let seed: Result<[u8; 32], _> = hex("key", &kept.key)?.try_into();
     let chain = Chain::decode(&hex("certificate", &kept.chain)?);
-    Ok(Remote {
-        host: kept.host.parse::<Host>().map_err(|bad| bad.to_string())?,
-        key: SecretKey::from_seed(seed.map_err(|_length| "its key is malformed".to_owned())?),
+    let key = SecretKey::from_seed(seed.map_err(|_length| "its key is malformed".to_owned())?);
+    let proof = Proof {
         root: kept
             .root
-            .parse()
-            .map_err(|bad: dunlin_trust::Malformed| bad.to_string())?,
+            .parse::<PublicKey>()
+            .map_err(|bad| bad.to_string())?,
         chain: chain.map_err(|bad| bad.to_string())?,
-    })
+    };
+    Ok(Identity::Certificate(key, proof))
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<(), ContextError> {

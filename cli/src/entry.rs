@@ -8,11 +8,13 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use dunlin_api::Exit;
-use dunlin_api::client::{Client, Host};
+use dunlin_api::client::{Client, Credentials, Host};
+use dunlin_trust::Token;
 
 use crate::args::{ABSENT, Cli, Command, Global};
 use crate::context::{Context, default_socket, names};
 use crate::contexts::Contexts;
+use crate::environment::variable;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::{commands, complete, help};
@@ -153,7 +155,15 @@ fn run(cli: Cli, output: &mut Output) -> Result<Exit, Failure> {
 
 fn ask(command: Command, global: &Global) -> Result<Exit, Failure> {
     let mut context = context(global, Output::of_process())?;
-    let exit = block_on(commands::run(command, &mut context))??;
+    let (contexts, client) = (Contexts::of_user(), context.client.clone());
+    let refresh = async {
+        if let (None, Ok(Some(name))) =
+            (global.host(), commands::context::chosen(global, &contexts))
+        {
+            contexts.refresh_fallbacks(&name, client).await;
+        }
+    };
+    let exit = block_on(async { tokio::join!(commands::run(command, &mut context), refresh).0 })??;
     context.out.flush()?;
     Ok(exit)
 }
@@ -184,16 +194,37 @@ fn context(global: &Global, out: Output) -> Result<Context, Failure> {
 /// Over TCP it uses a context's key, so that any node of that cluster can be reached.
 pub(crate) fn client(global: &Global, contexts: &Contexts) -> Result<Client, Failure> {
     let host: Option<Host> = global.host().map(str::parse).transpose()?;
+    // An explicit context has its own key.
+    if let Some(token) = variable("DUNLIN_TOKEN").filter(|_| global.context().is_none()) {
+        match host {
+            Some(host @ (Host::Https(_) | Host::Tcp(_))) => {
+                let token = token.to_string_lossy().parse::<Token>();
+                let token = token.map_err(|bad| Failure::usage(format!("DUNLIN_TOKEN: {bad}")))?;
+                return Ok(Client::new(host)
+                    .with_credentials(Credentials::bare(token.key, token.cluster)?));
+            }
+            Some(Host::Unix(_) | Host::Ssh { .. }) => {}
+            // A pipeline must not deploy to whichever daemon its runner has.
+            None => {
+                return Err(Failure::usage(
+                    "DUNLIN_TOKEN is set, but no host: set DUNLIN_HOST to https://PANEL or tcp://HOST:PORT",
+                ));
+            }
+        }
+    }
     match host {
         Some(Host::Unix(_)) if global.context().is_some() => Err(Failure::usage(
             "both a socket of this host and a context are named (--host, DUNLIN_HOST, --context, DUNLIN_CONTEXT): leave one out",
         )),
-        Some(host @ Host::Unix(_)) => Ok(Client::new(host)),
+        Some(host @ (Host::Unix(_) | Host::Ssh { .. })) => Ok(Client::new(host)),
+        Some(host @ Host::Https(_)) if global.context().is_none() => with_key_for(host, contexts),
         host => match (commands::context::chosen(global, contexts)?, host) {
-            (Some(name), host) => {
+            (Some(name), Some(host)) => Ok(contexts.get(&name)?.client(host)?),
+            (Some(name), None) => {
                 let remote = contexts.get(&name)?;
-                let client = Client::new(host.unwrap_or_else(|| remote.host.clone()));
-                Ok(client.with_credentials(remote.credentials()?))
+                Ok(remote
+                    .client(remote.host.clone())?
+                    .with_fallbacks(contexts.fallbacks(&name)))
             }
             (None, Some(host)) => with_key_for(host, contexts),
             (None, None) => Ok(Client::new(Host::unix(nearest(
@@ -221,7 +252,7 @@ fn with_key_for(host: Host, contexts: &Contexts) -> Result<Client, Failure> {
         if let Ok(remote) = contexts.get(&name)
             && remote.host == host
         {
-            return Ok(Client::new(host).with_credentials(remote.credentials()?));
+            return Ok(remote.client(host)?);
         }
     }
     // This client's first request reports that a key is missing, and how to get one.

@@ -30,6 +30,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "nodes",
             "join",
             "ticket",
+            "user",
+            "token",
             "drain",
             "cordon",
             "uncordon",

@@ -370,7 +370,7 @@ pub(crate) fn can_set_apart() -> bool {
     command.output().is_ok_and(|ended| ended.status.success())
 }
 
-fn set_apart(command: &mut Command, own: &Path, shared: &Path) {
+pub(crate) fn set_apart(command: &mut Command, own: &Path, shared: &Path) {
     let mut apart = program("unshare");
     if !rustix::process::geteuid().is_root() {
         // As root of a user namespace, the daemon would give files an owner that does not exist there.

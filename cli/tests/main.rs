@@ -19,6 +19,7 @@ mod interrupted;
 mod jobs;
 mod joining;
 mod moves;
+mod people;
 mod placing;
 mod projects;
 mod recovery;

@@ -3,6 +3,7 @@
 //! The [`Document`] turns commands ([`Command`]) into changes that are replicated. It yields an immutable snapshot
 //! ([`Desired`]), and with each change a list of differences ([`DesiredChange`]). See [`document`] for its guarantees.
 
+mod access;
 mod audit;
 mod change;
 mod command;
@@ -41,6 +42,7 @@ mod value;
 mod vips;
 
 pub use crate::model::Outcome;
+pub use access::{Grant, GrantKind, GrantRecord, Grants, MAX_TICKET_MS, NoAccess, openid_role};
 pub use audit::AuditRecord;
 pub use change::DesiredChange;
 pub use command::{Command, RolloutChange};

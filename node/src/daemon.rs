@@ -85,6 +85,10 @@ pub enum UpError {
         "--join: there is no file {0}, and it is not a ticket either: a ticket starts with 'dunlin2-'; `dunlin ticket` on a member prints one"
     )]
     NoTicketFile(PathBuf),
+    #[error(
+        "--join: this ticket logs a user in and admits no host: `dunlin ticket` prints one for a host"
+    )]
+    TicketOfUser,
     #[error("--join: {0}")]
     Ticket(#[from] BadTicket),
     #[error(transparent)]

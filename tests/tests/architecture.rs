@@ -99,6 +99,7 @@ const CALLERS: &[(&str, &[&str])] = &[
     (
         "Caller::certified(",
         &[
+            "node/base/src/access.rs",
             "node/base/src/authority.rs",
             "node/base/src/streams/admission.rs",
         ],
@@ -110,7 +111,14 @@ const CALLERS: &[(&str, &[&str])] = &[
             "node/services/src/tags.rs",
         ],
     ),
-    ("Caller::login(", &["node/server/src/panel/openid.rs"]),
+    (
+        "Caller::login(",
+        &[
+            "node/members/src/access/logins.rs",
+            "node/members/src/access/upkeep.rs",
+            "node/members/src/access/users.rs",
+        ],
+    ),
     (
         "Caller::viewer(",
         &[
@@ -140,6 +148,7 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("saphyr-parser", "dunlin-compose", &["node/compose/src"]),
     ("rustic_core", "dunlin-backup", &["node/backup/src"]),
     ("reqwest", "dunlin-outbound", &["node/outbound/src"]),
+    ("openidconnect", "dunlin-server", &["node/server/src/panel"]),
     ("maud", "dunlin-panel", &["node/panel/src"]),
 ];
 

@@ -3,10 +3,11 @@
 use clap::{Args, Subcommand};
 use dunlin_api::Exit;
 use dunlin_api::client::{Client, Credentials, Host};
-use dunlin_trust::{SecretKey, Ticket};
+use dunlin_trust::{SecretKey, Ticket, Token};
 
 use crate::args::Global;
-use crate::contexts::{ContextError, Contexts, LOCAL, Remote};
+use crate::contexts::{ContextError, Contexts, Identity, LOCAL, Remote};
+use crate::entry::block_on;
 use crate::failure::Failure;
 use crate::output::{Cell, Output, Table};
 
@@ -21,7 +22,7 @@ pub struct ContextArgs {
 /// Subcommands for contexts.
 #[derive(Debug, Subcommand)]
 pub enum ContextCommand {
-    /// Create a context from a cluster's ticket
+    /// Create a context from a cluster's ticket, or for a host with ssh
     #[command(visible_alias = "create")]
     Add(AddArgs),
     /// Use this context from now on ('default': the daemon of this host)
@@ -54,15 +55,15 @@ pub struct AddArgs {
     /// A name for the context
     #[arg(value_name = "CONTEXT")]
     pub name: String,
-    /// A ticket for a viewer, an operator or an admin (`dunlin ticket --role ROLE`), or `-` to read
-    /// it from standard input
+    /// A ticket of `dunlin user add` or `dunlin user ticket`, or `-` to read
+    /// it from standard input. ssh:// needs none
     #[arg(
         long,
         value_name = "TICKET",
         env = "DUNLIN_TICKET",
         hide_env_values = true
     )]
-    pub ticket: String,
+    pub ticket: Option<String>,
 }
 
 /// Runs a context subcommand; only `add` talks to a daemon.
@@ -98,48 +99,76 @@ fn add(
 ) -> Result<(), Failure> {
     let Some(host) = global.host() else {
         return Err(Failure::usage(
-            "which daemon? Name it with --host tcp://HOST:PORT",
+            "which daemon? Name it with --host https://PANEL, tcp://HOST:PORT or ssh://USER@HOST",
         ));
     };
     let host: Host = host.parse()?;
     if host.socket().is_some() {
         return Err(Failure::usage(
-            "a context is for another host: name it with --host tcp://HOST:PORT",
+            "a context is for another host: name it with --host https://PANEL, tcp://HOST:PORT or ssh://USER@HOST",
         ));
     }
     contexts.check_free(&args.name)?;
-    let ticket: Ticket = match args.ticket.as_str() {
+    let (identity, expires_at) = match (&host, &args.ticket) {
+        (Host::Ssh { .. }, None) => {
+            block_on(Client::new(host.clone()).version())??;
+            (Identity::Ssh, None)
+        }
+        (Host::Ssh { .. }, Some(_)) => {
+            return Err(Failure::usage(
+                "ssh:// gives the rights of the remote user, and takes no ticket: leave out --ticket",
+            ));
+        }
+        (_, Some(ticket)) => redeem(&host, ticket)?,
+        (_, None) => {
+            return Err(Failure::usage(
+                "this needs --ticket: an admin prints one with `dunlin user add NAME --role ROLE`",
+            ));
+        }
+    };
+    let remote = Remote { host, identity };
+    contexts.add(&args.name, &remote)?;
+    block_on(contexts.refresh_fallbacks(&args.name, remote.client(remote.host.clone())?))?;
+    let (role, _cluster) = remote.role_and_cluster();
+    if global.json {
+        out.json(&serde_json::json!({
+            "name": args.name,
+            "host": remote.host.to_string(),
+            "role": role,
+            "expires_at": expires_at,
+        }))?;
+        return Ok(());
+    }
+    out.line(&args.name)?;
+    let role = if role.is_empty() {
+        "a local user"
+    } else {
+        &role
+    };
+    out.note(format!(
+        "You are {role} there. Use it with: dunlin context use {}",
+        args.name
+    ))?;
+    Ok(())
+}
+
+/// Returns a new key that has access, and when that expires.
+fn redeem(host: &Host, ticket: &str) -> Result<(Identity, Option<u64>), Failure> {
+    let ticket: Ticket = match ticket {
         "-" => io_ticket()?,
         text => text.to_owned(),
     }
     .parse()
     .map_err(|bad: dunlin_trust::BadTicket| Failure::usage(bad.to_string()))?;
-    let key = fresh_key()?;
-    let credentials = Credentials::bare(key.clone(), ticket.cluster)?;
-    let client = Client::new(host.clone()).with_credentials(credentials);
-    let redeemed = crate::entry::block_on(client.redeem(&ticket))??;
-    let remote = Remote {
-        host,
-        key,
-        root: redeemed.root,
-        chain: redeemed.chain,
+    let (key, cluster) = (fresh_key()?, ticket.cluster);
+    let client =
+        Client::new(host.clone()).with_credentials(Credentials::bare(key.clone(), cluster)?);
+    let redeemed = block_on(client.redeem(&ticket))??;
+    let identity = match redeemed.proof {
+        Some(proof) => Identity::Certificate(key, proof),
+        None => Identity::Login(Token { cluster, key }, redeemed.role.to_string()),
     };
-    contexts.add(&args.name, &remote)?;
-    if global.json {
-        out.json(&serde_json::json!({
-            "name": args.name,
-            "host": remote.host.to_string(),
-            "role": redeemed.role.to_string(),
-            "expires_at": redeemed.expires_at,
-        }))?;
-        return Ok(());
-    }
-    out.line(&args.name)?;
-    out.note(format!(
-        "You are {} there. Use it with: dunlin context use {}",
-        redeemed.role, args.name
-    ))?;
-    Ok(())
+    Ok((identity, Some(redeemed.expires_at).filter(|at| *at > 0)))
 }
 
 fn list(
@@ -161,9 +190,7 @@ fn list(
     for name in names {
         rows.push(match contexts.get(&name) {
             Ok(remote) => {
-                let verified = remote.verified();
-                let role = verified.map_or_else(|| "damaged".to_owned(), |v| v.power.to_string());
-                let cluster = dunlin_trust::ClusterId::of(&remote.root).to_string();
+                let (role, cluster) = remote.role_and_cluster();
                 (name, remote.host.to_string(), role, cluster)
             }
             Err(error) => (name, String::new(), error.to_string(), String::new()),

@@ -59,7 +59,7 @@ async fn firewall(client: &Client) -> Result<Option<firewall::Findings>, ClientE
             Ok(firewall::look(&status, &routes))
         }
         // The daemon, and so the firewall, is on another host.
-        Host::Tcp(_) => Ok(None),
+        Host::Tcp(_) | Host::Https(_) | Host::Ssh { .. } => Ok(None),
     }
 }
 

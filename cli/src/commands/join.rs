@@ -59,7 +59,7 @@ impl Joined {
 /// Moves this host's daemon to another cluster, and waits until it is a member.
 pub async fn run(args: &JoinArgs, context: &mut Context) -> Result<Exit, Failure> {
     let ticket = ticket::read(&args.ticket)?;
-    if matches!(context.client.host(), Host::Tcp(_)) {
+    if !matches!(context.client.host(), Host::Unix(_)) {
         return Err(Failure::Usage {
             message: "`dunlin join` must run on the daemon's own host".to_owned(),
             hint: Some("`dunlin add [USER@]HOST` runs it there over ssh".to_owned()),

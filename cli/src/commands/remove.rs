@@ -11,7 +11,7 @@ use crate::failure::Failure;
 pub struct RemoveArgs {
     /// The node: its name, its id, or a unique prefix of the id
     pub node: String,
-    /// Allow removing the node you are connected to, or one known by its whole id only
+    /// Allow removing the node you are connected to, one known by its whole id only, or a user
     #[arg(short, long)]
     pub force: bool,
     /// The reason, recorded for `dunlin audit`
@@ -28,6 +28,11 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
     let answer = context.client.remove_node(&args.node, &query).await?;
     if context.json {
         context.out.json(&answer)?;
+    } else if answer.was_user {
+        context.out.line(format!(
+            "The user {} is removed, with all logins",
+            args.node
+        ))?;
     } else if answer.changed {
         context.out.line(format!(
             "{} is removed: its connections are closed, its changes are refused, and the cluster's keys are replaced",

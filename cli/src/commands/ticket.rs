@@ -17,7 +17,7 @@ use crate::words;
 #[derive(Debug, Args)]
 pub struct TicketArgs {
     /// The new host's role: `node` only runs workloads; `operator`, or `operator:NAMESPACE[,…]`, may also deploy;
-    /// `viewer` may read; `admin` may do everything. A user gets the same role with `dunlin context add`
+    /// `viewer` may read; `admin` may do everything. For people, see `dunlin user add`
     #[arg(long, default_value = "node", value_name = "ROLE")]
     pub role: String,
     /// How long the ticket is valid [default: 1h]
@@ -43,9 +43,15 @@ pub(super) fn read(text: &str) -> Result<Ticket, Failure> {
             ),
         })?
     };
-    content
+    let ticket: Ticket = content
         .parse()
-        .map_err(|bad: BadTicket| Failure::usage(bad.to_string()))
+        .map_err(|bad: BadTicket| Failure::usage(bad.to_string()))?;
+    if ticket.addresses.is_empty() {
+        return Err(Failure::usage(
+            "this ticket logs a user in and admits no host: `dunlin ticket` prints one for a host",
+        ));
+    }
+    Ok(ticket)
 }
 
 /// Prints only the ticket on standard output, so that it can be piped.
@@ -75,7 +81,7 @@ pub async fn run(args: &TicketArgs, context: &mut Context) -> Result<Exit, Failu
         };
         let person = match ticket.role.as_str() {
             "node" => "",
-            _ => " For a person: dunlin context add NAME --host tcp://HOST:PORT --ticket <TICKET>.",
+            _ => " For a person, use `dunlin user add`.",
         };
         let note = format!(
             "The ticket is a secret. On the other host: `dunlin join <TICKET>` where a daemon runs, else `dunlin install --start --join <TICKET>`; that host then {may}.{person}"

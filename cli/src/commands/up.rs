@@ -231,6 +231,7 @@ fn failure(error: UpError) -> Failure {
         UpError::Ticket(_)
         | UpError::TicketFile { .. }
         | UpError::NoTicketFile(_)
+        | UpError::TicketOfUser
         | UpError::Name(_)
         | UpError::Suffix(_)
         | UpError::Vips(_) => Failure::usage(message),
@@ -245,7 +246,7 @@ fn failure(error: UpError) -> Failure {
 fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
     // `--host` means the same to the daemon as to other commands, so that one DUNLIN_HOST serves both.
     let api = match args.api.as_deref().map(str::parse).transpose()? {
-        Some(Host::Tcp(_)) => {
+        Some(Host::Tcp(_) | Host::Https(_) | Host::Ssh { .. }) => {
             return Err(Failure::usage(
                 "--api is a Unix socket; for other hosts the API is served with --api-listen ADDR:PORT",
             ));
@@ -254,7 +255,7 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
         // The TCP address of a remote cluster cannot be the daemon's socket.
         None => match global.host().map(str::parse).transpose()? {
             Some(Host::Unix(path)) => Some(path),
-            Some(Host::Tcp(_)) | None => None,
+            Some(Host::Tcp(_) | Host::Https(_) | Host::Ssh { .. }) | None => None,
         },
     };
     let api = match api {

@@ -11,9 +11,13 @@ fn remote() -> Remote {
     let founding = Founding::new([1; 32], [2; 32], key.public(), 1_800_000_000);
     Remote {
         host: "tcp://10.0.0.5:7443".parse().unwrap(),
-        root: founding.root.public(),
-        chain: founding.admin,
-        key,
+        identity: Identity::Certificate(
+            key,
+            Proof {
+                root: founding.root.public(),
+                chain: founding.admin,
+            },
+        ),
     }
 }
 
@@ -30,8 +34,11 @@ fn what_is_added_is_read_and_readable_by_its_owner_only() {
     contexts.add("prod", &remote()).unwrap();
     let found = contexts.get("prod").unwrap();
     assert_eq!(found.host, remote().host);
-    assert_eq!(found.key.seed(), remote().key.seed());
-    assert_eq!((found.root, found.chain), (remote().root, remote().chain));
+    let [found, added] = [found, remote()].map(|remote| match remote.identity {
+        Identity::Certificate(key, proof) => (key.seed(), proof),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(found, added);
     assert_eq!(contexts.names().unwrap(), ["prod"]);
     let directory = home.path().join("dunlin/contexts");
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;

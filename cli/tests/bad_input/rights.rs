@@ -1,6 +1,8 @@
 //! Every role on every operation of the table, and what a plain node may ask of itself, against real daemons.
 
-use dunlin_api::client::{Client, Credentials};
+use std::time::Duration;
+
+use dunlin_api::client::{Client, ClientError, Credentials};
 use dunlin_api::{Right, op};
 use dunlin_trust::{SecretKey, Ticket};
 use serde_json::json;
@@ -20,10 +22,9 @@ pub(super) async fn person(node: &Daemon, host: &str, role: &str) -> Client {
     if role == "nobody" {
         return client;
     }
-    let redeemed = client.redeem(&ticket).await.expect("a certificate");
-    client.with_credentials(
-        Credentials::certified(key, redeemed.root, redeemed.chain).expect("a key"),
-    )
+    let redeemed = client.redeem(&ticket).await.expect("a role");
+    let proof = redeemed.proof.expect("a certificate");
+    client.with_credentials(Credentials::certified(key, proof.root, proof.chain).expect("a key"))
 }
 
 async fn status(client: &Client, method: &str, path: &str, body: String) -> u16 {
@@ -32,9 +33,16 @@ async fn status(client: &Client, method: &str, path: &str, body: String) -> u16 
         .uri(path)
         .header("host", "dunlin")
         .header("content-type", "application/json")
-        .body(body.into());
-    let response = client.passage().pass(request.expect("a request")).await;
-    response.expect("an answer").status().as_u16()
+        .body(bytes::Bytes::from(body))
+        .expect("a request");
+    // All operations for all roles exceed the node's rate of new connections.
+    for _attempt in 0..100 {
+        match client.passage().pass(request.clone()).await {
+            Err(ClientError::Connect { .. }) => tokio::time::sleep(Duration::from_millis(50)).await,
+            response => return response.expect("an answer").status().as_u16(),
+        }
+    }
+    panic!("the node takes no connection");
 }
 
 #[tokio::test]

@@ -82,7 +82,7 @@ pub use order::beats;
 pub use outputs::{
     BadOutputs, MAX_OUTPUT_BYTES, MAX_OUTPUTS, Outputs, output_variable, variable_part,
 };
-pub use panel::{PanelLogin, PanelSite};
+pub use panel::{OpenIdAccount, PanelLogin, PanelSite};
 pub use policy::{MAX_PREEMPTED, Policy, Preempted};
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};
 pub use preferences::{Preference, Preferred, ScoreWeights, SpreadRule};

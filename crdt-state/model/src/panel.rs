@@ -26,6 +26,57 @@ pub struct PanelLogin {
     pub client: String,
     /// The roles of mail addresses, of `group:NAME`, and of all addresses of a domain (`@example.org`).
     pub roles: BTreeMap<String, String>,
+    /// Whether an address counts if the provider does not say whether it has verified it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub trust_email: bool,
+}
+
+/// What an OpenID provider has said about a person.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OpenIdAccount {
+    pub issuer: String,
+    pub email: Option<String>,
+    pub email_verified: Option<bool>,
+    pub groups: Vec<String>,
+}
+
+impl PanelLogin {
+    pub const GROUP: &str = "group:";
+
+    /// The account's address, if rules may rely on it. Only ASCII case is ignored: Unicode lowercases the Kelvin sign to `k`.
+    pub fn address_of(&self, account: &OpenIdAccount) -> Option<String> {
+        let address = account.email.as_ref()?.to_ascii_lowercase();
+        let (local, domain) = address.split_once('@')?;
+        let is_plain = |part: &str| !part.is_empty() && !part.contains(['@', ':', ' ']);
+        let is_verified = account.email_verified.unwrap_or(self.trust_email);
+        (is_verified && is_plain(local) && is_plain(domain)).then_some(address)
+    }
+
+    pub fn role_of_group(&self, group: &str) -> Option<&String> {
+        self.roles
+            .get(&format!("{}{}", Self::GROUP, group.to_ascii_lowercase()))
+    }
+
+    /// The roles of the most specific rules that match: for the address, else for its groups, else for its domain.
+    pub fn roles_of(&self, account: &OpenIdAccount) -> Vec<&String> {
+        if account.issuer != self.issuer {
+            return Vec::new();
+        }
+        let address = self.address_of(account);
+        if let Some(role) = address.as_ref().and_then(|address| self.roles.get(address)) {
+            return vec![role];
+        }
+        let groups = account.groups.iter();
+        let mut roles: Vec<_> = groups
+            .filter_map(|group| self.role_of_group(group))
+            .collect();
+        if roles.is_empty() {
+            roles
+                .extend(address.and_then(|address| self.roles.get(&address[address.find('@')?..])));
+        }
+        roles
+    }
 }
 
 impl PanelSite {

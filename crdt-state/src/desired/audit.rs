@@ -26,7 +26,12 @@ pub struct AuditRecord {
 
 /// Orders stay valid even if their signer is removed later.
 fn is_order(key: &str) -> bool {
-    let orders = ["trust/revoked/", "trust/lowered/", "trust/kept/"];
+    let orders = [
+        "trust/revoked/",
+        "trust/lowered/",
+        "trust/kept/",
+        "trust/ended/",
+    ];
     orders.iter().any(|order| key.starts_with(order))
 }
 

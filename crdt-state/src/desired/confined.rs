@@ -17,19 +17,17 @@ use thiserror::Error;
 use super::command::{Command, RolloutChange};
 use super::rejection::Rejection;
 use super::snapshot::Desired;
-use crate::model::{Hook, ItemKind, Policy, RuntimeKind, ServiceKey, ServiceSpec};
+use crate::model::{ItemKind, Policy, RuntimeKind, ServiceKey, ServiceSpec};
+
+/// Files of the host that any container may read.
+const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
 /// A part of a specification that would escape its namespace. The message suggests an alternative.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Escape {
     #[error("it runs as a process of the host; give it an image, and 'runtime: docker'")]
     Process,
-    /// The service would run as a host process on nodes without a container engine.
-    #[error(
-        "where no container engine answers, its command would run as a process of the host; say 'runtime: docker' (in Compose files 'x-dunlin: {{runtime: docker}}')"
-    )]
-    MaybeProcess,
-    #[error("it mounts '{0}' of the host; take a named volume")]
+    #[error("it mounts '{path}' of the host; {advice}", path = .0, advice = if TIME_ZONE.contains(&.0.as_str()) { "add ':ro'" } else { "take a named volume" })]
     HostPath(String),
     #[error(
         "it names '{0}', which belongs to another namespace; create it in the namespace of the service, or have an admin deploy that"
@@ -58,13 +56,13 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
     // List every field, so that adding one forces a decision here.
     let ServiceSpec {
         image,
-        entrypoint,
-        command,
         runtime,
         volumes,
-        hooks,
         container,
         // The container's own environment, including its user, which the engine confines.
+        entrypoint: _,
+        command: _,
+        hooks: _,
         environment: _,
         working_dir: _,
         user: _,
@@ -101,28 +99,22 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
         // Affects only the revision.
         original: _,
     } = spec;
-    let hooks = hooks.as_deref().into_iter();
-    let mut hooks = hooks.flat_map(|hooks| [&hooks.pre_deploy, &hooks.post_deploy]);
-    let hooked = hooks.any(|hook| {
-        hook.as_ref()
-            .is_some_and(|Hook { command, .. }| !command.is_empty())
-    });
     match runtime {
         RuntimeKind::Process => return Err(Escape::Process),
         RuntimeKind::Auto if image.is_empty() => return Err(Escape::Process),
-        RuntimeKind::Auto if hooked || !(entrypoint.is_empty() && command.is_empty()) => {
-            return Err(Escape::MaybeProcess);
-        }
         RuntimeKind::Auto | RuntimeKind::Docker => {}
     }
     if let Some(options) = container {
         container::check_options(options)?;
     }
-    if let Some(volume) = volumes.iter().find(|volume| volume.is_bind()) {
+    let volumes = volumes
+        .iter()
+        .filter(|volume| !(volume.read_only && TIME_ZONE.contains(&volume.source.as_str())));
+    if let Some(volume) = volumes.clone().find(|volume| volume.is_bind()) {
         return Err(Escape::HostPath(volume.source.clone()));
     }
     let files = secrets.iter().chain(configs).map(|mount| &mount.source);
-    let mut sources = files.chain(volumes.iter().map(|volume| &volume.source));
+    let mut sources = files.chain(volumes.map(|volume| &volume.source));
     match sources.find(|source| source.contains('/')) {
         Some(source) => Err(Escape::Foreign(source.clone())),
         None => Ok(()),

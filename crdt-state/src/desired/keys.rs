@@ -19,6 +19,8 @@
 //! | `trust/role/<key>` | a member's role, with its certificate |
 //! | `trust/invite/<role>/<invite>` | a ticket for that role |
 //! | `trust/use/<invite>/<key>` | a key that was admitted with that ticket |
+//! | `trust/grant/<id>` | a user, a login or a token |
+//! | `trust/ended/<id>` | the end of that grant |
 //! | `trust/keyring/<epoch>-<admission key>/<part>` | the members' shared keys, sealed to each member |
 //! | `meta/format` | written by genesis and by compaction, so that no document is empty |
 //!
@@ -121,6 +123,8 @@ pub(super) enum TrustKey {
     Invite(String, PublicKey),
     /// A ticket's key, and the key that joined with it.
     Use(PublicKey, PublicKey),
+    Grant(PublicKey),
+    Ended(PublicKey),
     /// One numbered part of a keyring.
     Keyring(KeyringOrder, u16),
 }
@@ -294,6 +298,8 @@ impl TrustKey {
             "revoked" => Self::Revoked(first.parse().ok()?),
             "lowered" => Self::Lowered(first.parse().ok()?, parse_stamp(parts.next()?)?),
             "role" => Self::Role(first.parse().ok()?),
+            "grant" => Self::Grant(first.parse().ok()?),
+            "ended" => Self::Ended(first.parse().ok()?),
             "kept" => {
                 let stamp = parse_stamp(parts.next()?)?;
                 Self::Kept(first.parse().ok()?, stamp, parts.next()?.parse().ok()?)
@@ -323,6 +329,8 @@ impl fmt::Display for TrustKey {
             Self::Lowered(key, Stamp { counter, actor }) => {
                 write!(f, "trust/lowered/{key}/{counter:016x}-{actor}")
             }
+            Self::Grant(id) => write!(f, "trust/grant/{id}"),
+            Self::Ended(id) => write!(f, "trust/ended/{id}"),
             Self::Role(key) => write!(f, "trust/role/{key}"),
             Self::Kept(key, Stamp { counter, actor }, part) => {
                 write!(f, "trust/kept/{key}/{counter:016x}-{actor}/{part}")

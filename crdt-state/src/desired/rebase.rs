@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::access::Grants;
 use super::change::DesiredChange;
 use super::document::{Document, DocumentId, MAX_CHANGE_BYTES, MAX_REVISIONS};
 use super::engine::{Engine, Limits, Registers};
@@ -188,9 +189,12 @@ fn registers(all: &impl Registers, voids: &Voids) -> BTreeMap<String, Chosen> {
     let mut versions: BTreeMap<String, Vec<Bytes>> = BTreeMap::new();
     for text in keys.iter().filter(|text| *text != FORMAT_KEY) {
         let values = match Key::parse(text) {
-            Some(Key::Trust(TrustKey::Revoked(_) | TrustKey::Lowered(..) | TrustKey::Kept(..))) => {
-                all.values(text)
-            }
+            Some(Key::Trust(
+                TrustKey::Revoked(_)
+                | TrustKey::Lowered(..)
+                | TrustKey::Kept(..)
+                | TrustKey::Ended(_),
+            )) => all.values(text),
             Some(key) if key.stamp().is_some() => {
                 let values = voids.sift(all.values(text));
                 let current = key.current().to_string();
@@ -220,6 +224,7 @@ fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeM
     let newest_time = times.map(|r| r.time).max().unwrap_or(0);
     let horizon = newest_time.saturating_sub(TOMBSTONE_AGE_MS);
     drop_tickets(&mut registers, voids, horizon);
+    drop_grants(&mut registers, horizon);
     // Only keys that this version understands are judged.
     registers.retain(|text, chosen| {
         let old = chosen.register.as_ref();
@@ -392,4 +397,25 @@ pub(super) fn differences(old: &Desired, new: &Desired) -> Vec<DesiredChange> {
         changes.push(DesiredChange::TrustChanged);
     }
     changes
+}
+
+/// Drops the grants that were over before `horizon`, and the ends of those that had expired by then.
+fn drop_grants(registers: &mut BTreeMap<String, Chosen>, horizon: u64) {
+    let mut grants = Grants::default();
+    registers.retain(|text, chosen| match (Key::parse(text), &chosen.register) {
+        (Some(Key::Trust(TrustKey::Grant(id))), Some(register)) => {
+            grants.add(id, register);
+            true
+        }
+        (Some(Key::Trust(TrustKey::Ended(id))), Some(register)) => {
+            grants.end(id, register);
+            register.value["until"]
+                .as_u64()
+                .is_none_or(|until| until >= horizon)
+        }
+        _ => true,
+    });
+    for id in grants.obsolete(horizon) {
+        registers.remove(&TrustKey::Grant(id).to_string());
+    }
 }

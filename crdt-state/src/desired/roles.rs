@@ -76,6 +76,8 @@ impl Roles {
             | TrustKey::Lowered(..)
             | TrustKey::Kept(..)
             | TrustKey::Invite(..)
+            | TrustKey::Grant(_)
+            | TrustKey::Ended(_)
             | TrustKey::Keyring(..) => {}
         }
     }

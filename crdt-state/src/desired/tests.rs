@@ -1,5 +1,6 @@
 //! Tests of the document, by theme. Helpers first.
 
+mod access;
 mod commands;
 mod confined;
 mod converge;

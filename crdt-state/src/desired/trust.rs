@@ -7,14 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_trust::{KeyringOrder, Orders, PublicKey, Role};
+use dunlin_trust::{Chain, KeyringOrder, Orders, PublicKey, Role};
 use serde::{Deserialize, Serialize};
 
+use super::access::{Grant, GrantKind, Grants};
 use super::engine::Registers;
 use super::keys::{Key, TrustKey};
 use super::register::{Register, Stamp, newest};
 use super::roles::{RoleRecord, Roles};
-use super::rules::{Voids, author};
+use super::rules::{Voids, author, chain_of};
 
 /// Maximum number of boxes in one register: 200 take 33 KB of its 64.
 pub(super) const MAX_BOXES: usize = 200;
@@ -64,6 +65,10 @@ pub enum TrustCommand {
         /// Whether the root key is stored on the member's host.
         has_root: bool,
     },
+    /// Record a user, a login or a token. An id that is known already keeps its grant.
+    Grant { id: String, grant: Box<Grant> },
+    /// End a grant for good.
+    End { id: String },
     /// Replace the keyring.
     Keyring {
         /// A keyring with a higher epoch replaces earlier ones.
@@ -109,6 +114,7 @@ pub struct TrustRecords {
     pub roles: BTreeMap<PublicKey, RoleRecord>,
     /// The orders that limit certificates: removals and lowered roles.
     pub orders: Arc<Orders>,
+    pub grants: Grants,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -147,7 +153,12 @@ impl TrustRecords {
     pub fn removed_nodes(&self) -> impl Iterator<Item = &PublicKey> {
         let is_person = move |key: &&PublicKey| {
             let mut used = self.uses.values();
-            !self.hosts.contains(*key) && used.any(|keys| keys.contains(*key))
+            let is_known = self
+                .grants
+                .records
+                .get(*key)
+                .is_some_and(|record| record.grant.kind == GrantKind::Certificate);
+            !self.hosts.contains(*key) && (is_known || used.any(|keys| keys.contains(*key)))
         };
         self.revoked.keys().filter(move |key| !is_person(key))
     }
@@ -167,10 +178,13 @@ impl TrustRecords {
             };
             let values = match key {
                 TrustKey::Kept(..) => continue,
-                TrustKey::Revoked(_) | TrustKey::Lowered(..) => all.values(&text),
+                TrustKey::Revoked(_) | TrustKey::Lowered(..) | TrustKey::Ended(_) => {
+                    all.values(&text)
+                }
                 TrustKey::Invite(..)
                 | TrustKey::Use(..)
                 | TrustKey::Role(_)
+                | TrustKey::Grant(_)
                 | TrustKey::Keyring(..) => voids.sift(all.values(&text)),
             };
             if let Some((bytes, Ok(register))) = newest(values) {
@@ -206,8 +220,11 @@ impl TrustRecords {
                     order: bytes.clone(),
                 };
                 self.revoked.insert(key, revocation);
+                self.grants.end(key, register);
             }
             TrustKey::Kept(..) | TrustKey::Lowered(..) | TrustKey::Role(_) => {}
+            TrustKey::Grant(id) => self.grants.add(id, register),
+            TrustKey::Ended(id) => self.grants.end(id, register),
             TrustKey::Invite(role, invite) => {
                 let record = InviteRecord {
                     role,
@@ -221,6 +238,16 @@ impl TrustRecords {
                 self.uses.entry(invite).or_default().insert(node);
                 if text("role").is_some_and(|role| !role.starts_with(PERSON)) {
                     self.hosts.insert(node);
+                }
+                // Any node may record a use, and a certificate without a grant ends with its issuer.
+                let is_admin = |by: Chain| {
+                    by.role() == Some(&Role::Admin) && self.orders.against(&by).is_empty()
+                };
+                let role = text("role").and_then(|role| role.strip_prefix(PERSON)?.parse().ok());
+                if let Some(role) = role
+                    && chain_of(bytes).is_some_and(is_admin)
+                {
+                    self.grants.certify(node, &role, register.time);
                 }
             }
             TrustKey::Keyring(order, _) => {
@@ -265,6 +292,8 @@ pub(super) fn void_records<'a>(
             | TrustKey::Lowered(..)
             | TrustKey::Role(_)
             | TrustKey::Kept(..)
+            | TrustKey::Grant(_)
+            | TrustKey::Ended(_)
             | TrustKey::Keyring(..) => {}
         }
     }

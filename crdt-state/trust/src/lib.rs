@@ -31,6 +31,7 @@ mod statement;
 #[cfg(test)]
 mod tests;
 mod ticket;
+mod token;
 mod tree;
 
 pub use certificate::{Certificate, MAX_CERTIFICATE};
@@ -54,6 +55,7 @@ pub use sealed::{BOX_OVERHEAD, BoxError, PassphraseError, SealedFile, open_box, 
 pub use secret::{BadSecret, ContentKey, SECRET_OVERHEAD, SealedKey};
 pub use statement::{Seal, Signed, StatementError, sign, sign_all};
 pub use ticket::{BadTicket, InviteKey, MAX_ADDRESSES, Ticket};
+pub use token::Token;
 
 /// Seconds since the Unix epoch.
 pub type Seconds = u64;

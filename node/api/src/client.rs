@@ -1,12 +1,13 @@
 //! The typed client, with one method per route. It uses HTTP/1.1 on the node's Unix socket, or over TLS from another
 //! host.
 //!
-//! Every call opens its own connection, so there is no pool to go stale when the daemon restarts. A connection costs
+//! Except over ssh, every call opens its own connection, so there is no pool to go stale when the daemon restarts. A connection costs
 //! tens of microseconds on a Unix socket and two round trips over TLS. Connecting and waiting for a response have
 //! deadlines; only a followed stream may be idle for long.
 
 mod connection;
 mod credentials;
+mod dial;
 mod error;
 mod exec;
 mod host;
@@ -14,9 +15,12 @@ mod lines;
 mod pages;
 mod redeem;
 mod shorthands;
+mod ssh;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use dunlin_model::{ItemKey, Quota, ServiceKey, VolumeId};
@@ -28,6 +32,7 @@ pub use host::Host;
 pub use lines::Lines;
 pub use pages::Passage;
 pub use redeem::Redeemed;
+pub use ssh::SSH_GREETING;
 
 use crate::operation::TargetOf;
 use crate::*;
@@ -42,7 +47,11 @@ const NONE: &Empty = &Empty {};
 pub struct Client {
     host: Host,
     timeout: Duration,
-    credentials: Option<Credentials>,
+    credentials: Option<Arc<Credentials>>,
+    fallbacks: Vec<Host>,
+    /// The position of the address that answered last.
+    answered: Arc<AtomicUsize>,
+    idle: Arc<connection::Idle>,
 }
 
 impl Client {
@@ -60,14 +69,32 @@ impl Client {
             host,
             timeout: Self::DEFAULT_TIMEOUT,
             credentials: None,
+            fallbacks: Vec::new(),
+            answered: Arc::default(),
+            idle: Arc::default(),
         }
     }
 
     /// Adds a key and a certificate, which remote nodes require.
     #[must_use]
     pub fn with_credentials(mut self, credentials: Credentials) -> Self {
-        self.credentials = Some(credentials);
+        self.credentials = Some(Arc::new(credentials));
         self
+    }
+
+    /// Adds nodes of the same cluster, which are tried when the host does not answer.
+    #[must_use]
+    pub fn with_fallbacks(mut self, hosts: Vec<Host>) -> Self {
+        self.fallbacks = hosts;
+        self.fallbacks.retain(|other| *other != self.host);
+        self
+    }
+
+    fn credentials(&self) -> Result<&Credentials, ClientError> {
+        let host = self.host.clone();
+        self.credentials
+            .as_deref()
+            .ok_or(ClientError::NoCredentials { host })
     }
 
     /// The timeout applies to each call.

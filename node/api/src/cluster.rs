@@ -324,6 +324,8 @@ pub struct RemovalResponse {
     /// Whether the node had the key of the certificate authority that users' devices trust. The cluster then replaces
     /// the authority, and devices must trust the new one.
     pub had_authority: bool,
+    /// Whether the name was that of a user and not of a node.
+    pub was_user: bool,
 }
 
 /// One signed change of desired state.
@@ -370,8 +372,9 @@ pub struct RedeemRequest {
 pub struct Membership {
     /// The role: `viewer`, `operator`, `operator:NAMESPACE[,NAMESPACE…]` or `admin`.
     pub role: String,
-    /// The certificate chain from the cluster's root key to the client's key, in hexadecimal.
+    /// The certificate chain from the cluster's root key to the client's key, in hexadecimal. Empty if the cluster has
+    /// recorded the key as a login instead.
     pub chain: String,
-    /// When the certificates expire.
+    /// When the certificates expire; 0 if the login lasts as long as its user.
     pub expires_at: u64,
 }

@@ -13,6 +13,7 @@
 /// The OpenAPI document as it is served and checked in: indented JSON.
 pub const OPENAPI_JSON: &str = include_str!("../../../docs/openapi.json");
 
+mod access;
 mod alert;
 mod alert_rule;
 mod backup;
@@ -58,6 +59,10 @@ mod traffic;
 mod url;
 mod volume;
 
+pub use access::{
+    Access, ApiHosts, LogoutRequest, NewToken, TokenList, TokenRequest, UserList, UserRequest,
+    UserTicketRequest,
+};
 pub use alert::{
     AlertAddress, AlertList, AlertReceiver, AlertService, BadAlertAddress, OpenAlert,
     SilenceRequest,

@@ -385,11 +385,61 @@ macro_rules! operations { ($consumer:ident) => { $consumer! {
         frames(query RecoverOrder) -> String,
         by dunlin_data::operations::backups::recover, client recover;
 
-    /// Exchanges a user ticket for a certificate for the key of this TLS connection. Needs no certificate: the ticket's
+    /// Exchanges a user ticket for access for the key of this TLS connection or bearer token. Needs no certificate: the ticket's
     /// proof is the credential.
     Redeem: POST "/v1/redeem" in "nodes" needs Key,
         json(body RedeemRequest) -> Membership,
         by dunlin_members::redeem::redeem;
+
+    /// Lists all people who have access, with their logins.
+    Users: GET "/v1/users" in "users" needs Admin,
+        json() -> UserList,
+        by dunlin_members::access::users::list, client users;
+
+    /// Adds a user.
+    AddUser: POST "/v1/users/{name}" in "users" needs Admin,
+        json(target String body UserRequest) -> ChangeResponse,
+        by dunlin_members::access::users::add, client add_user;
+
+    /// Changes the role of a user, and so of all the user's logins.
+    UpdateUser: PUT "/v1/users/{name}" in "users" needs Admin,
+        json(target String body UserRequest) -> ChangeResponse,
+        by dunlin_members::access::users::update, client update_user;
+
+    /// Removes a user with all logins and tickets.
+    RemoveUser: DELETE "/v1/users/{name}" in "users" needs Admin,
+        json(target String) -> ChangeResponse,
+        by dunlin_members::access::users::remove, client remove_user;
+
+    /// Creates a ticket with which a user logs in. For admins, and for that user.
+    UserTicket: POST "/v1/users/{name}/ticket" in "users" needs Read,
+        json(target String body UserTicketRequest) -> Ticket,
+        by dunlin_members::access::users::ticket, client user_ticket;
+
+    /// Ends logins of a user. For admins, and for that user.
+    LogOutUser: POST "/v1/users/{name}/logout" in "users" needs Read,
+        json(target String body LogoutRequest) -> ChangeResponse,
+        by dunlin_members::access::users::log_out, client log_out_user;
+
+    /// Lists tokens with their last use.
+    Tokens: GET "/v1/tokens" in "users" needs Admin,
+        json() -> TokenList,
+        by dunlin_members::access::tokens::list, client tokens;
+
+    /// Creates a token.
+    CreateToken: POST "/v1/tokens/{name}" in "users" needs Admin,
+        json(target String body TokenRequest) -> NewToken,
+        by dunlin_members::access::tokens::create, client create_token;
+
+    /// Removes a token.
+    RemoveToken: DELETE "/v1/tokens/{name}" in "users" needs Admin,
+        json(target String) -> ChangeResponse,
+        by dunlin_members::access::tokens::remove, client remove_token;
+
+    /// Lists the nodes that a client can ask when this one is lost.
+    OtherHosts: GET "/v1/api-hosts" in "users" needs Read,
+        json() -> ApiHosts,
+        by dunlin_members::access::peers::api_hosts, client api_hosts;
 
     /// Returns the version of the node's software.
     Version: GET "/v1/version" in "nodes" needs Read,

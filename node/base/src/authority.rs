@@ -1,12 +1,15 @@
 //! The view of the cluster's trust that the API needs to authenticate remote callers.
 
 use dunlin_api::tls::{Presented, Proof};
+use dunlin_state::desired::NoAccess;
 use dunlin_trust::{Chain, ClusterId, PublicKey, Seconds, SecretKey, Signature};
 
+use crate::access::{Directory, Shown};
 use crate::caller::Caller;
 
 pub trait Authority: Send + Sync {
     fn key(&self) -> SecretKey;
+    fn directory(&self) -> &Directory;
     /// This node's certificate; `None` until the node is admitted.
     fn proof(&self, now: Seconds) -> Option<Proof>;
     fn is_revoked(&self, key: &PublicKey) -> bool;
@@ -21,6 +24,27 @@ pub trait Authority: Send + Sync {
         proof: &Signature,
         now: Seconds,
     ) -> Result<Chain, String>;
+}
+
+/// Identifies a client of the API: by the grant of its key, or else by its certificate.
+pub fn identify(authority: &dyn Authority, presented: Option<&Presented>, now: Seconds) -> Caller {
+    let Some(Presented { key, proof }) = presented else {
+        return judge(authority, None, now);
+    };
+    match (authority.directory().caller(Shown::Key(*key)), proof) {
+        (Ok(caller), _) => caller,
+        (Err(NoAccess::Unknown), Some(proof)) => {
+            let caller = judge(authority, presented, now);
+            if !caller.is_anonymous() {
+                authority.directory().note_unrecorded(*key, &proof.chain);
+            }
+            caller
+        }
+        (Err(why), _) => Caller::anonymous(
+            Some(*key),
+            format!("your login or token {why}: ask an admin for a new one"),
+        ),
+    }
 }
 
 /// Determines the caller's identity and rights from the presented certificate.

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dunlin_api::routes::Segments as _;
 use dunlin_api::{ErrorBody, ErrorCode, Operation, Right};
-use dunlin_state::desired::{Command, TrustCommand};
-use dunlin_state::model::ServiceKey;
+use dunlin_state::desired::{Command, GrantKind, TrustCommand};
+use dunlin_state::model::{ServiceKey, ServiceSpec};
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ enum Rights {
     Role(Role),
     /// A followed tag or a webhook: it may renew the image of this service and run it.
     ImageTrigger(ServiceKey),
-    /// A login that the cluster's provider has approved: it may make its ticket.
+    /// A person who has proven an identity: they may begin and end logins, but not make users, roles or tokens.
     Login,
     None(String),
 }
@@ -156,13 +156,37 @@ impl Caller {
         }
     }
 
+    /// Hides the values of variables, which often are passwords, from a caller who may not change the service.
+    pub fn redact(&self, service: &ServiceKey, spec: &mut ServiceSpec) {
+        if self.may_write(service.namespace()).is_ok() {
+            return;
+        }
+        let hooks = spec
+            .container
+            .as_deref_mut()
+            .into_iter()
+            .flat_map(|options| options.post_start.iter_mut().chain(&mut options.pre_stop));
+        let of_hooks = hooks.flat_map(|hook| hook.environment.values_mut());
+        for value in spec.environment.values_mut().chain(of_hooks) {
+            "(hidden)".clone_into(value);
+        }
+    }
+
     pub(crate) fn may_propose(&self, command: &Command) -> Result<(), Failure> {
         match (command, &self.rights) {
             (
                 Command::Deploy { service, .. } | Command::AskRun { service, .. },
                 Rights::ImageTrigger(own),
             ) if service == own => return Ok(()),
-            (Command::Trust(TrustCommand::Invite { .. }), Rights::Login) => return Ok(()),
+            (Command::Trust(TrustCommand::Grant { grant, .. }), Rights::Login)
+                if grant.kind.is_login() || matches!(grant.kind, GrantKind::Ticket(_)) =>
+            {
+                return Ok(());
+            }
+            (
+                Command::Trust(TrustCommand::End { .. } | TrustCommand::Use { .. }),
+                Rights::Login,
+            ) => return Ok(()),
             _ => {}
         }
         match command {
@@ -228,10 +252,10 @@ impl Caller {
             Rights::None(reason) => ErrorBody::new(ErrorCode::Forbidden, reason),
             Rights::Role(role) => ErrorBody::new(
                 ErrorCode::Forbidden,
-                format!("your certificate is for the role '{role}', which may not {action}"),
+                format!("you have the role '{role}', which may not {action}"),
             )
             .with_hint(
-                "ask an admin for a ticket (`dunlin ticket --role ROLE`) and add it with `dunlin context add`",
+                "ask an admin for another role (`dunlin user update NAME --role ROLE`) or another token",
             ),
             Rights::Local | Rights::ImageTrigger(_) | Rights::Login => ErrorBody::new(ErrorCode::Forbidden, format!("you may not {action}")),
         };

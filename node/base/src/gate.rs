@@ -7,6 +7,7 @@ use dunlin_api::tls::Proof;
 use dunlin_gossip::net::Trust;
 use dunlin_trust::{Admission, Chain, PublicKey, Seconds, SecretKey, Signature};
 
+use crate::access::Directory;
 use crate::authority::Authority;
 
 /// Delegates to the gate once it is set. The API is bound before the network starts.
@@ -14,6 +15,7 @@ use crate::authority::Authority;
 pub struct GateAuthority {
     key: SecretKey,
     gate: OnceLock<Trust>,
+    pub directory: Directory,
 }
 
 impl GateAuthority {
@@ -21,11 +23,18 @@ impl GateAuthority {
         Self {
             key,
             gate: OnceLock::new(),
+            directory: Directory::default(),
         }
     }
 
     pub fn gate(&self) -> Option<&Trust> {
         self.gate.get()
+    }
+
+    /// Whether a key that once had access has lost it.
+    pub fn has_lost_access(&self, key: &PublicKey) -> bool {
+        let view = self.directory.view();
+        self.is_revoked(key) || (view.trust.grants.knows(key) && view.role(key).is_err())
     }
 
     /// Sets the gate, once, during startup.
@@ -37,6 +46,10 @@ impl GateAuthority {
 impl Authority for GateAuthority {
     fn key(&self) -> SecretKey {
         self.key.clone()
+    }
+
+    fn directory(&self) -> &Directory {
+        &self.directory
     }
 
     fn proof(&self, _now: Seconds) -> Option<Proof> {

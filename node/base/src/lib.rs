@@ -1,6 +1,7 @@
 //! What all subjects of the daemon share: callers, the handle of the engine, views of its state, events, facts of the
 //! host, and requests between nodes.
 
+pub mod access;
 pub mod authority;
 mod caller;
 pub mod clock;

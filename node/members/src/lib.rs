@@ -1,5 +1,6 @@
 //! The members of a cluster: joining and leaving, roles, tickets, maintenance, and the checks of `dunlin doctor`.
 
+pub mod access;
 pub mod cluster;
 pub mod join;
 pub mod maintenance;
@@ -32,6 +33,8 @@ pub struct Members {
     removed: CancellationToken,
     /// Held while the role of a member is changed.
     roles: Arc<tokio::sync::Mutex<()>>,
+    /// Held from the check of a name, a limit or a ticket until the grant is written.
+    grants: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Deref for Members {
@@ -55,6 +58,7 @@ impl Members {
             left,
             removed,
             roles: Arc::default(),
+            grants: Arc::default(),
         }
     }
 }

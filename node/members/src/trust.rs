@@ -13,6 +13,7 @@ use dunlin_state::model::NodeId;
 use dunlin_trust::{InviteKey, MAX_ADDRESSES, PublicKey, Role, Ticket};
 
 use crate::Members;
+use crate::access::{upkeep, users};
 
 /// Default lifetime of a ticket.
 const TTL: Duration = Duration::from_secs(3_600);
@@ -85,8 +86,21 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
     let node = match (resolved, word.parse::<NodeId>()) {
         (Ok(node), _) => node,
         (Err(_unknown), Ok(node)) if query.force => node,
+        (Err(unknown), _) if query.force && unknown.0.code == ErrorCode::NoSuchNode => {
+            return match users::remove_named(context, &caller, &word).await {
+                Ok(answer) => Ok(RemovalResponse {
+                    changed: answer.changed,
+                    had_authority: false,
+                    was_user: true,
+                }),
+                Err(failure) if failure.0.code == ErrorCode::NoSuchItem => Err(unknown),
+                Err(failure) => Err(failure),
+            };
+        }
         (Err(unknown), _) => return Err(unknown),
     };
+    // Certificates without a grant end with the node that issued them.
+    upkeep::record_certificates(context).await;
     let removed = PublicKey(*node.as_bytes());
     let ask = move |engine: &Engine| (engine.me().node, lost_root(engine, &removed));
     let (me, root) = context.engine.ask(ask).await?;
@@ -107,6 +121,7 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
     Ok(RemovalResponse {
         changed,
         had_authority: changed && had_authority,
+        was_user: false,
     })
 }
 
@@ -123,9 +138,26 @@ fn lost_root(engine: &Engine, removed: &PublicKey) -> Option<u64> {
 
 pub async fn audit(context: &Members, _call: Call<op::Audit>) -> Answer<AuditList> {
     let entries = context.engine.ask(|engine| engine.audit()).await?;
+    let view = context.access();
+    let named = |key: &str| {
+        let (kind, id) = key
+            .rsplit_once('/')
+            .filter(|(kind, _)| matches!(*kind, "trust/grant" | "trust/ended"))?;
+        let grant = &view.trust.grants.records.get(&id.parse().ok()?)?.grant;
+        let role = grant
+            .role
+            .as_ref()
+            .map(|role| format!(", {role}"))
+            .unwrap_or_default();
+        Some(format!(
+            "{kind}/{id:.10} ({} {}{role})",
+            grant.kind.as_str(),
+            grant.name
+        ))
+    };
     let entries = entries.into_iter().map(|entry| AuditEntry {
         at: entry.time,
-        what: entry.key,
+        what: named(&entry.key).unwrap_or(entry.key),
         removed: entry.removed,
         author: entry.author,
         key: entry.signer.map(|key| key.to_string()),

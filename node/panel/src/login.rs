@@ -8,6 +8,15 @@ use crate::state::State;
 
 /// A page that redirects to `path`, so that the browser treats the navigation as same-site.
 pub fn onward(path: &str) -> Markup {
+    // The path is written anew from plain segments: browsers read `//name` and `/\name` as another site.
+    let is_plain = |segment: &&str| {
+        segment.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && segment
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    let segments: Vec<_> = path.split('/').skip(1).take_while(is_plain).collect();
+    let path = format!("/{}", segments.join("/"));
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -45,8 +54,9 @@ impl Login {
                         input name="ticket" type="password" autocomplete="off" required aria-labelledby="ticket" aria-describedby="how";
                         button { "Log in" }
                     }
-                    p #how class="soft" { "An admin’s node prints one:" }
-                    p { (command("dunlin ticket --role operator --ttl 1h")) }
+                    p #how class="soft" { "An admin prints one, for a new user or a known one:" }
+                    p { (command("dunlin user add NAME --role operator")) }
+                    p { (command("dunlin user ticket NAME")) }
                 }
                 section aria-labelledby="local" {
                     h2 #local { "From your own computer" }

@@ -60,18 +60,12 @@ pub struct ApiServer {
     authenticator: LocalAuthenticator,
     remote: Option<(RemoteApi, Arc<dyn Authority>)>,
     scrapes: Option<Scrapes>,
-    /// Authenticates panel logins.
-    people: Arc<dyn Authority>,
 }
 
 impl ApiServer {
     /// Binds the socket. Replaces a stale socket of a crashed daemon, but not a live one. Root, the daemon's own user
     /// and the members of `group_name` may use it.
-    pub fn bind(
-        path: &Path,
-        group_name: Option<&str>,
-        people: Arc<dyn Authority>,
-    ) -> Result<Self, BindError> {
+    pub fn bind(path: &Path, group_name: Option<&str>) -> Result<Self, BindError> {
         let io_error = |source| BindError::Io {
             path: path.to_owned(),
             source,
@@ -92,7 +86,6 @@ impl ApiServer {
             authenticator: LocalAuthenticator::new(group),
             remote: None,
             scrapes: None,
-            people,
         })
     }
 
@@ -105,6 +98,7 @@ impl ApiServer {
         let remote = RemoteApi::bind(address).await?;
         let bound = remote.address().unwrap_or(address);
         tracing::info!("the API is served to holders of certificates at tcp://{bound}");
+        authority.directory().api_address.get_or_init(|| bound);
         self.remote = Some((remote, authority));
         Ok(self)
     }
@@ -131,11 +125,12 @@ impl ApiServer {
         let router = api.clone().merge(panel::router(context.clone(), api));
         let http_proxy = subjects.monitor.traffic.http_proxy.clone();
         if let Some(http_proxy) = &http_proxy {
-            let site = panel::site(context.clone(), router.clone(), Arc::clone(&self.people));
+            let site = panel::site(&subjects, router.clone());
             http_proxy.publish(Some(site));
         }
         let local = self.serve_local(router.clone(), stop.clone());
-        let local = async { tokio::join!(local, scraped) };
+        let upkeep = dunlin_members::access::upkeep::run(&subjects.members, stop.clone());
+        let local = async { tokio::join!(local, scraped, upkeep) };
         let ended = match remote {
             Some((remote, authority)) => {
                 let remote = remote.serve(router, authority, stop);

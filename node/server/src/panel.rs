@@ -10,6 +10,7 @@ mod actions;
 mod ask;
 mod deploy;
 mod follow;
+mod login;
 mod openid;
 mod pages;
 mod reader;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_api::tls::{ClientCheck, Presented, Proof, certified, provider};
 use dunlin_base::Caller;
-use dunlin_base::authority::{Authority, judge};
+use dunlin_base::authority::{Authority, identify};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::host::listen;
 use dunlin_state::limit::{Limiter, network};
@@ -156,23 +156,25 @@ impl TlsServer {
             }
             return;
         }
+        let author = caller.author();
         let converse = converse(stream, self.router.clone(), caller, self.stop.clone());
         tokio::select! {
             () = converse => {}
-            () = self.until_unwelcome(client.as_ref()) => {
-                tracing::info!(%from, "an API connection is closed: its certificate is no longer valid");
+            () = self.until_unwelcome(client.as_ref(), &author) => {
+                tracing::info!(%from, "an API connection is closed: its access has ended or changed");
             }
         }
     }
 
     fn judge(&self, client: Option<&Presented>) -> Caller {
-        judge(&*self.authority, client, wall_millis() / 1_000)
+        identify(&*self.authority, client, wall_millis() / 1_000)
     }
 
-    async fn until_unwelcome(&self, client: Option<&Presented>) {
+    /// The author includes the role, so a change of the role ends the connection too.
+    async fn until_unwelcome(&self, client: Option<&Presented>, author: &str) {
         loop {
             tokio::time::sleep(RECHECK).await;
-            if self.judge(client).is_anonymous() {
+            if self.judge(client).author() != author {
                 return;
             }
         }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use dunlin_base::authority::Authority as _;
 use dunlin_base::clock::wall_millis;
 use dunlin_core::engine::Engine;
 use dunlin_state::model::ServiceKey;
@@ -54,7 +53,7 @@ async fn finish(context: Services, entry: Entry, record: Record<Work>) {
     catch_up(&context, is_recent).await;
     let caller = record
         .caller
-        .restore(|key| context.authority.is_revoked(key));
+        .restore(|key| context.authority.has_lost_access(key));
     let names = |keys: &[ServiceKey]| {
         keys.iter()
             .map(ToString::to_string)

@@ -38,7 +38,7 @@ pub async fn status(context: &Services, call: Call<op::Rollout>) -> Answer<Rollo
 pub async fn revisions(context: &Services, call: Call<op::Revisions>) -> Answer<RevisionList> {
     let service = call.target;
     let asked = service.clone();
-    let revisions = context
+    let mut revisions = context
         .engine
         .ask(move |engine| {
             let current = engine.desired().services.get(&asked);
@@ -48,6 +48,9 @@ pub async fn revisions(context: &Services, call: Call<op::Revisions>) -> Answer<
         .await?;
     if revisions.is_empty() {
         return Err(Failure::no_such_service(&service));
+    }
+    for revision in &mut revisions {
+        call.caller.redact(&service, &mut revision.spec);
     }
     Ok(RevisionList { revisions })
 }

@@ -39,7 +39,9 @@ pub async fn list(context: &Services, call: Call<op::Services>) -> Answer<Servic
 }
 
 pub async fn inspect(context: &Services, call: Call<op::Inspect>) -> Answer<ServiceDetail> {
-    context.about(call.target, views::detail).await
+    let mut detail = context.about(call.target, views::detail).await?;
+    call.caller.redact(&detail.service, &mut detail.spec);
+    Ok(detail)
 }
 
 pub async fn scale(context: &Services, call: Call<op::Scale>) -> Answer<ChangeResponse> {

@@ -38,7 +38,9 @@ fn gather(engine: &Engine, caller: &Caller, past_of: Option<&str>) -> Snapshot {
         .map(|(key, service)| {
             let nodes = nodes.get(key).into_iter().flatten().copied().collect();
             let past = past_of.filter(|namespace| *namespace == key.namespace());
-            known(engine, key, service, past.is_some(), nodes)
+            let mut known = known(engine, key, service, past.is_some(), nodes);
+            caller.redact(key, &mut known.spec);
+            known
         });
     let items = |kind| {
         let items = engine.desired().items.of(kind).iter();

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::events::{EventLog, record_event};
+use dunlin_base::gate::GateAuthority;
 use dunlin_base::handle::Request;
 use dunlin_base::host;
 use dunlin_base::sources::KnownSources;
@@ -100,6 +101,7 @@ pub(crate) struct Outbox {
     pub(crate) followed: watch::Sender<Followed>,
     pub(crate) events: EventLog,
     pub(crate) vault: Arc<SecretVault>,
+    pub(crate) authority: Arc<GateAuthority>,
     pub(crate) data_dir: PathBuf,
     pub(crate) sources: KnownSources,
     pub(crate) handovers: mpsc::Sender<handover::Task>,
@@ -359,6 +361,10 @@ impl Driver {
 
     /// Applies membership changes from desired state.
     fn look_at_desired(&mut self) -> Result<(), DriverError> {
+        self.outbox
+            .authority
+            .directory
+            .follow(self.engine.desired());
         while std::mem::take(&mut self.look) {
             let desired = self.engine.desired();
             let actions = self.trust_manager.desired(desired, wall_millis() / 1_000);

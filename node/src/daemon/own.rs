@@ -95,7 +95,7 @@ pub(super) fn invitation(join: Option<&str>) -> Result<Option<Ticket>, UpError> 
         return Ok(None);
     };
     let path = Path::new(text);
-    if !text.starts_with("dunlin") || text.contains('/') {
+    let ticket: Ticket = if !text.starts_with("dunlin") || text.contains('/') {
         if !path.exists() {
             return Err(UpError::NoTicketFile(path.to_owned()));
         }
@@ -103,9 +103,14 @@ pub(super) fn invitation(join: Option<&str>) -> Result<Option<Ticket>, UpError> 
             path: path.to_owned(),
             source,
         })?;
-        return Ok(Some(content.parse()?));
+        content.parse()?
+    } else {
+        text.parse()?
+    };
+    match ticket.addresses.is_empty() {
+        true => Err(UpError::TicketOfUser),
+        false => Ok(Some(ticket)),
     }
-    Ok(Some(text.parse()?))
 }
 
 fn name(config: &UpConfig) -> Result<String, UpError> {

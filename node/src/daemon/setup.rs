@@ -120,8 +120,7 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
         .clone()
         .unwrap_or_else(|| config.data_dir.join("api.sock"));
     let authority = Arc::new(GateAuthority::new(SecretKey::from_seed(me.seed)));
-    let people = Arc::clone(&authority) as _;
-    let api = ApiServer::bind(&api_path, config.api_group.as_deref(), people)?;
+    let api = ApiServer::bind(&api_path, config.api_group.as_deref())?;
     let api = api_for_others(api, &config, &authority).await?;
     let (vips, mut succession) = succeed(&config, &me).await?;
     let mut notes: Vec<String> = vips.note.clone().into_iter().collect();
@@ -273,6 +272,7 @@ fn assemble(
         data_dir: dir.clone(),
         sources: info.sources.clone(),
         handovers,
+        authority: Arc::clone(&built.authority),
     };
     let (handles, asked) = ((&handle, &event_log), info.asked.clone());
     let joining = Joining::new(handles, &net.control, net.trust, me.follows, asked);

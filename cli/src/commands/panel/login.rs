@@ -29,6 +29,10 @@ pub struct LoginArgs {
     /// @example.org=viewer
     #[arg(long, value_name = "WHO=ROLE", value_parser = words::pair)]
     pub allow: Vec<(String, String)>,
+    /// Accept addresses of which the provider does not say whether they are verified. Only for providers where people
+    /// cannot choose their address
+    #[arg(long)]
+    pub trust_email: bool,
 }
 
 pub(super) async fn run(args: &LoginArgs, context: &mut Context) -> Result<Exit, Failure> {
@@ -99,11 +103,24 @@ fn login(args: &LoginArgs) -> Result<PanelLogin, Failure> {
                 ),
             });
         }
-        roles.insert(who.to_lowercase(), known.to_string());
+        let is_group = who
+            .strip_prefix(PanelLogin::GROUP)
+            .is_some_and(|group| !group.is_empty());
+        if !is_group
+            && who
+                .split_once('@')
+                .is_none_or(|(_, domain)| domain.is_empty())
+        {
+            return Err(Failure::usage(format!(
+                "--allow: '{who}' is not an address, @DOMAIN or group:NAME"
+            )));
+        }
+        roles.insert(who.to_ascii_lowercase(), known.to_string());
     }
     Ok(PanelLogin {
         issuer: args.issuer.trim_end_matches('/').to_owned(),
         client: args.client.clone(),
         roles,
+        trust_email: args.trust_email,
     })
 }

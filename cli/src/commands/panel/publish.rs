@@ -52,7 +52,7 @@ pub(super) async fn publish(args: &PublishArgs, context: &mut Context) -> Result
     ))?;
     context
         .out
-        .note("People log in with a ticket: `dunlin ticket --role operator --ttl 1h`")?;
+        .note("People log in with a ticket: `dunlin user add NAME --role operator`")?;
     Ok(Exit::Ok)
 }
 

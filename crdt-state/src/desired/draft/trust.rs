@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_trust::{KeyringOrder, PublicKey, Role};
 
 use super::Draft;
+use crate::desired::access::Grant;
 use crate::desired::document::cut;
 use crate::desired::keys::{Key, TrustKey};
 use crate::desired::register::Stamp;
@@ -66,6 +67,8 @@ impl Draft {
                 let value = serde_json::json!({"role": role, "chain": chain, "root": has_root});
                 (TrustKey::Role(parse_key(key)?), value)
             }
+            TrustCommand::Grant { id, grant } => return self.grant(parse_key(id)?, grant),
+            TrustCommand::End { id } => return self.end_grant(parse_key(id)?),
             TrustCommand::Keyring {
                 epoch,
                 admission,
@@ -80,6 +83,28 @@ impl Draft {
             }
         };
         self.writes.insert(Key::Trust(key), value);
+        Ok(())
+    }
+
+    fn grant(&mut self, id: PublicKey, grant: &Grant) -> Result<(), Rejection> {
+        let value = serde_json::to_value(grant).map_err(|_bad| bad_trust(&grant.name))?;
+        if !self.desired.trust.grants.knows(&id) {
+            self.writes.insert(Key::Trust(TrustKey::Grant(id)), value);
+        }
+        Ok(())
+    }
+
+    fn end_grant(&mut self, id: PublicKey) -> Result<(), Rejection> {
+        let grants = &self.desired.trust.grants;
+        let record = grants
+            .records
+            .get(&id)
+            .ok_or_else(|| bad_trust(&id.to_string()))?;
+        if !grants.has_ended(&id) {
+            // The end must stay on record for as long as a replayed grant would be valid.
+            let value = serde_json::json!({ "until": record.grant.expires_at });
+            self.writes.insert(Key::Trust(TrustKey::Ended(id)), value);
+        }
         Ok(())
     }
 

@@ -115,3 +115,31 @@ fn a_namespace_gets_half_of_what_the_others_leave() {
     let refused = check_commands(&Desired::default(), &services.collect::<Vec<_>>());
     assert!(refused.unwrap_err().to_string().contains("5000 services"));
 }
+
+#[test]
+fn a_container_may_have_a_command_and_read_the_time_zone() {
+    let check = |image, source: &str, read_only| {
+        check_confined(&ServiceSpec {
+            command: vec!["serve".to_owned()],
+            volumes: vec![VolumeMount {
+                source: source.to_owned(),
+                target: "/x".to_owned(),
+                read_only,
+                ..VolumeMount::default()
+            }],
+            ..spec(image)
+        })
+    };
+    assert_eq!(check("web:1", "/etc/localtime", true), Ok(()));
+    assert_eq!(check("", "/etc/localtime", true), Err(Escape::Process));
+    for (source, read_only) in [
+        ("/etc/localtime", false),
+        ("/etc/localtime/../hosts", true),
+        ("/etc", true),
+    ] {
+        assert_eq!(
+            check("web:1", source, read_only),
+            Err(Escape::HostPath(source.to_owned()))
+        );
+    }
+}

@@ -1,18 +1,20 @@
 //! One request on one connection: plain over a Unix socket, with TLS over TCP.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
+use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::{IpAddr, Ipv4Addr, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use super::{Client, ClientError, Host, Lines};
+use super::{Client, ClientError, Host, Lines, dial, ssh};
 use crate::tls::Presented;
 use crate::{ErrorBody, ErrorCode};
 
@@ -38,8 +40,26 @@ pub(super) async fn call(
     path: &str,
     body: Option<Vec<u8>>,
 ) -> Result<Bytes, ClientError> {
-    let link = Link::open(client).await?;
-    link.call(method, path, body).await
+    let mut link = Link::open(client).await?;
+    let answer = link.call(method, path, body).await;
+    if let Host::Ssh { .. } = client.host {
+        client.idle.0.lock().await.push((Instant::now(), link));
+    }
+    answer
+}
+
+/// Connections over ssh between two calls. A deploy makes dozens of calls, and a login for each would take seconds.
+#[derive(Debug, Default)]
+pub(super) struct Idle(Mutex<Vec<(Instant, Link)>>);
+
+impl Idle {
+    /// Half of the time after which a node closes an idle connection.
+    const FRESH: Duration = Duration::from_secs(5);
+
+    async fn take(&self) -> Option<Link> {
+        let (since, mut link) = self.0.lock().await.pop()?;
+        (since.elapsed() < Self::FRESH && link.is_ready().await).then_some(link)
+    }
 }
 
 /// Posts a body that is not JSON.
@@ -49,10 +69,10 @@ pub(super) async fn upload(
     kind: &str,
     body: Vec<u8>,
 ) -> Result<Bytes, ClientError> {
-    let link = Link::open(client).await?;
+    let mut link = Link::open(client).await?;
     let body = Full::new(Bytes::from(body)).boxed_unsync();
     let sent = link.send_content("POST", path, Some(kind), body);
-    let (response, _driver) = sent.await?;
+    let response = sent.await?;
     answer(&client.host, response).await
 }
 
@@ -62,6 +82,7 @@ pub(super) struct Link {
     host: Host,
     sender: http1::SendRequest<Content>,
     driver: Driver,
+    bearer: Option<HeaderValue>,
     /// The server's verified identity; `None` on a Unix socket.
     pub(super) server: Option<Presented>,
 }
@@ -79,16 +100,24 @@ impl Link {
                 let stream = stream.map_err(|source| ClientError::from_connect(host, source))?;
                 Self::begin(host, stream, None).await
             }
-            Host::Tcp(authority) => {
-                let credentials = client.credentials.as_ref();
-                let credentials =
-                    credentials.ok_or_else(|| ClientError::NoCredentials { host: host.clone() })?;
-                let stream = TcpStream::connect(authority).await;
+            Host::Ssh {
+                destination,
+                socket,
+            } => {
+                if let Some(link) = client.idle.take().await {
+                    return Ok(link);
+                }
+                let stream = ssh::connect(destination, socket).await;
                 let stream = stream.map_err(|source| ClientError::from_connect(host, source))?;
-                // No host name is sent or checked: the certificate identifies the server.
-                let name = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::from([0, 0, 0, 0])));
-                let stream = credentials.connector().connect(name, stream).await;
-                let stream = stream.map_err(|error| ClientError::from_tls(host, error))?;
+                Self::begin(host, stream, None).await
+            }
+            Host::Https(authority) => {
+                let bearer = client.credentials()?.bearer();
+                let link = Self::begin(host, dial::site(client, authority).await?, None).await?;
+                Ok(Self { bearer, ..link })
+            }
+            Host::Tcp(_) => {
+                let stream = dial::node(client).await?;
                 let (_, session) = stream.get_ref();
                 let shown = session.peer_certificates().and_then(<[_]>::first);
                 let server = shown.and_then(|der| Presented::read(der).ok());
@@ -116,18 +145,19 @@ impl Link {
             host: host.clone(),
             sender,
             driver,
+            bearer: None,
             server,
         })
     }
 
     pub(super) async fn call(
-        self,
+        &mut self,
         method: &str,
         path: &str,
         body: Option<Vec<u8>>,
     ) -> Result<Bytes, ClientError> {
         let host = self.host.clone();
-        let (response, _driver) = self.send(method, path, body).await?;
+        let response = self.send(method, path, body).await?;
         answer(&host, response).await
     }
 }
@@ -146,11 +176,11 @@ async fn answer(host: &Host, response: Response<Incoming>) -> Result<Bytes, Clie
 /// Sends a GET request and returns the response as a stream of JSON lines.
 pub(super) async fn open<T>(client: &Client, path: &str) -> Result<Lines<T>, ClientError> {
     let host = &client.host;
-    let link = Link::open(client).await?;
-    let (response, driver) = link.send("GET", path, None).await?;
+    let mut link = Link::open(client).await?;
+    let response = link.send("GET", path, None).await?;
     let status = response.status();
     if status.is_success() {
-        return Ok(Lines::new(host.clone(), response.into_body(), driver));
+        return Ok(Lines::new(host.clone(), response.into_body(), link.driver));
     }
     let bytes = collect(host, response.into_body()).await?;
     Err(refusal(host, status, &bytes))
@@ -163,11 +193,11 @@ pub(super) async fn converse(
     kind: &str,
     body: Content,
 ) -> Result<(Response<Incoming>, Driver), ClientError> {
-    let link = Link::open(client).await?;
-    let (response, driver) = link.send_content("POST", path, Some(kind), body).await?;
+    let mut link = Link::open(client).await?;
+    let response = link.send_content("POST", path, Some(kind), body).await?;
     let status = response.status();
     if status.is_success() {
-        return Ok((response, driver));
+        return Ok((response, link.driver));
     }
     let bytes = collect(&client.host, response.into_body()).await?;
     Err(refusal(&client.host, status, &bytes))
@@ -182,18 +212,25 @@ impl Link {
     /// Sends a request and keeps the connection open for more.
     pub(super) async fn request(
         &mut self,
-        request: Request<Content>,
+        mut request: Request<Content>,
     ) -> Result<Response<Incoming>, ClientError> {
+        if let Host::Https(authority) = &self.host {
+            let name = HeaderValue::try_from(authority.trim_end_matches(":443")).ok();
+            let headers = request.headers_mut();
+            headers.remove(HOST);
+            headers.extend(name.map(|name| (HOST, name)));
+            headers.extend(self.bearer.clone().map(|bearer| (AUTHORIZATION, bearer)));
+        }
         let response = self.sender.send_request(request).await;
         response.map_err(|error| ClientError::broken(&self.host, error))
     }
 
     async fn send(
-        self,
+        &mut self,
         method: &str,
         path: &str,
         body: Option<Vec<u8>>,
-    ) -> Result<(Response<Incoming>, Driver), ClientError> {
+    ) -> Result<Response<Incoming>, ClientError> {
         let kind = body.is_some().then_some("application/json");
         let body = Full::new(Bytes::from(body.unwrap_or_default()));
         self.send_content(method, path, kind, body.boxed_unsync())
@@ -201,12 +238,12 @@ impl Link {
     }
 
     async fn send_content(
-        mut self,
+        &mut self,
         method: &str,
         path: &str,
         kind: Option<&str>,
         body: Content,
-    ) -> Result<(Response<Incoming>, Driver), ClientError> {
+    ) -> Result<Response<Incoming>, ClientError> {
         let host = &self.host;
         let mut request = Request::builder()
             .method(method)
@@ -220,9 +257,7 @@ impl Link {
             host: host.clone(),
             detail: format!("the path {path} cannot be asked for: {error}"),
         })?;
-        let response = self.sender.send_request(request).await;
-        let response = response.map_err(|error| ClientError::broken(host, error))?;
-        Ok((response, self.driver))
+        self.request(request).await
     }
 }
 

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use dunlin_trust::{Chain, PublicKey, SecretKey};
+use dunlin_trust::{Chain, PublicKey, SecretKey, Token};
+use hyper::header::HeaderValue;
 use rustls::ClientConfig;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::sign::CertifiedKey;
@@ -18,6 +19,8 @@ use crate::tls::{Expected, Proof, ServerCheck, certified, provider};
 pub struct Credentials {
     key: SecretKey,
     connector: TlsConnector,
+    /// Absent for a certified key, which is never sent.
+    token: Option<Token>,
 }
 
 impl fmt::Debug for Credentials {
@@ -35,9 +38,16 @@ impl Credentials {
         Self::new(key, Some(&proof), Expected::Root(root))
     }
 
-    /// Credentials for a user who has a ticket for this cluster but no certificate yet.
+    /// Credentials for a key without a certificate: a token, a login, or a new key that redeems a ticket.
     pub fn bare(key: SecretKey, cluster: dunlin_trust::ClusterId) -> Result<Self, ClientError> {
-        Self::new(key, None, Expected::Cluster(cluster))
+        let token = Some(Token {
+            cluster,
+            key: key.clone(),
+        });
+        Ok(Self {
+            token,
+            ..Self::new(key, None, Expected::Cluster(cluster))?
+        })
     }
 
     fn new(key: SecretKey, proof: Option<&Proof>, expected: Expected) -> Result<Self, ClientError> {
@@ -54,12 +64,20 @@ impl Credentials {
         config.resumption = Resumption::disabled();
         Ok(Self {
             key,
+            token: None,
             connector: TlsConnector::from(Arc::new(config)),
         })
     }
 
     pub fn public(&self) -> PublicKey {
         self.key.public()
+    }
+
+    pub(super) fn bearer(&self) -> Option<HeaderValue> {
+        let mut value =
+            HeaderValue::try_from(format!("Bearer {}", self.token.as_ref()?.reveal())).ok()?;
+        value.set_sensitive(true);
+        Some(value)
     }
 
     pub(super) fn connector(&self) -> &TlsConnector {

@@ -88,11 +88,20 @@ impl ClientError {
                 "the daemon runs only on Linux: connect to a cluster with `dunlin context add` and `dunlin context use`"
                     .to_owned(),
             ),
+            Self::NotRunning { host: Host::Tcp(_) } => Some(
+                "a daemon serves this port only with `--api-listen ADDR:PORT`; ssh://HOST and https://PANEL need no flag".to_owned(),
+            ),
+            Self::NotRunning { host: Host::Https(_) } => {
+                Some("nodes serve the API there after `dunlin panel publish NAME`".to_owned())
+            }
+            Self::Distrusted { host: Host::Https(_), .. } => Some(
+                "use the name of `dunlin panel publish`. If it has no public certificate, save `dunlin routes --authority` in a file and name that in SSL_CERT_FILE".to_owned(),
+            ),
             Self::NotRunning { .. } => {
                 Some("start it, or name another one with --host or DUNLIN_HOST".to_owned())
             }
             Self::NoCredentials { .. } | Self::BadCredentials(_) => Some(
-                "`dunlin context add NAME --host URL --ticket TICKET` makes one from a ticket of `dunlin ticket --role ROLE`"
+                "set DUNLIN_TOKEN (`dunlin token create`), or run `dunlin context add NAME --host URL --ticket TICKET` with a ticket of `dunlin user add`"
                     .to_owned(),
             ),
             Self::TooLate { .. } => {
@@ -123,6 +132,7 @@ impl ClientError {
             .get_ref()
             .and_then(|e| e.downcast_ref::<rustls::Error>());
         let reason = match inner {
+            Some(error) if matches!(host, Host::Https(_)) => error.to_string(),
             Some(rustls::Error::InvalidCertificate(CertificateError::Other(why))) => {
                 why.0.to_string()
             }

@@ -1,16 +1,16 @@
 //! Redeems a ticket to obtain a certificate for a key.
 
-use dunlin_trust::{Chain, InviteKey, PublicKey, Role, Ticket};
+use dunlin_trust::{Chain, InviteKey, Role, Ticket};
 
 use super::connection::Link;
 use super::{Client, ClientError};
+use crate::tls::Proof;
 use crate::{Membership, RedeemRequest, op};
 
 #[derive(Debug, Clone)]
 pub struct Redeemed {
-    pub root: PublicKey,
-    /// The certificates from the root key to the client's key.
-    pub chain: Chain,
+    /// The root key, and the certificates from it to the client's key. `None` if the cluster has recorded the key instead.
+    pub proof: Option<Proof>,
     pub role: Role,
     /// Expiry time in milliseconds since the Unix epoch.
     pub expires_at: u64,
@@ -21,17 +21,10 @@ pub(super) async fn redeem(client: &Client, ticket: &Ticket) -> Result<Redeemed,
         host: client.host.clone(),
         detail,
     };
-    let link = Link::open(client).await?;
-    // The TLS handshake has checked both, and fails without them.
-    let (Some(own), Some(server)) = (&client.credentials, link.server.clone()) else {
-        return Err(ClientError::NoCredentials {
-            host: client.host.clone(),
-        });
-    };
-    let (own, member) = (own.public(), server.key);
-    let Some(proof) = server.proof else {
-        return Err(garbled("the node shows no certificate".to_owned()));
-    };
+    let own = client.credentials()?.public();
+    let mut link = Link::open(client).await?;
+    // Behind the panel's name no node shows its key, so the proof names the client's key twice.
+    let member = link.server.as_ref().map_or(own, |server| server.key);
     let invite = InviteKey::of(&ticket.secret);
     let signature = invite.prove(ticket.cluster, &own, &member);
     let request = RedeemRequest {
@@ -42,6 +35,19 @@ pub(super) async fn redeem(client: &Client, ticket: &Ticket) -> Result<Redeemed,
     let answer = link.call("POST", op::Redeem::PATH, Some(body)).await?;
     let answer: Membership =
         serde_json::from_slice(&answer).map_err(|error| garbled(error.to_string()))?;
+    if answer.chain.is_empty() {
+        let role = answer
+            .role
+            .parse::<Role>()
+            .map_err(|bad| garbled(bad.to_string()))?;
+        return Ok(Redeemed {
+            proof: None,
+            role,
+            expires_at: answer.expires_at,
+        });
+    }
+    let proof = link.server.and_then(|server| server.proof);
+    let proof = proof.ok_or_else(|| garbled("the node shows no certificate".to_owned()))?;
     let chain = unhex(&answer.chain).and_then(|bytes| Chain::decode(&bytes).ok());
     let chain = chain.ok_or_else(|| garbled("the certificate is malformed".to_owned()))?;
     let verified = chain
@@ -49,9 +55,11 @@ pub(super) async fn redeem(client: &Client, ticket: &Ticket) -> Result<Redeemed,
         .map_err(|e| garbled(e.to_string()))?;
     match verified.role() {
         Some(role) if verified.subject == own => Ok(Redeemed {
-            root: proof.root,
+            proof: Some(Proof {
+                root: proof.root,
+                chain,
+            }),
             role: role.clone(),
-            chain,
             expires_at: verified.not_after.saturating_mul(1_000),
         }),
         Some(_) | None => Err(garbled("the certificate is for another key".to_owned())),

@@ -185,6 +185,10 @@ fn hosts_are_read_and_faults_named() {
         "tcp://1.2.3.4:80",
         "tcp://[::1]:7443",
         "tcp://n1.example:7443",
+        "https://a.example",
+        "https://a.example:8443",
+        "ssh://n1",
+        "ssh://ann@[::1]:2222/run/api.sock",
     ] {
         assert_eq!(good.parse::<Host>().unwrap().to_string(), good);
     }
@@ -197,7 +201,12 @@ fn hosts_are_read_and_faults_named() {
         "tcp://a:b@c:80",
         "tcp://a/b:80",
         "tcp://[zz]:80",
-        "https://1.2.3.4:80",
+        "http://1.2.3.4:80",
+        "https://a.example/v1",
+        "https://ann@a.example",
+        "ssh://",
+        "ssh://-v",
+        "ssh://a/b;c",
         "relative/path",
         "unix://a",
     ] {

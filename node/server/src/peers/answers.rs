@@ -4,21 +4,26 @@ use bytes::Bytes;
 use dunlin_base::events::line;
 use dunlin_base::nodes::own_role;
 use dunlin_base::questions::Question;
-use dunlin_monitor::Monitor;
+use dunlin_members::access::logins::LoginRequest;
+use dunlin_members::access::peers::own_last_uses;
 use dunlin_monitor::operations::{logs, stats};
 use serde::Serialize;
 use serde_json::from_value;
 
+use crate::Subjects;
 use crate::panel::{Redeem, SignIn};
 
-pub(super) async fn answer_peer(monitor: &Monitor, request: &[u8]) -> Bytes {
-    answer(monitor, request).await.unwrap_or_else(|error| {
+pub(super) async fn answer_peer(subjects: &Subjects, request: &[u8]) -> Bytes {
+    answer(subjects, request).await.unwrap_or_else(|error| {
         let reason = format!("this node does not understand the request: {error}");
         line(&Err::<(), _>(reason))
     })
 }
 
-async fn answer(monitor: &Monitor, request: &[u8]) -> serde_json::Result<Bytes> {
+async fn answer(subjects: &Subjects, request: &[u8]) -> serde_json::Result<Bytes> {
+    let Subjects {
+        monitor, members, ..
+    } = subjects;
     let (runtimes, engine, people) = (&monitor.runtimes, &monitor.engine, &*monitor.authority);
     let (question, query) = Question::decode(request)?;
     Ok(match question {
@@ -34,7 +39,29 @@ async fn answer(monitor: &Monitor, request: &[u8]) -> serde_json::Result<Bytes> 
                 .await
                 .map_err(|error| error.to_string()),
         ),
-        Question::SignIn => line(&from_value::<SignIn>(query)?.answer(engine, people).await),
+        Question::SignIn => line(&Err::<(), _>(
+            "upgrade the node that serves this page, or log in with a ticket",
+        )),
+        Question::OpenId => done(
+            from_value::<SignIn>(query)?
+                .perform(members)
+                .await
+                .map_err(|failure| failure.0),
+        ),
+        Question::Login => done(
+            from_value::<LoginRequest>(query)?
+                .perform(members)
+                .await
+                .map_err(|failure| failure.0),
+        ),
+        Question::LastUse => done(own_last_uses(members)),
+        Question::ApiAddress => line(
+            &people
+                .directory
+                .api_address
+                .get()
+                .ok_or("it has no --api-listen"),
+        ),
         Question::Redeem => line(&from_value::<Redeem>(query)?.answer(people)),
     })
 }

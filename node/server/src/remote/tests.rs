@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use axum::routing::{get, post};
 use dunlin_api::client::{Client, ClientError, Credentials, Host};
 use dunlin_api::{ErrorCode, Exit, op, routes};
+use dunlin_base::access::Directory;
 use dunlin_trust::{
     Chain, ClusterId, Credential, Founding, InviteKey, PublicKey, Role, Seconds, SecretKey,
     Signature, Ticket, issue_role,
@@ -32,6 +33,7 @@ struct Cluster {
     founding: Founding,
     key: SecretKey,
     revoked: Mutex<BTreeSet<PublicKey>>,
+    directory: Directory,
 }
 
 impl Cluster {
@@ -40,6 +42,7 @@ impl Cluster {
             founding: Founding::new([n; 32], [n; 32], key(n).public(), now()),
             key: key(n),
             revoked: Mutex::default(),
+            directory: Directory::default(),
         })
     }
 
@@ -65,6 +68,10 @@ impl Cluster {
 impl Authority for Cluster {
     fn key(&self) -> SecretKey {
         self.key.clone()
+    }
+
+    fn directory(&self) -> &Directory {
+        &self.directory
     }
 
     fn proof(&self, _now: Seconds) -> Option<Proof> {
@@ -200,11 +207,12 @@ async fn a_ticket_becomes_a_role_once_it_is_proven() {
     };
     let anonymous = served.client(bare());
     let error = forbidden(&anonymous.nodes().await.unwrap_err());
-    assert!(error.contains("no certificate yet"), "{error}");
+    assert!(error.contains("is not known"), "{error}");
     let wrong = anonymous.redeem(&ticket([7; 16])).await.unwrap_err();
     assert!(forbidden(&wrong).contains("not known"), "{wrong}");
     let redeemed = anonymous.redeem(&ticket(SECRET)).await.unwrap();
     assert_eq!(redeemed.role.to_string(), "operator:ab");
+    let redeemed = redeemed.proof.unwrap();
     assert_eq!(redeemed.root, cluster.root());
     let person = Credentials::certified(key(9), redeemed.root, redeemed.chain).unwrap();
     let stopped = served.client(person).stop(&"ab/web".parse().unwrap()).await;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use dunlin_base::clock::wall_millis;
 use dunlin_base::events::record_event;
 use dunlin_core::io::{Effect, Input, Write};
 use dunlin_core::wire::encode;
@@ -63,7 +64,14 @@ impl Driver {
                     .spawn(async move { (node, control.probe(node, address).await) });
             }
             Effect::Persist { .. } | Effect::Secret(_) => {}
-            Effect::Proposed { id, result } => self.proposals.answer(id, result),
+            Effect::Proposed { id, result } => {
+                // A removed user must be refused by the time that the command returns.
+                out.authority.directory.follow(self.engine.desired());
+                for mut event in self.proposals.answer(id, result) {
+                    event.at = wall_millis();
+                    out.events.push(event);
+                }
+            }
             Effect::Runtime(command) => {
                 // Update the vault first: a start or a refresh is about to read it.
                 out.vault.set_items(&self.engine.desired().items);

@@ -3,12 +3,13 @@
 //! Desired state shows a change only once it is on disk. A change with a precondition therefore waits for those before
 //! it; otherwise two of them could both find their precondition met.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use dunlin_api::EventRecord;
 use dunlin_base::handle::Proposal;
 use dunlin_core::io::Input;
 use dunlin_gossip::replication::ProposalId;
-use dunlin_state::desired::{Desired, Rejection};
+use dunlin_state::desired::{Command, Desired, Rejection, RolloutChange};
 use tokio::sync::oneshot;
 
 /// Most changes that wait for their turn.
@@ -17,8 +18,37 @@ const MAX_QUEUED: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     queued: VecDeque<Proposal>,
-    submitted: BTreeMap<ProposalId, oneshot::Sender<Result<bool, Rejection>>>,
+    submitted: BTreeMap<ProposalId, Submitted>,
     count: u64,
+}
+
+#[derive(Debug)]
+struct Submitted {
+    reply: oneshot::Sender<Result<bool, Rejection>>,
+    events: Vec<EventRecord>,
+}
+
+/// The event that names the author of a service's change.
+fn event(author: &str, command: &Command) -> Option<EventRecord> {
+    let (service, deed) = match command {
+        Command::Deploy { service, .. } => (service, "deployed"),
+        Command::Scale { service, .. } => (service, "scaled"),
+        Command::SetRunning { service, running } => {
+            (service, if *running { "started" } else { "stopped" })
+        }
+        Command::Rollout {
+            service,
+            change: RolloutChange::Rollback { .. },
+            ..
+        } => (service, "rolled back"),
+        Command::Remove { service } => (service, "removed"),
+        _ => return None,
+    };
+    Some(EventRecord {
+        text: format!("{author} {deed} {service}"),
+        service: Some(service.clone()),
+        ..EventRecord::default()
+    })
 }
 
 impl Proposals {
@@ -38,7 +68,22 @@ impl Proposals {
             let next = self.queued.pop_front_if(is_due)?;
             if next.basis.holds(desired) {
                 let id = self.new_id();
-                self.submitted.insert(id, next.reply);
+                let events = next
+                    .commands
+                    .iter()
+                    .filter_map(|command| event(&next.author, command));
+                // A deploy also starts and scales its services.
+                let mut named = BTreeSet::new();
+                let events = events
+                    .filter(|event| named.insert(event.service.clone()))
+                    .collect();
+                self.submitted.insert(
+                    id,
+                    Submitted {
+                        reply: next.reply,
+                        events,
+                    },
+                );
                 return Some(Input::Propose {
                     id,
                     commands: next.commands,
@@ -53,11 +98,19 @@ impl Proposals {
         ProposalId(self.count)
     }
 
-    pub(super) fn answer(&mut self, id: ProposalId, result: Result<bool, Rejection>) {
-        if let Some(reply) = self.submitted.remove(&id) {
-            // The caller may have gone; the change stands.
-            let _gone = reply.send(result);
-        }
+    /// Returns the events of a change that has taken effect, without their time.
+    pub(super) fn answer(
+        &mut self,
+        id: ProposalId,
+        result: Result<bool, Rejection>,
+    ) -> Vec<EventRecord> {
+        let Some(Submitted { reply, events }) = self.submitted.remove(&id) else {
+            return Vec::new();
+        };
+        let changed = result == Ok(true);
+        // The caller may have gone; the change stands.
+        let _gone = reply.send(result);
+        if changed { events } else { Vec::new() }
     }
 }
 

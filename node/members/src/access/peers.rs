@@ -1,0 +1,104 @@
+//! Facts about the API that each node knows only of itself.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dunlin_api::{ApiHosts, NodeState, op};
+use dunlin_base::questions::Question;
+use dunlin_base::streams::Destination;
+use dunlin_base::{Answer, Call, Context, nodes};
+use dunlin_core::engine::Engine;
+use futures::StreamExt as _;
+use serde::de::DeserializeOwned;
+
+use crate::Members;
+
+const DEADLINE: Duration = Duration::from_secs(2);
+const AT_ONCE: usize = 32;
+
+/// Times by the short id of a grant.
+pub type LastUses = BTreeMap<String, u64>;
+
+pub fn own_last_uses(context: &Context) -> LastUses {
+    let activity = context.authority.directory.activity();
+    activity
+        .last_use
+        .iter()
+        .map(|(id, at)| (id.short(), *at))
+        .collect()
+}
+
+/// The members, those with more rights first.
+fn ranked(engine: &Engine) -> Vec<(Destination, NodeState)> {
+    let mut members = nodes::members(engine);
+    members.sort_by_cached_key(|(to, _)| {
+        let role = nodes::role_of(engine, to.node);
+        (
+            role != "admin",
+            role != "operator",
+            !role.starts_with("operator"),
+        )
+    });
+    members
+}
+
+async fn ask<T: DeserializeOwned>(
+    context: &Context,
+    (to, state): (Destination, NodeState),
+    question: Question,
+    own: impl FnOnce() -> Option<T>,
+) -> (Destination, Option<T>) {
+    let answer = match state {
+        _ if to.node == context.node => own(),
+        NodeState::Alive => context
+            .streams
+            .ask(to.node, to.address, question, &(), DEADLINE)
+            .await
+            .ok(),
+        _ => None,
+    };
+    (to, answer)
+}
+
+/// The last uses on all nodes, and the names of the nodes that did not answer.
+pub(super) async fn last_uses(context: &Members) -> Answer<(LastUses, Vec<String>)> {
+    let (mut uses, mut unreached) = (LastUses::new(), Vec::new());
+    let mut answers = futures::stream::iter(context.engine.ask(ranked).await?)
+        .map(|member| {
+            ask::<LastUses>(context, member, Question::LastUse, || {
+                Some(own_last_uses(context))
+            })
+        })
+        .buffer_unordered(AT_ONCE);
+    while let Some((from, answer)) = answers.next().await {
+        unreached.extend(answer.is_none().then_some(from.name));
+        for (id, at) in answer.into_iter().flatten() {
+            let last = uses.entry(id).or_default();
+            *last = at.max(*last);
+        }
+    }
+    Ok((uses, unreached))
+}
+
+pub async fn api_hosts(context: &Members, _call: Call<op::OtherHosts>) -> Answer<ApiHosts> {
+    let members = context.engine.ask(ranked).await?.into_iter().take(AT_ONCE);
+    let asked = members.map(|member| {
+        ask::<SocketAddr>(context, member, Question::ApiAddress, || {
+            context.authority.directory.api_address.get().copied()
+        })
+    });
+    let hosts = futures::future::join_all(asked)
+        .await
+        .into_iter()
+        .filter_map(|(from, address)| {
+            let mut address = address?;
+            if address.ip().is_unspecified() {
+                address.set_ip(from.address?.ip());
+            }
+            Some(format!("tcp://{address}"))
+        });
+    Ok(ApiHosts {
+        hosts: hosts.collect(),
+    })
+}
