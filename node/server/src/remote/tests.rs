@@ -6,6 +6,7 @@ use axum::routing::{get, post};
 use dunlin_api::client::{Client, ClientError, Credentials, Host};
 use dunlin_api::{ErrorCode, Exit, op, routes};
 use dunlin_base::access::Directory;
+use dunlin_base::authority::judge;
 use dunlin_trust::{
     Chain, ClusterId, Credential, Founding, InviteKey, PublicKey, Role, Seconds, SecretKey,
     Signature, Ticket, issue_role,
