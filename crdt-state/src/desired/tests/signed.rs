@@ -427,8 +427,8 @@ fn operators_of_single_namespaces_deploy_containers_that_stay_in_them() {
         (true, spec("x")),
         (false, bound("x")),
         (true, with(|s| s.volumes = vec![named("data")])),
-        (false, with(|s| s.command = words())),
-        (false, with(|s| s.hooks = Some(Box::new(hooks())))),
+        (true, with(|s| s.command = words())),
+        (true, with(|s| s.hooks = Some(Box::new(hooks())))),
         (
             true,
             with(|s| {

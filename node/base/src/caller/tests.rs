@@ -30,9 +30,10 @@ fn local_users_and_admins_may_do_everything() {
 
 #[test]
 fn viewers_read_everything_and_change_nothing() {
+    let own_logins = [op::Redeem::PATH, op::UserTicket::PATH, op::LogOutUser::PATH];
     for (method, template) in allowed(&role("viewer"), "a") {
         assert!(
-            method == "GET" || template == op::Redeem::PATH,
+            method == "GET" || own_logins.contains(&template),
             "{template}"
         );
     }
