@@ -171,7 +171,10 @@ impl Protection {
             .iter()
             .filter(|voter| engine.health(**voter) != NodeHealth::Alive)
         {
-            let name = node_name(engine, *voter);
+            // Only its whole id names a node that the cluster has forgotten.
+            let name = engine
+                .register(*voter)
+                .map_or_else(|| voter.to_string(), |known| known.report.name.clone());
             let fix = match policy.chooses_voters {
                 true => format!("after `dunlin remove {name}`, a further node takes its place"),
                 false => "stop the service and name another".to_owned(),

@@ -1,3 +1,4 @@
+mod copies;
 mod data;
 mod holders;
 mod moved;
@@ -101,7 +102,7 @@ fn the_same_seed_gives_the_same_log() {
         net.run(10_000);
         net.boot(1);
         net.run(5_000);
-        net.log.finalize()
+        net.log.unwrap().finalize()
     };
     assert_eq!(run(), run());
 }

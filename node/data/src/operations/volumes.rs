@@ -17,7 +17,7 @@ use dunlin_base::views::standbys;
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::create::{self, Creation};
 use dunlin_core::data::promote::{self, Pick};
-use dunlin_core::data::{VolumeError, protection, remove};
+use dunlin_core::data::{VolumeError, history, protection, remove};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::{NodeId, VolumeId};
@@ -309,6 +309,7 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
     let mut volumes: BTreeMap<VolumeId, Volume> = BTreeMap::new();
     for copy in engine.volumes() {
         let volume = copy.held.volume;
+        let counts = copy.counts && history::active(engine, &volume).is_some();
         let entry = volumes.entry(volume.clone()).or_insert_with(|| Volume {
             used_by: remove::users(engine, &volume),
             protection: None,
@@ -320,7 +321,7 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
             node: copy.node,
             node_name: copy.name,
             reachable: copy.health == NodeHealth::Alive,
-            counts: copy.counts,
+            counts,
             used: copy.held.used,
             generation: copy.held.generation,
             since: copy.held.since,

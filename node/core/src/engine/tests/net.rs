@@ -12,10 +12,10 @@ use dunlin_state::desired::{Command, Rejection};
 use dunlin_state::model::{
     Facts, NodeId, Phase, Resources, RuntimeKind, ServiceKey, ServiceSpec, Slot,
 };
-
 use dunlin_state::observed::{Seal, SharedSecret};
 
 use crate::engine::Engine;
+use crate::handover::Task;
 use crate::io::{
     Adopted, Effect, Input, NodeConfig, Recovered, Running, RuntimeCommand, RuntimeEvent,
     WorkloadId, Write,
@@ -43,7 +43,9 @@ pub(super) struct Net {
     pub(super) queue: BTreeMap<(u64, u64), (NodeId, Input)>,
     pub(super) seq: u64,
     pub(super) events: Vec<String>,
-    pub(super) log: blake3::Hasher,
+    pub(super) log: Option<blake3::Hasher>,
+    /// Transfers of data that the engines have asked for.
+    pub(super) tasks: Vec<(NodeId, Task)>,
 }
 
 pub(super) fn seal(id: NodeId) -> Arc<dyn Seal> {
@@ -108,13 +110,18 @@ pub(super) fn deploy(replicas: u32, version: &str) -> Command {
 
 impl Net {
     pub(super) fn new(count: u8) -> Self {
+        Self::at(count, 1_000, true)
+    }
+
+    pub(super) fn at(count: u8, now: u64, logs: bool) -> Self {
         let mut net = Self {
-            now: 1_000,
+            now,
             hosts: BTreeMap::new(),
             queue: BTreeMap::new(),
             seq: 0,
             events: Vec::new(),
-            log: blake3::Hasher::new(),
+            log: logs.then(blake3::Hasher::new),
+            tasks: Vec::new(),
         };
         for index in 0..count {
             let host = Host {
@@ -237,8 +244,9 @@ impl Net {
         let Some(engine) = self.hosts.get_mut(&to).and_then(|h| h.engine.as_mut()) else {
             return;
         };
-        self.log
-            .update(format!("{now:?} {to} {input:?}").as_bytes());
+        if let Some(log) = &mut self.log {
+            log.update(format!("{now:?} {to} {input:?}").as_bytes());
+        }
         let effects = engine.handle(input, now);
         self.perform(to, effects);
     }
@@ -326,10 +334,8 @@ impl Net {
                 }
                 Effect::Runtime(command) => self.run_command(id, command),
                 // No test here has a secret.
-                Effect::Changed(_)
-                | Effect::Secret(_)
-                | Effect::Notify(_)
-                | Effect::Handover(_) => {}
+                Effect::Changed(_) | Effect::Secret(_) | Effect::Notify(_) => {}
+                Effect::Handover(task) => self.tasks.push((id, task)),
                 Effect::Event(event) => self.events.push(event.text),
             }
         }
