@@ -183,7 +183,11 @@ impl Atlas {
     pub(crate) fn home(&self, volume: &VolumeId) -> Option<(NodeId, &HeldVolume)> {
         let copies = self.copies.get(volume)?.iter();
         let copies = copies.map(|(node, held)| (*node, held));
-        copies.max_by(|a, b| HeldVolume::compare(*a, *b))
+        let best = copies.max_by(|a, b| HeldVolume::compare(*a, *b));
+        // What a move has left goes with its volume, so a new volume need not wait for that node.
+        best.filter(|(node, held)| {
+            held.given.is_none() || !self.has_ended(volume, &held.lineage_on(*node))
+        })
     }
 
     /// Records that this list of a node's volumes is saved on the local disk.

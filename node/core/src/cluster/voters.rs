@@ -57,9 +57,7 @@ pub(crate) fn next(
     let zones: Vec<_> = voters.iter().copied().map(zone).collect();
     let others = cluster.registers().filter(|register| {
         let node = register.node;
-        cluster.health(node) == NodeHealth::Alive
-            && !voters.contains(&node)
-            && !is_removed(node, desired)
+        !voters.contains(&node) && !is_gone(node, cluster, desired)
     });
     let hash = text_hash(&service.to_string());
     let best = others.min_by_key(|register| {
@@ -69,6 +67,7 @@ pub(crate) fn next(
             .get(&node)
             .is_some_and(|intent| intent.availability == Availability::Drained);
         (
+            cluster.health(node) != NodeHealth::Alive,
             is_drained,
             is_metered(desired, register),
             zones.contains(&zone(node)),

@@ -35,6 +35,18 @@ pub fn plan(
         .and(cluster.atlas().home(volume))
         .map(|(home, _)| home);
     let mut holders: Vec<_> = cluster.atlas().copies_of(volume).filter(is_meant).collect();
+    // A node that is away removes what a move has left there once it learns of the removal.
+    holders.retain(|node| {
+        let is_given = cluster
+            .atlas()
+            .held_by(volume, *node)
+            .is_some_and(|held| held.given.is_some());
+        !is_given
+            || for_good
+            || only.is_some()
+            || Some(*node) == home
+            || cluster.health(*node) == NodeHealth::Alive
+    });
     holders.sort_by_key(|node| Some(*node) == home);
     if home.as_ref().is_some_and(is_meant)
         && let Some(user) = users(engine, volume).into_iter().next()

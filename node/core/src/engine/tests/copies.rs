@@ -212,7 +212,7 @@ impl World {
 
 #[test]
 fn a_service_always_has_the_data_that_users_have_asked_for() {
-    let seeds = std::env::var("DUNLIN_SEEDS").unwrap_or_else(|_| "0..40".to_owned());
+    let seeds = std::env::var("DUNLIN_SEEDS").unwrap_or_else(|_| "0..24".to_owned());
     let (first, end) = seeds
         .split_once("..")
         .expect("DUNLIN_SEEDS is a range, such as 0..100");

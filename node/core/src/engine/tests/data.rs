@@ -331,3 +331,16 @@ fn successors_from_two_files_do_not_share_a_volume() {
         assert_eq!(net.running_count(), running);
     }
 }
+
+#[test]
+fn a_member_that_is_away_can_be_the_third_voter() {
+    let (mut net, mut command) = (Net::new(3), deploy(1, "1"));
+    if let Command::Deploy { spec, .. } = &mut command {
+        auto(&mut spec.policy);
+    }
+    net.kill(2);
+    net.run(15_000);
+    net.propose(0, command);
+    net.run_until(30_000, |net| net.running_count() == 1)
+        .unwrap();
+}
