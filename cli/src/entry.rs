@@ -248,7 +248,7 @@ fn nearest(own: PathBuf, of_root: &Path) -> PathBuf {
 
 /// With no context in use, takes the key of a context for exactly this host, if there is one.
 fn with_key_for(host: Host, contexts: &Contexts) -> Result<Client, Failure> {
-    for name in contexts.names()? {
+    for name in contexts.current()?.into_iter().chain(contexts.names()?) {
         if let Ok(remote) = contexts.get(&name)
             && remote.host == host
         {

@@ -400,3 +400,28 @@ fn ssh_carries_a_deploy_with_few_logins() {
         .says(&format!("-H {host}.absent ls"))
         .expect(3, &["did not reach a daemon"]);
 }
+
+#[test]
+fn tickets_end_with_the_rights_of_the_admin_who_made_them() {
+    let a = node("a", None);
+    admin(&a, "user add eve --role operator");
+    for (name, end) in [
+        ("ann", "user rm ann"),
+        ("ben", "user logout ben"),
+        ("cy", "user update cy --role viewer"),
+    ] {
+        let laptop = Computer::logged_in(&a, &admin(&a, &format!("user add {name} --role admin")));
+        let tickets = ["--json ticket --role admin", "--json user ticket eve"].map(|line| {
+            let text = laptop.says(line).expect(0, &[]).text;
+            let mut answers =
+                serde_json::Deserializer::from_str(&text).into_iter::<dunlin_api::Ticket>();
+            answers.next().expect("an answer").expect("a ticket").ticket
+        });
+        admin(&a, end);
+        for ticket in tickets {
+            Computer::new(Vec::new())
+                .adds(&tcp(&a), &ticket)
+                .expect(7, &["ticket"]);
+        }
+    }
+}

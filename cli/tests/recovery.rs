@@ -205,6 +205,8 @@ fn a_recovery_is_whole_or_says_what_lacks() {
     assert_eq!([read(&new, "p/p_a"), read(&new, "q/q_a")], ["real", "old"]);
 }
 
+// docs/operate/security.md: Secrets stay secret
+// docs/operate/security.md: secrets in plain text
 #[test]
 fn a_plain_node_can_neither_read_nor_forge_the_saved_state() {
     if program("restic").arg("version").output().is_err() {

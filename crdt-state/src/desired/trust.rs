@@ -89,6 +89,7 @@ pub struct InviteRecord {
     pub not_after: u64,
     /// 0 means any number of times.
     pub uses: u32,
+    pub author: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -227,6 +228,7 @@ impl TrustRecords {
             TrustKey::Ended(id) => self.grants.end(id, register),
             TrustKey::Invite(role, invite) => {
                 let record = InviteRecord {
+                    author: register.author.clone(),
                     role,
                     not_after: number("not_after").unwrap_or(0),
                     // An unreadable number must not allow unlimited uses.

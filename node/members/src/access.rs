@@ -137,3 +137,34 @@ pub fn random<const N: usize>() -> Answer<[u8; N]> {
         .map_err(|error| Failure::new(ErrorCode::Internal, format!("no randomness: {error}")))?;
     Ok(bytes)
 }
+
+/// Ends the open tickets that a user has made, with which she could come back.
+fn end_tickets_by(view: &AccessView, name: &str) -> Vec<TrustCommand> {
+    let is_hers = |author: &str| {
+        author
+            .split_once(" (")
+            .is_some_and(|(who, role)| who == name && !role.starts_with("uid "))
+    };
+    let of_users = view.trust.grants.records.iter().filter(|(id, record)| {
+        matches!(record.grant.kind, GrantKind::Ticket(_))
+            && is_hers(&record.author)
+            && view.role(id).is_ok()
+    });
+    let now = wall_millis() / 1_000;
+    let of_hosts = view
+        .trust
+        .invites
+        .iter()
+        .filter(|(_, ticket)| is_hers(&ticket.author) && ticket.not_after >= now);
+    // Nodes of every release heed an expiry. It lies back further than their clocks may differ.
+    let expired = of_hosts.map(|(id, ticket)| TrustCommand::Invite {
+        invite: id.to_string(),
+        role: ticket.role.clone(),
+        not_after: now.saturating_sub(DAY_MS / 1_000),
+        uses: ticket.uses,
+    });
+    of_users
+        .map(|(id, record)| end(id, &record.grant))
+        .chain(expired)
+        .collect()
+}

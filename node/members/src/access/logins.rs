@@ -186,7 +186,13 @@ impl TicketProof {
             }
         };
         if allowed > 0 && used >= allowed as usize {
-            return Err(refused(Refusal::UsedUp(allowed)));
+            return Err(match login.user {
+                Some(_) => refused(format!(
+                    "the ticket has been used {allowed} times: `dunlin user ticket {}` makes a new one",
+                    login.name
+                )),
+                None => refused(Refusal::UsedUp(allowed)),
+            });
         }
         check_unused(view, &id)?;
         let name = login.name.clone();

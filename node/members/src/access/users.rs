@@ -7,9 +7,12 @@ use dunlin_base::access::AccessView;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_state::desired::{Grant, GrantKind, MAX_TICKET_MS};
-use dunlin_trust::{InviteKey, PublicKey, Ticket};
+use dunlin_trust::{InviteKey, PublicKey, Role, Ticket};
 
-use super::{DAY_MS, check_name, end, entry, expiry, grant, parse_role, peers, random, upkeep};
+use super::{
+    DAY_MS, check_name, end, end_tickets_by, entry, expiry, grant, parse_role, peers, random,
+    upkeep,
+};
 use crate::Members;
 
 const MAX_USES: u32 = 20;
@@ -148,6 +151,9 @@ pub async fn update(context: &Members, call: Call<op::UpdateUser>) -> Answer<Cha
                 ..Grant::new(GrantKind::Role, name)
             };
             commands.push(grant(&view, &PublicKey(random()?), new)?);
+            if view.role(&user) == Ok(Role::Admin) {
+                commands.extend(end_tickets_by(&view, name));
+            }
         }
     }
     context
@@ -175,7 +181,8 @@ pub(crate) async fn remove_named(
     if grants.is_empty() {
         return Err(no_such_user(name));
     }
-    let commands = grants.iter().map(|(id, grant)| end(id, grant)).collect();
+    let ended = grants.iter().map(|(id, grant)| end(id, grant));
+    let commands = ended.chain(end_tickets_by(&view, name)).collect();
     let answer = context
         .record(caller, commands, &format!("removed the user {name}"))
         .await?;
@@ -247,7 +254,8 @@ pub async fn log_out(context: &Members, call: Call<op::LogOutUser>) -> Answer<Ch
             return Err(Failure::new(ErrorCode::NoSuchItem, text));
         }
     }
-    let commands = grants.iter().map(|(id, grant)| end(id, grant)).collect();
+    let ended = grants.iter().map(|(id, grant)| end(id, grant));
+    let commands = ended.chain(end_tickets_by(&view, name)).collect();
     context
         .record(&caller, commands, &format!("logged {name} out"))
         .await
