@@ -35,6 +35,7 @@ pub fn find(engine: &Engine, wall: u64) -> Leftovers {
         let home = atlas
             .home(volume)
             .filter(|(home, held)| copies::is_of(&held.lineage_on(*home), &line));
+        let home = home.filter(|_| history::active(engine, volume).is_some());
         let Some((home, held)) = home.filter(|(_, held)| held.generation >= line.generation) else {
             return atlas.has_ended(volume, &line);
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Cause, Choice, CopyKind, NodeId, VolumeId};
+use dunlin_state::model::{Cause, Choice, CopyKind, DataCopy, NodeId, VolumeId};
 
 use super::switch::Content;
 use super::{VolumeError, active_on, history, node_name, standby_on};
@@ -209,4 +209,27 @@ pub fn orphan(engine: &Engine, volume: &VolumeId, id: &str) -> Result<Promotion,
         to: found.node,
         at: Some(found.copy.at),
     })
+}
+
+/// Refuses to restore a backup by default while a lost node's data has a newer standby copy, which the next refresh
+/// would overwrite.
+pub fn check_no_newer_standby(
+    engine: &Engine,
+    volume: &VolumeId,
+    backup: &DataCopy,
+) -> Result<(), VolumeError> {
+    let is_lost = engine
+        .cluster()
+        .atlas()
+        .home(volume)
+        .is_some_and(|(home, _)| engine.health(home) != NodeHealth::Alive);
+    let mut standbys = history::standbys(engine, volume).into_iter();
+    match standbys.find(|standby| is_lost && standby.is_reachable && standby.copy.at > backup.at) {
+        Some(newer) => Err(VolumeError::NewerStandby(
+            volume.clone(),
+            newer.copy.place,
+            backup.id.clone(),
+        )),
+        None => Ok(()),
+    }
 }

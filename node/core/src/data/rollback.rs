@@ -4,7 +4,7 @@ use dunlin_state::model::{Cause, Choice, CopyKind, KeptData, NodeId, VolumeId, W
 
 use super::history::{self, NodeCopy};
 use super::switch::{Content, outranks};
-use super::{VolumeError, create};
+use super::{VolumeError, create, sets};
 use crate::cluster::volumes::copies;
 use crate::engine::Engine;
 
@@ -160,4 +160,30 @@ pub fn locally(asked: &KeptData, own: &[KeptData]) -> Vec<(KeptData, Content)> {
         )
     })
     .collect()
+}
+
+/// The other volumes of a service that were removed together with the chosen data, one after the other.
+pub fn removed_with(engine: &Engine, (node, chosen): &Kept, kept: &[Kept]) -> Vec<Kept> {
+    const TOGETHER_MS: u64 = 60_000;
+    let near = kept.iter().filter(|(at, data)| {
+        at == node
+            && data.kind == CopyKind::Removed
+            && !data.deleted
+            && !data.lineage.is_unknown()
+            && data.at.abs_diff(chosen.at) < TOGETHER_MS
+    });
+    let mut near: Vec<Kept> = near.cloned().collect();
+    near.sort_by_key(|(_, data)| (data.volume.clone(), data.at.abs_diff(chosen.at)));
+    near.dedup_by(|a, b| a.1.volume == b.1.volume);
+    let was_removed = near.iter().any(|(_, data)| data == chosen);
+    let all = sets(
+        engine.desired(),
+        &near.iter().map(|(_, data)| data.volume.clone()).collect(),
+    );
+    let set = all
+        .into_iter()
+        .find(|set| was_removed && set.contains(&chosen.volume))
+        .unwrap_or_default();
+    near.retain(|(_, data)| data.volume != chosen.volume && set.contains(&data.volume));
+    near
 }

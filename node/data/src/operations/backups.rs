@@ -14,17 +14,17 @@ use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::VolumeError;
 use dunlin_core::data::backups::saved_with;
 use dunlin_core::data::create::check_unused;
+use dunlin_core::data::promote::check_no_newer_standby;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::VolumeId;
 use tokio::time::timeout;
 
+pub use self::guard::check_deploy;
+pub use self::targets::{add, rekey, remove, targets};
 use super::volumes::source;
 use crate::Data;
 use crate::backup::{Listing, state};
-
-pub use self::guard::check_deploy;
-pub use self::targets::{add, rekey, remove, targets};
 
 /// How long a request waits for the desired state to be saved.
 const STATE: Duration = Duration::from_secs(30);
@@ -218,6 +218,17 @@ pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<
         if set.iter().all(|backup| backup.volume != other) {
             set.extend(listing.choose(context, &other, &order).await?);
         }
+    }
+    if order.id.is_none() && order.at.is_none() && order.to.is_none() {
+        let set = set.clone();
+        context
+            .engine
+            .ask(move |engine| {
+                set.iter().try_for_each(|backup| {
+                    check_no_newer_standby(engine, &backup.volume, &backup.as_copy())
+                })
+            })
+            .await??;
     }
     if set.len() > 1 {
         check_upgraded(context, &to, "restore several volumes in one step").await?;

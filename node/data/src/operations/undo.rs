@@ -204,16 +204,20 @@ async fn put_back(context: &Data, found: &Found, caller: &Caller) -> Answer<Undo
             true => rollback::for_volume(engine, volume, id.as_deref(), &known),
             false => rollback::for_service(engine, volume, &known),
         });
-        let located = chosen.filter_map(Result::transpose).map(|chosen| {
-            chosen.map(|(node, data)| {
-                (
-                    kept::destination(engine, node).0,
-                    history::active(engine, &data.volume),
-                    data,
-                )
-            })
+        let mut chosen = chosen
+            .filter_map(Result::transpose)
+            .collect::<Result<Vec<_>, _>>()?;
+        if let Some(named) = chosen.first().filter(|_| is_named) {
+            chosen.extend(rollback::removed_with(engine, named, &known));
+        }
+        let located = chosen.into_iter().map(|(node, data)| {
+            (
+                kept::destination(engine, node).0,
+                history::active(engine, &data.volume),
+                data,
+            )
         });
-        located.collect::<Result<Vec<_>, _>>()
+        Answer::Ok(located.collect::<Vec<_>>())
     });
     let mut undone = Undone::default();
     for (to, before, data) in chosen.await?? {

@@ -213,6 +213,8 @@ impl Recovery<'_> {
                 && !own.any(|copy| {
                     is_before(copy.at)
                         && (copy.lineage.descends_from(line)
+                            || copy.lineage.generation > line.generation
+                                && copy.lineage.since > line.since
                             || copy.lineage.since > lost.state.at.max(line.since))
                 })
         };

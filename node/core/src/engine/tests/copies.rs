@@ -19,6 +19,8 @@ use crate::cluster::liveness::NodeHealth;
 
 const STEP_MS: u64 = 500;
 const COMMANDS: usize = 14;
+/// A host is cut off: its replica outlives a removal, a standby copy does, and its backups mislead a recovery.
+const FAILED_ONCE: [u64; 3] = [309, 402, 860];
 
 struct World {
     rng: ChaCha8Rng,
@@ -217,18 +219,20 @@ fn a_service_always_has_the_data_that_users_have_asked_for() {
         .split_once("..")
         .expect("DUNLIN_SEEDS is a range, such as 0..100");
     let mut successes = BTreeMap::new();
-    let failed = (first.parse().unwrap()..end.parse().unwrap()).filter(|seed| {
-        let mut world = World::new(*seed);
-        let has_failed = catch_unwind(AssertUnwindSafe(|| world.run(&mut successes))).is_err();
-        if has_failed {
-            eprintln!(
-                "DUNLIN_SEEDS={seed}..{}\n{}",
-                seed + 1,
-                world.story.join("\n")
-            );
-        }
-        has_failed
-    });
+    let failed = (first.parse().unwrap()..end.parse().unwrap())
+        .chain(FAILED_ONCE)
+        .filter(|seed| {
+            let mut world = World::new(*seed);
+            let has_failed = catch_unwind(AssertUnwindSafe(|| world.run(&mut successes))).is_err();
+            if has_failed {
+                eprintln!(
+                    "DUNLIN_SEEDS={seed}..{}\n{}",
+                    seed + 1,
+                    world.story.join("\n")
+                );
+            }
+            has_failed
+        });
     assert_eq!(failed.take(8).collect::<Vec<u64>>(), [0; 0]);
     eprintln!("commands that succeeded: {successes:?}");
 }

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use dunlin_state::desired::{Command, RolloutChange};
 use dunlin_state::model::{
-    Availability, BackupPolicy, Cause, Failover, Lineage, NodeId, Policy, Standby, StandbyCopy,
-    VolumeId, VolumeMount,
+    Availability, BackupPolicy, Cause, CopyKind, Failover, KeptData, Lineage, NodeId, Policy,
+    Standby, StandbyCopy, VolumeId, VolumeMount,
 };
 
 use super::net::{Net, deploy, key, node_id};
 use crate::data::create::{self, Creation};
 use crate::data::drain::Drain;
 use crate::data::promote::{self, Pick};
-use crate::data::{VolumeError, history, moves, protection, refresh};
+use crate::data::{VolumeError, history, moves, protection, refresh, rollback};
 use crate::engine::Engine;
 use crate::images::tags;
 use crate::io::{Input, VolumeEvent};
@@ -343,4 +343,39 @@ fn a_member_that_is_away_can_be_the_third_voter() {
     net.propose(0, command);
     net.run_until(30_000, |net| net.running_count() == 1)
         .unwrap();
+}
+
+#[test]
+fn a_restore_does_not_overwrite_the_newer_standby_of_a_lost_node() {
+    let (mut net, data) = (cluster(), volume("data"));
+    report_copies(&mut net, 1, &[("data", 30)]);
+    let mut backup = history::standbys(engine(&net, 1), &data).remove(0).copy;
+    backup.at = 20;
+    let check = |net: &Net| promote::check_no_newer_standby(engine(net, 1), &data, &backup);
+    assert_eq!(check(&net), Ok(()));
+    net.kill(0);
+    net.run(10_000);
+    assert!(matches!(check(&net), Err(VolumeError::NewerStandby(..))));
+}
+
+#[test]
+fn the_volumes_of_a_service_come_back_from_one_removal() {
+    let kept = [("data", 10), ("log", 20), ("log", 900), ("other", 30)].map(|(name, at)| {
+        let lineage = Lineage::begin(&volume(name), node_id(0), 1, 0, Cause::Create);
+        (
+            node_id(0),
+            KeptData {
+                volume: volume(name),
+                generation: 1,
+                at,
+                kind: CopyKind::Removed,
+                lineage,
+                deleted: false,
+            },
+        )
+    });
+    assert_eq!(
+        rollback::removed_with(engine(&cluster(), 1), &kept[0], &kept),
+        kept[1..2]
+    );
 }

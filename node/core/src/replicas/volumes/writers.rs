@@ -11,13 +11,14 @@ pub(in crate::replicas) fn superseded(
     view: &ClusterView,
 ) -> Option<String> {
     let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
-    pinning.find_map(|volume| {
+    let elsewhere = pinning.find_map(|volume| {
         let (home, held) = view.cluster.atlas().home(&volume)?;
         let name = view.cluster.atlas().name(home)?;
         // A node that has lost its list does not know the rank of its copy yet.
         (home != view.me() && held.used && !view.recalling)
             .then(|| format!("the active copy of volume {volume} is on {name} now"))
-    })
+    });
+    elsewhere.or_else(|| leftover(slot, spec, view).filter(|_| !view.recalling))
 }
 
 /// Why a replica may not start on the data here.

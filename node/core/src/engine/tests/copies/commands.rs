@@ -250,6 +250,8 @@ impl World {
     fn backup(&mut self, on: u8) -> Done<bool> {
         for host in self.site.up() {
             if self.site.home(host) == Some(host) && self.rows(host).is_some() {
+                // The millisecond tells the sets of one cluster apart.
+                self.site.net.run(1);
                 let id = self.target.save(&self.site, host, PRODUCTION);
                 if self.site.home(on) == Some(host) {
                     self.newest_backup = Some(id);
