@@ -182,6 +182,7 @@ fn a_recovery_is_whole_or_says_what_lacks() {
         ],
     );
     assert!(!drill.directory.join("volumes/q/q_a").exists());
+    run(&drill, "start q/db").expect(6, &["has its backup"]);
     shelf.add(&drill, "u");
     run(&drill, "backup recover").expect(0, &["q/db is deployed"]);
     assert_eq!(

@@ -138,16 +138,16 @@ pub fn random<const N: usize>() -> Answer<[u8; N]> {
     Ok(bytes)
 }
 
-/// Ends the open tickets that a user has made, with which she could come back.
+/// Ends the open tickets that a user or token has made, since they would be a way back in.
 fn end_tickets_by(view: &AccessView, name: &str) -> Vec<TrustCommand> {
-    let is_hers = |author: &str| {
+    let is_theirs = |author: &str| {
         author
             .split_once(" (")
             .is_some_and(|(who, role)| who == name && !role.starts_with("uid "))
     };
     let of_users = view.trust.grants.records.iter().filter(|(id, record)| {
         matches!(record.grant.kind, GrantKind::Ticket(_))
-            && is_hers(&record.author)
+            && is_theirs(&record.author)
             && view.role(id).is_ok()
     });
     let now = wall_millis() / 1_000;
@@ -155,7 +155,7 @@ fn end_tickets_by(view: &AccessView, name: &str) -> Vec<TrustCommand> {
         .trust
         .invites
         .iter()
-        .filter(|(_, ticket)| is_hers(&ticket.author) && ticket.not_after >= now);
+        .filter(|(_, ticket)| is_theirs(&ticket.author) && ticket.not_after >= now);
     // Nodes of every release heed an expiry. It lies back further than their clocks may differ.
     let expired = of_hosts.map(|(id, ticket)| TrustCommand::Invite {
         invite: id.to_string(),

@@ -5,6 +5,7 @@ use dunlin_api::{
     ServiceDetail, ServiceList, op,
 };
 use dunlin_base::{Answer, Call, Failure, nodes, views};
+use dunlin_data::operations::backups;
 use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
 
@@ -68,6 +69,7 @@ pub async fn stop(context: &Services, call: Call<op::Stop>) -> Answer<ChangeResp
 pub async fn start(context: &Services, call: Call<op::Start>) -> Answer<ChangeResponse> {
     let (caller, service) = (call.caller, call.target);
     scaling::check_start(context, &service).await?;
+    backups::check_start(&context.data, service.clone()).await?;
     context.pending.supersede(std::slice::from_ref(&service));
     let command = Command::SetRunning {
         service,

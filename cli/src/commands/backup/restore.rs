@@ -67,12 +67,18 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
             also: None,
         };
         let (_input, output) = context.client.restore(volume, &order).await?;
-        for restored in set(output, context).await? {
-            if !context.json {
-                report(&restored, context)?;
-            }
-            all.push(restored);
+        let restored: Vec<RestoredVolume> = set(output, context).await?;
+        let is_json = context.json;
+        for one in restored.iter().filter(|_| !is_json) {
+            report(one, context)?;
         }
+        // One rollback undoes the whole set; a second would go a step further.
+        if let Some(RestoredVolume { volume, .. }) =
+            restored.iter().find(|one| one.kept && !is_json)
+        {
+            context.out.note(format!("the previous data is kept for a day: `dunlin rollback {volume}` brings all of it back"))?;
+        }
+        all.extend(restored);
     }
     if is_whole && !context.json {
         warn_of_mixed_moments(&all, context).await?;
@@ -117,7 +123,7 @@ fn report(restored: &RestoredVolume, context: &mut Context) -> Result<(), Failur
         files,
         bytes,
         before,
-        kept,
+        ..
     } = restored;
     let (time, bytes) = (timestamp(backup.at), size(*bytes));
     let text = format!(
@@ -131,11 +137,6 @@ fn report(restored: &RestoredVolume, context: &mut Context) -> Result<(), Failur
         );
         context.out.note(text)?;
     }
-    if *kept {
-        let text = format!(
-            "the previous data is kept for a day: `dunlin rollback {volume}` brings it back"
-        );
-        context.out.note(text)?;
-    }
+
     Ok(())
 }

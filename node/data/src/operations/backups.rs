@@ -20,7 +20,7 @@ use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::VolumeId;
 use tokio::time::timeout;
 
-pub use self::guard::check_deploy;
+pub use self::guard::{check_deploy, check_start};
 pub use self::targets::{add, rekey, remove, targets};
 use super::volumes::source;
 use crate::Data;

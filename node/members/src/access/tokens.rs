@@ -6,7 +6,9 @@ use dunlin_base::{Answer, Call, Failure};
 use dunlin_state::desired::{Grant, GrantKind, GrantRecord};
 use dunlin_trust::{PublicKey, SecretKey, Token};
 
-use super::{DAY_MS, check_name, end, entry, expiry, grant, parse_role, peers, random};
+use super::{
+    DAY_MS, check_name, end, end_tickets_by, entry, expiry, grant, parse_role, peers, random,
+};
 use crate::Members;
 
 /// Includes expired tokens, so that the list shows why a pipeline fails.
@@ -75,7 +77,7 @@ pub async fn create(context: &Members, call: Call<op::CreateToken>) -> Answer<Ne
 
 pub async fn remove(context: &Members, call: Call<op::RemoveToken>) -> Answer<ChangeResponse> {
     let name = &call.target;
-    let commands: Vec<_> = tokens(&context.access())
+    let mut commands: Vec<_> = tokens(&context.access())
         .filter(|(_, record)| record.grant.name == *name)
         .map(|(id, record)| end(id, &record.grant))
         .collect();
@@ -83,6 +85,7 @@ pub async fn remove(context: &Members, call: Call<op::RemoveToken>) -> Answer<Ch
         let text = format!("there is no token '{name:.64}': `dunlin token ls` lists them");
         return Err(Failure::new(ErrorCode::NoSuchItem, text));
     }
+    commands.extend(end_tickets_by(&context.access(), &format!("token {name}")));
     context
         .record(&call.caller, commands, &format!("removed the token {name}"))
         .await

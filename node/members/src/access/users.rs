@@ -69,6 +69,7 @@ fn self_or_admin(
         .filter(|login| login.grant.name == name)
         .and_then(|login| login.grant.user())
     {
+        Some(user) if caller.check(Right::Admin, None).is_ok() => Ok((caller, Some(user))),
         Some(user) => Ok((Caller::login(caller.author()), Some(user))),
         None => caller.check(Right::Admin, None).map(|()| (caller, None)),
     }

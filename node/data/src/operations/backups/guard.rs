@@ -6,6 +6,7 @@ use dunlin_base::Failure;
 use dunlin_core::data::backups::{check_no_backup, new_volumes};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::Command;
+use dunlin_state::model::ServiceKey;
 use tokio::time::timeout;
 
 use super::find;
@@ -33,4 +34,24 @@ pub async fn check_deploy(context: &Data, commands: &[Command]) -> Result<(), Fa
     let backups = found.backups.into_iter();
     let backups = backups.map(|backup| (backup.volume, backup.target, backup.at));
     Ok(check_no_backup(created, backups, &found.faults)?)
+}
+
+/// Refuses to start a stopped service on an empty volume although a backup exists, as after an incomplete recovery.
+pub async fn check_start(context: &Data, service: ServiceKey) -> Result<(), Failure> {
+    let as_deploy = context.engine.ask(move |engine| {
+        let known = engine
+            .desired()
+            .services
+            .get(&service)
+            .filter(|known| !known.running)?;
+        let mut spec = Box::new(known.spec.as_ref().clone());
+        // A target that is missing or away is no reason to stay stopped.
+        spec.policy.backups.clear();
+        Some(Command::Deploy {
+            service,
+            spec,
+            replicas: None,
+        })
+    });
+    check_deploy(context, as_deploy.await?.as_slice()).await
 }
