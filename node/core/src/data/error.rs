@@ -52,9 +52,9 @@ pub enum VolumeError {
     )]
     MixedSet(VolumeId, NodeName),
     #[error(
-        "the standby copy of volume {0} on {1} is newer than the backup, and a restore would overwrite it"
+        "a standby copy of volume {0} is newer than backup {1}, and a restore would overwrite it"
     )]
-    NewerStandby(VolumeId, NodeName, String),
+    NewerStandby(VolumeId, String),
     #[error("the copies of volume {0} have different histories, so none is chosen: {all}", all = list(.1))]
     Diverged(VolumeId, Vec<DataCopy>),
     #[error("'{1}' does not name one copy of volume {0} on a node")]
@@ -181,9 +181,7 @@ impl VolumeError {
             Self::Deleted(volume) => &format!(
                 "`dunlin volume history {volume}` lists other copies; `dunlin volume create {volume}` begins with an empty one"
             ),
-            Self::NewerStandby(volume, _, id) => &format!(
-                "`dunlin volume promote {volume}` switches to it; --at {id} restores the backup anyway"
-            ),
+            Self::NewerStandby(..) => "`dunlin volume promote` takes the copy, --at ID the backup",
             Self::Full(_) => "`dunlin volume rm` deletes unused ones, or name another node",
             Self::Mounted(_, user) => &format!("remove the service first: `dunlin rm {user}`"),
             Self::LastCopy(..) => "--now deletes it for good",

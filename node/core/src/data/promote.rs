@@ -224,12 +224,8 @@ pub fn check_no_newer_standby(
         .home(volume)
         .is_some_and(|(home, _)| engine.health(home) != NodeHealth::Alive);
     let mut standbys = history::standbys(engine, volume).into_iter();
-    match standbys.find(|standby| is_lost && standby.is_reachable && standby.copy.at > backup.at) {
-        Some(newer) => Err(VolumeError::NewerStandby(
-            volume.clone(),
-            newer.copy.place,
-            backup.id.clone(),
-        )),
-        None => Ok(()),
+    match standbys.any(|standby| is_lost && standby.is_reachable && standby.copy.at > backup.at) {
+        true => Err(VolumeError::NewerStandby(volume.clone(), backup.id.clone())),
+        false => Ok(()),
     }
 }
