@@ -119,7 +119,11 @@ pub(super) fn heir(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Opti
         };
         let ages = lost.iter().map(|volume| Some(copy(volume)?.at));
         let oldest = ages.collect::<Option<Vec<_>>>()?.into_iter().min()?;
-        copies::is_one_moment(cluster, node, &lost).then_some((oldest, node))
+        // Voters refuse a node with older data, which the copy would overwrite.
+        let is_free = lost
+            .iter()
+            .all(|volume| cluster.atlas().kept_on(volume).all(|other| other != node));
+        (is_free && copies::is_one_moment(cluster, node, &lost)).then_some((oldest, node))
     });
     ages.max().map(|(_, node)| node)
 }

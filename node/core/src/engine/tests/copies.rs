@@ -20,7 +20,8 @@ use crate::cluster::liveness::NodeHealth;
 const STEP_MS: u64 = 500;
 const COMMANDS: usize = 14;
 /// A host is cut off: its replica outlives a removal, a standby copy does, and its backups mislead a recovery.
-const FAILED_ONCE: [u64; 3] = [309, 402, 860];
+/// In the last, a node with older data holds the slot without ever getting votes.
+const FAILED_ONCE: [u64; 4] = [309, 402, 860, 3156];
 
 struct World {
     rng: ChaCha8Rng,
