@@ -131,6 +131,8 @@ class Sequence(Cluster):
     def force(self) -> None:
         if self.maybe() and not self.away:
             self.await_standby()
+        # A replica that an update has started since must be judged before the promotion changes what is expected.
+        self.settle()
         old = self.holder()
         if self.promote() or self.promote("--force"):
             wait("all hosts know of the promotion", lambda: all(old.name not in self.active(h) for h in self.others()))
