@@ -371,9 +371,8 @@ impl Leases {
                 counts,
                 voters,
             } => {
-                let disagrees = voters
-                    .zip(data.voters)
-                    .is_some_and(|(theirs, own)| theirs != own);
+                // A voter that knows no such service cannot judge its data either: it may have been removed meanwhile.
+                let disagrees = voters.is_some() && voters != data.voters;
                 self.votes.retain(|_, vote| vote.until > now);
                 let known = self.votes.get(&slot);
                 let taken = known.is_some_and(|vote| vote.holder != from);

@@ -405,7 +405,12 @@ fn a_release_that_arrives_after_a_later_request_frees_no_vote() {
 /// With the vote of a removed node, a holder could have an old majority beside a new one.
 #[test]
 fn a_voter_refuses_a_holder_that_counts_other_voters() {
-    for (voters, is_granted) in [(Some(1), false), (Some(2), true), (None, true)] {
+    for (voters, known, is_granted) in [
+        (Some(1), Some(2), false),
+        (Some(2), Some(2), true),
+        (None, Some(2), true),
+        (Some(2), None, false),
+    ] {
         let ask = Message::Ask {
             slot: slot(),
             sent: 1,
@@ -413,7 +418,7 @@ fn a_voter_refuses_a_holder_that_counts_other_voters() {
             voters,
         };
         let own = KnownData {
-            voters: Some(2),
+            voters: known,
             ..KnownData::default()
         };
         let answer = Leases::new(id(0), 7, 0).handle(id(3), ask, own, VOTE_MS);
