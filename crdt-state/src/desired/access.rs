@@ -57,7 +57,7 @@ pub struct Grant {
     /// Absent if the role follows `user` or `account`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
-    /// The id of the user with whom this grant ends.
+    /// The id of its user. Removing the user ends this grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -138,7 +138,7 @@ fn renames(
     let (root, place) = (volumes.root(), volumes.path(&switch.volume));
     let mut renames = Vec::new();
     if (data.is_some() || switch.line.is_none()) && place.exists() {
-        // Files without a record are somebody's data too.
+        // A directory without a record may hold data too, so it is kept.
         let kept = switch.keep.unwrap_or_else(|| KeptData {
             volume: switch.volume,
             generation: 0,

@@ -156,7 +156,7 @@ fn sum<'a>(costs: impl Iterator<Item = (&'a str, usize)>) -> Use<'a> {
     sums
 }
 
-/// Refuses only growth, so that a namespace above its share can still update what it has.
+/// Refuses only changes that use more, so a namespace above its share can still update its services and secrets.
 fn compare(what: &'static str, size: usize, before: &Use, after: &Use) -> Result<(), Rejection> {
     let total: usize = after.values().sum();
     for (namespace, wanted) in after {

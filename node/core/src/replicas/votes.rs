@@ -152,8 +152,8 @@ impl Votes {
     }
 
     /// Nominates a node in place of a voter that is gone, once all other voters count the same votes as this holder.
-    /// From then on they refuse whoever still counts the old voter, so an old and a new majority always share one of
-    /// them. Returns whether the nominees have changed.
+    /// They then refuse any holder that counts the old voter, so two holders never both have a majority.
+    /// Returns whether the nominees have changed.
     pub(super) fn nominate(&mut self, view: &ClusterView, now: Now) -> bool {
         let ClusterView {
             cluster, desired, ..
