@@ -137,6 +137,7 @@ pub(crate) fn node(name: &str, key: u8) -> Node {
 /// A ready replica of `default/web` that is twelve seconds old.
 pub(crate) fn replica(slot: u32, on: &Node) -> Replica {
     Replica {
+        addresses: std::collections::BTreeMap::new(),
         service: "web".parse().unwrap(),
         slot: Slot::Replica(slot),
         node: on.id,

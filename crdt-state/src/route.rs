@@ -2,6 +2,7 @@
 
 mod lasting;
 mod numbers;
+mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +13,7 @@ pub use dunlin_model::route::{
 
 pub use self::lasting::{LastingPorts, SavedPorts, saved_ports};
 pub use self::numbers::ReplicaNumbers;
+pub use self::replicas::{Contact, add_replicas, lacks_replicas, valid_addresses};
 use crate::desired::Desired;
 use crate::model::{
     Claim, HttpRoute, Mode, NodeId, NodeRegister, Phase, ServiceKey, Slot, TrafficPolicy, Vip,
@@ -50,6 +52,8 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
             .collect(),
         nodes: BTreeMap::new(),
         range,
+        replicas: replicas::of_services(desired),
+        lacks_replicas: false,
     }
 }
 

@@ -65,13 +65,12 @@ pub fn respond<'p>(
     Outcome::Answered
 }
 
-/// Answers a query for a name outside the suffix with the records that were found for this client, or with no records
-/// if the name has only other types.
+/// Answers with the records that were found for this client, in their order.
 pub(crate) fn respond_with(
     query: &Query<'_>,
-    found: Option<&RecordSet>,
+    found: &RecordSet,
     transport: Transport,
-    (manner, turn): (Manner, u32),
+    manner: Manner,
     reply: &mut Vec<u8>,
 ) {
     let mut out = Out {
@@ -80,10 +79,7 @@ pub(crate) fn respond_with(
         manner,
         reply,
     };
-    match found {
-        Some(set) => records(&mut out, set, turn),
-        None => out.empty(ResponseCode::NoError, flag::AA),
-    }
+    records(&mut out, found, 0);
 }
 
 /// Writes the answer to a query that is not served: no records, and EDNS if the query has it.

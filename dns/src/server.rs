@@ -18,6 +18,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener as StdTcpListener, UdpSocket as StdUdpSocket};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dunlin_model::route::RouteTable;
 use thiserror::Error;
@@ -40,6 +41,9 @@ pub(crate) use udp::Datagrams;
 
 /// Attempts to find a port that is free for both UDP and TCP, when the system chooses the port.
 const PORT_TRIES: u32 = 16;
+
+/// How long a new server waits to hear of the replicas of other nodes. Resolvers give up after 5 s.
+const START_PATIENCE: Duration = Duration::from_secs(3);
 
 /// A bound server that does not answer yet.
 pub struct DnsServer {
@@ -155,6 +159,12 @@ impl DnsServer {
         suffix: Suffix,
         stop: CancellationToken,
     ) -> Result<(), ServeError> {
+        // Queries wait in the sockets meanwhile. Programs such as Sentinel store an empty answer.
+        let whole = tokio::time::timeout(
+            START_PATIENCE,
+            routes.wait_for(|table| !table.lacks_replicas),
+        );
+        drop(stop.run_until_cancelled(whole).await);
         let own = self.addresses();
         let first = routes.borrow_and_update().clone();
         let (newest, zones) = watch::channel(Arc::new(Zone::new(&suffix, &first)));

@@ -4,9 +4,11 @@
 //! therefore costs two searches and no allocation, and an update costs in proportion to the change. This module uses no
 //! sockets or clocks.
 
+mod callers;
 mod further;
 mod nodes;
 mod records;
+mod replicas;
 pub(crate) mod reverse;
 mod service;
 mod shards;
@@ -20,9 +22,11 @@ use dunlin_model::route::{RouteTable, ServiceRoute};
 use dunlin_model::{ServiceKey, VipRange};
 use hickory_proto::rr::{Name, RecordType};
 
+use self::replicas::ReplicaNames;
 use crate::suffix::Suffix;
 use crate::wire::WireName;
 
+pub(crate) use callers::Caller;
 use further::{FurtherNames, Owner};
 use nodes::NodeNames;
 pub use records::RecordSet;
@@ -63,12 +67,15 @@ pub struct Zone {
     /// By service and namespace, in wire form.
     services: Shards<Arc<ServiceNames>>,
     further: FurtherNames,
+    /// The names of services in external networks, with the network in place of the namespace.
+    shared: FurtherNames,
     /// How many services each namespace has, by its label in wire form.
     namespaces: Arc<BTreeMap<Box<[u8]>, usize>>,
     nodes: Arc<NodeNames>,
     /// Names that a reverse lookup returns, by replica address.
     holders: Shards<Vec<Name>>,
     pointers: Shards<Arc<RecordSet>>,
+    replicas: Arc<ReplicaNames>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -98,10 +105,12 @@ impl Zone {
             range: VipRange::default(),
             services: Shards::new(),
             further: FurtherNames::new(),
+            shared: FurtherNames::new(),
             namespaces: Arc::default(),
             nodes: Arc::default(),
             holders: Shards::new(),
             pointers: Shards::new(),
+            replicas: Arc::default(),
         }
     }
 
@@ -126,6 +135,9 @@ impl Zone {
             }
         }
         zone.range = new.range;
+        if old.replicas != new.replicas {
+            zone.replicas = Arc::new(ReplicaNames::new(&new.replicas));
+        }
         if old.nodes != new.nodes {
             zone.nodes = Arc::new(NodeNames::new(zone.suffix.name(), &new.nodes));
         }
@@ -193,7 +205,7 @@ impl Zone {
     /// Finds an additional name of a service.
     fn find_further(&self, relative: &[u8], kind: RecordType) -> Found<'_> {
         let service = match self.further.find(relative) {
-            Owner::Absent => return Found::NoSuchName,
+            Owner::Absent => return self.find_replica(relative, kind),
             Owner::Between => return Found::Empty,
             Owner::Of(service) => self.services.get(service),
         };
@@ -201,19 +213,14 @@ impl Zone {
         addresses.map_or(Found::Empty, Found::Records)
     }
 
-    /// Looks up a full name as an alias in a namespace. Users name a service `db.example.com`, and resolvers do not
-    /// apply search domains to a name with two dots. `None` if there is no such alias.
-    pub(crate) fn find_in(
-        &self,
-        name: &WireName,
-        namespace: &str,
-        kind: RecordType,
-    ) -> Option<Option<&RecordSet>> {
-        let path = [name.as_bytes(), &wire(namespace)].concat();
-        match self.further.find(&path) {
-            Owner::Absent | Owner::Between => None,
-            Owner::Of(service) => Some(self.services.get(service)?.own_addresses(kind)),
-        }
+    /// Finds the host name of a replica, for a client that cannot reach its own addresses.
+    fn find_replica(&self, relative: &[u8], kind: RecordType) -> Found<'_> {
+        let Some(replica) = self.replicas.named(relative).next() else {
+            return Found::NoSuchName;
+        };
+        let service = self.services.get(replica.path);
+        let found = service.and_then(|service| service.of_slot(replica.route.slot, kind));
+        found.map_or(Found::Empty, Found::Records)
     }
 
     /// Reverse zones belong to the authority that assigned the addresses, so this answers only for known addresses and
@@ -270,6 +277,15 @@ impl Zone {
         };
         let (gone, come) = (further(was.as_ref()), further(new_held.as_ref()));
         self.further.change(&path, &path, &gone, &come);
+        let shared = |names: Option<&Arc<ServiceNames>>| {
+            names.map_or(&[][..], |names| &names.shared).to_vec()
+        };
+        self.shared.change(
+            &path,
+            &path,
+            &shared(was.as_ref()),
+            &shared(new_held.as_ref()),
+        );
         let links = |names: Option<&Arc<ServiceNames>>| {
             names.map_or(&[][..], |names| &names.links).to_vec()
         };

@@ -18,6 +18,7 @@ mod publishing;
 mod recovery;
 mod roles;
 mod setup;
+mod traffic_thread;
 mod trust;
 
 use std::path::{Path, PathBuf};
@@ -411,7 +412,10 @@ impl Node {
         let record = move |event| record_event(&events_shown, event);
         let handle = context.runtimes.clone();
         let ooms = dunlin_runtime::ooms::watch(data_dir.to_owned(), handle, record, stop);
-        spawn_proxies(&mut tasks, publisher, node_link, routes.clone(), &stop_rest);
+        {
+            let _inside = context.traffic.node_link.runtime().enter();
+            spawn_proxies(&mut tasks, publisher, node_link, routes.clone(), &stop_rest);
+        }
         let runtimes = async move { runtimes.run(commands, events).await };
         let engine = spawn_engine(driver, first, runtimes, routes, stop_driver.clone());
         tasks.spawn(run_subjects(

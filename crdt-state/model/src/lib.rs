@@ -3,6 +3,7 @@
 //!
 //! This crate holds only data and its rules. Deciding, merging and storing happen in the crates that depend on it.
 
+mod address;
 mod alert;
 mod autoscale;
 mod backup;
@@ -38,12 +39,14 @@ pub mod route;
 mod sharing;
 mod spec;
 mod standby;
+mod template;
 mod text;
 mod traffic;
 mod vip;
 mod volume;
 mod window;
 
+pub use address::{OwnAddress, PacketFacts, Segment};
 pub use alert::{
     ALERT_RULE_PREFIX, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_NOTICES, MAX_PROBLEMS, Notice,
     NoticeStage, Problem, Receiver, alert_text,
@@ -104,9 +107,10 @@ pub use spec::{
     ServiceSpec, Strategy, UpdateOrder, UpdatePolicy,
 };
 pub use standby::{Failover, Standby, StandbyCopy};
+pub use template::Task;
 pub use text::BadWord;
 pub use traffic::{
-    BadCidr, Balance, Cidr, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy,
+    BadCidr, Balance, Cidr, EndpointMode, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy,
 };
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{

@@ -1,6 +1,6 @@
 //! Networks: groups of services that may connect to each other.
 //!
-//! A network is only a name. Services that share a network reach each other through the proxies; others do not. A name
+//! Services that share a network reach each other, by the proxies and by their own addresses; others do not. A name
 //! belongs to its namespace, so services outside cannot join. Services of different namespaces connect through networks
 //! that both declare external.
 
@@ -141,6 +141,13 @@ impl NetworkOptions {
 
     pub fn has_address(&self) -> bool {
         self.addresses().next().is_some()
+    }
+
+    /// Identifies the shared options, unless all have their defaults. Names of bridges contain it.
+    pub fn hash(&self) -> Option<String> {
+        let shared = Some(self.shared()).filter(|shared| *shared != Self::default())?;
+        let text = serde_json::to_string(&shared).unwrap_or_default();
+        Some(blake3::hash(text.as_bytes()).to_hex()[..8].to_owned())
     }
 
     /// The options that apply to every service in the network.

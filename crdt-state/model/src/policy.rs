@@ -1,7 +1,7 @@
 //! Service policy, such as priority and behaviour on an isolated node. These are not properties of a running replica,
 //! so they are not part of the revision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -46,6 +46,12 @@ pub struct Policy {
     /// Whether the service's data may be on a different node than the data of its project's other services.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub apart: bool,
+    /// The services of a project with the same name here are spread over the nodes, and are stopped one at a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quorum: Option<String>,
+    /// The services of a namespace that have one of these names in common get each other's own addresses from DNS.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub peers: BTreeSet<String>,
     /// Whether the Compose file names the node of a service with bind mounts. Moves then leave the service there.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_node: bool,

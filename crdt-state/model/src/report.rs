@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::ports::is_zero;
 use super::{
-    ClosedPort, FailedStart, HeldVolume, HostPort, Load, NodeId, Notice, Outputs, Preempted,
-    Problem, Protocol, Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, StandbyCopy,
+    ClosedPort, FailedStart, HeldVolume, HostPort, Load, NodeId, Notice, Outputs, OwnAddress,
+    PacketFacts, Preempted, Problem, Protocol, Resources, ScaleDecision, ServiceKey, ServiceSpec,
+    SlotId, StandbyCopy,
 };
 
 /// The version of a register, ordered by `boot`, then by `seq`. Newer is greater.
@@ -126,6 +128,20 @@ pub struct Facts {
     pub engine: Option<String>,
     /// The number of devices of each kind that replicas can request: `kvm`, `nvidia`, …
     pub devices: BTreeMap<String, u32>,
+    /// Absent without a container engine, and from releases that carry no packets between hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<PacketFacts>))]
+    pub packets: Option<Arc<PacketFacts>>,
+}
+
+impl Facts {
+    /// Why the addresses of this host's containers are valid only on it.
+    pub fn packet_obstacle(&self) -> Option<&str> {
+        match &self.packets {
+            Some(packets) => packets.obstacle.as_deref(),
+            None => self.engine.as_ref().map(|_| "it runs an earlier release"),
+        }
+    }
 }
 
 /// A node's statement that it holds a slot.
@@ -173,6 +189,9 @@ pub struct Claim {
     /// An update that was not applied because this node could not prepare it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_update: Option<FailedUpdate>,
+    /// The addresses at which containers of all hosts reach the replica.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<OwnAddress>,
 }
 
 /// Prefix of a claim's message when the old replica keeps running because its update hit a transient failure. Commands
@@ -213,6 +232,7 @@ impl Claim {
             outputs: Outputs::default(),
             health: None,
             failed_update: None,
+            addresses: Vec::new(),
         }
     }
 }

@@ -1,11 +1,13 @@
 //! The route table: the only thing DNS and the proxies read.
 
 mod learned;
+mod replicas;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 pub use self::learned::MAX_LEARNED_PORTS;
+pub use self::replicas::{Presence, ReplicaRoute, ServiceReplicas};
 use crate::{
     Endpoint, Networks, NodeId, PortSpec, ServiceKey, Slot, TrafficPolicy, Vip, VipRange,
     share_network,
@@ -19,6 +21,10 @@ pub struct RouteTable {
     /// The members of the cluster, including this node and suspected nodes, but not nodes that are gone.
     pub nodes: BTreeMap<NodeId, NodeRoute>,
     pub range: VipRange,
+    /// The replicas that can be called one by one, ready or not. Runs of jobs are included.
+    pub replicas: BTreeMap<ServiceKey, ServiceReplicas>,
+    /// Whether a container of this node may ask for the own address of a replica that the table lacks.
+    pub lacks_replicas: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

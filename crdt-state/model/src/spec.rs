@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Autoscale, Constraint, ContainerOptions, ContentId, Dependency, FileMount, Hooks, Job, Network,
-    Policy, Preference, Resources, ScoreWeights, ServiceKey, SpreadRule, TrafficPolicy,
+    NodeId, Policy, Preference, Resources, ScoreWeights, ServiceKey, SpreadRule, TrafficPolicy,
     VolumeMount,
 };
 
@@ -289,6 +289,16 @@ pub struct Placement {
 }
 
 impl Placement {
+    /// Whether `node.id` constraints exclude this node. All other constraints test self-reported properties: a
+    /// malicious member can lie about those, but not about its id.
+    pub fn excludes(&self, node: NodeId) -> bool {
+        let mut by_id = self
+            .constraints
+            .iter()
+            .filter(|c| c.key().eq_ignore_ascii_case("node.id"));
+        by_id.any(|constraint| !constraint.holds(Some(&node.to_string())))
+    }
+
     /// All constraints that a node must meet.
     pub fn needs(&self) -> impl Iterator<Item = &Constraint> {
         self.constraints.iter().chain(&self.for_image)

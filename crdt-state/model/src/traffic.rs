@@ -56,9 +56,34 @@ pub struct TrafficPolicy {
     /// Routes by which the cluster's HTTP proxy forwards requests to the service.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub http: Vec<HttpRoute>,
+    /// What the service's name resolves to. When absent, peers get own addresses and other callers the virtual one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub endpoint_mode: Option<EndpointMode>,
+}
+
+/// The addresses that all containers get for a service's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum EndpointMode {
+    /// Its virtual address.
+    Vip,
+    /// The own addresses of its replicas.
+    Dnsrr,
 }
 
 impl TrafficPolicy {
+    /// Whether a connection that bypassed the proxies would miss a rule.
+    pub fn needs_proxy(&self) -> bool {
+        self.balance != Balance::default()
+            || self.max_connections.is_some()
+            || self.rate_limit.is_some()
+            || !self.allow.is_empty()
+            || !self.deny.is_empty()
+            || self.proxy_protocol.is_some()
+            || self.split.is_some()
+    }
+
     /// The preference in effect on a node that has a zone, or has none. Traffic stays in its zone, unless the service
     /// says otherwise or its policy needs the same choice of replicas everywhere.
     pub fn locality(&self, has_zone: bool) -> Locality {

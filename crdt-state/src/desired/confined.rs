@@ -136,6 +136,8 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         co_writers: _,
         project: _,
         apart: _,
+        quorum: _,
+        peers: _,
         keeps_node: _,
         follow_ms: _,
         follow_tag: _,

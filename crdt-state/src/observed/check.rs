@@ -8,7 +8,7 @@ use crate::model::{
     Claim, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS, MAX_FAILED_STARTS,
     MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS, MAX_LAST_WORDS_BYTES, MAX_NOTICES,
     MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS, MAX_SCALED, MAX_VOLUMES,
-    NodeRegister, NodeReport, ScaleDecision, ScaleStamp, Season, VolumeId,
+    NodeRegister, NodeReport, OwnAddress, PacketFacts, ScaleDecision, ScaleStamp, Season, VolumeId,
 };
 
 /// Maximum number of claims in one register: ten times as many as a host can sensibly run.
@@ -89,6 +89,7 @@ pub fn check(register: &NodeRegister) -> Result<(), BadRegister> {
         text("a reason", &start.reason, MAX_FAILURE_BYTES)?;
     }
     check_alerts(report)?;
+    check_packets(report)?;
     list("the list of labels", report.labels.len(), MAX_LIST)?;
     list("the list of runtimes", report.runtimes.len(), MAX_LIST)?;
     let facts = &report.facts;
@@ -148,7 +149,28 @@ fn check_alerts(report: &NodeReport) -> Result<(), BadRegister> {
     namespaces.try_for_each(|namespace| text("a namespace", namespace, MAX_TEXT))
 }
 
+fn check_packets(report: &NodeReport) -> Result<(), BadRegister> {
+    let Some(facts) = &report.facts.packets else {
+        return Ok(());
+    };
+    let most = facts.pools.len().max(facts.taken.len());
+    list("a list of subnets", most, PacketFacts::MAX_SUBNETS)?;
+    text(
+        "a reason",
+        facts.obstacle.as_deref().unwrap_or_default(),
+        MAX_TEXT,
+    )
+}
+
 fn check_claim(claim: &Claim) -> Result<(), BadRegister> {
+    list(
+        "the list of addresses",
+        claim.addresses.len(),
+        OwnAddress::MAX_PER_CLAIM,
+    )?;
+    for address in &claim.addresses {
+        text("the name of a network", &address.segment.name, MAX_TEXT)?;
+    }
     list(
         "the list of host ports",
         claim.host_ports.len(),
@@ -235,6 +257,16 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         nominees: report.nominees.clone(),
         started_at: report.started_at,
     }
+}
+
+fn size_of_addresses(report: &NodeReport) -> usize {
+    const ADDRESS: usize = 80;
+    const SUBNET: usize = 24;
+    let own = report.claims.iter().flat_map(|claim| &claim.addresses);
+    let own = own.map(|address| ADDRESS + address.segment.name.len());
+    let facts = report.facts.packets.iter();
+    own.chain(facts.map(|facts| MAX_TEXT + SUBNET * (facts.pools.len() + facts.taken.len())))
+        .sum()
 }
 
 fn size_of_volumes(report: &NodeReport) -> usize {
@@ -335,6 +367,7 @@ pub fn size(register: &NodeRegister) -> usize {
         + failed.sum::<usize>()
         + alerts.sum::<usize>()
         + size_of_volumes(report)
+        + size_of_addresses(report)
         + runtimes.sum::<usize>()
         + claims.sum::<usize>()
 }

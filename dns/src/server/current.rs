@@ -1,9 +1,11 @@
 //! Keeps the name index current and answers from it.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dunlin_model::Networks;
 use dunlin_model::route::RouteTable;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -14,7 +16,7 @@ use crate::forward::{Forwarder, Now};
 use crate::respond::{Outcome, decline, respond, respond_with};
 use crate::tally::{self, Counters};
 use crate::wire::{Packet, Query, Transport};
-use crate::zone::{Found, RecordSet, Zone};
+use crate::zone::{Caller, Found, RecordSet, Zone};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{DNSClass, RecordType};
 
@@ -61,9 +63,8 @@ pub(super) struct Current {
     answers: u32,
 }
 
-/// Returns a client's namespaces if the client is a replica on this host. Service names in those namespaces take
-/// precedence over external names. Called for each query for a name outside the suffix, so it must be fast.
-pub type Guests = Arc<dyn Fn(IpAddr) -> Vec<String> + Send + Sync>;
+/// Returns a client's networks if it is a container of this host. Called for each query, so it must be fast.
+pub type Guests = Arc<dyn Fn(IpAddr) -> Option<Arc<Networks>> + Send + Sync>;
 
 impl Current {
     pub(super) fn new(
@@ -117,8 +118,8 @@ impl Current {
         self.answers = self.answers.wrapping_add(1);
         let manner = self.manner();
         let turn = mix(self.answers);
-        if let Some(query) = self.needs_no_ipv6(packet, client) {
-            respond_with(&query, None, transport, (manner, turn), reply);
+        if let Some((query, found)) = self.for_container(packet, client, turn) {
+            respond_with(&query, &found, transport, manner, reply);
             return Answer::Ready;
         }
         let query = match respond(&self.zone, packet, transport, manner, turn, reply) {
@@ -126,13 +127,7 @@ impl Current {
             Outcome::Answered => return Answer::Ready,
             Outcome::Elsewhere(query) => query,
         };
-        let namespaces = self.guests.as_ref().map(|guests| guests(client));
-        let mut namespaces = namespaces.iter().flatten();
-        let found = |namespace| self.zone.find_in(&query.name, namespace, query.record_type);
-        if let Some(found) = namespaces.find_map(|namespace| found(namespace)) {
-            respond_with(&query, found, transport, (manner, turn), reply);
-            return Answer::Ready;
-        }
+
         match &self.forwarder {
             Some(forwarder) => match forwarder.try_now(&query, transport, now, reply) {
                 Now::Answered => Answer::Ready,
@@ -145,30 +140,34 @@ impl Current {
         }
     }
 
-    /// Matches a container's AAAA query for a name that also has IPv4 addresses. Few containers can reach IPv6
-    /// addresses, and scripts take the first address from `getent hosts`, which would be IPv6. A container can query
-    /// before its address is registered, so every client other than this host counts as a container.
-    fn needs_no_ipv6<'p>(&self, packet: &'p [u8], client: IpAddr) -> Option<Query<'p>> {
-        let guests = self.guests.as_ref().filter(|_| client.is_ipv4())?;
-        if client.is_loopback() {
-            return None;
-        }
+    /// The records for a container, if they differ from those for other clients.
+    fn for_container<'p>(
+        &self,
+        packet: &'p [u8],
+        client: IpAddr,
+        turn: u32,
+    ) -> Option<(Query<'p>, Cow<'_, RecordSet>)> {
+        let guests = self.guests.as_ref().filter(|_| !client.is_loopback())?;
         let Packet::Query(query) = Packet::read(packet) else {
             return None;
         };
-        if query.record_type != RecordType::AAAA || query.class != DNSClass::IN {
+        if query.class != DNSClass::IN || query.edns.is_some_and(|edns| edns.version > 0) {
             return None;
         }
-        let has_others = |found: Option<&RecordSet>| found.is_some();
-        let is_ours = match self.zone.find(&query.name, RecordType::A) {
-            Found::Records(_) => !is_of_this_host(client),
-            Found::NotOurs => guests(client).iter().any(|namespace| {
-                let found = self.zone.find_in(&query.name, namespace, RecordType::A);
-                found.is_some_and(has_others)
-            }),
-            _ => false,
-        };
-        is_ours.then_some(query)
+        let caller = Caller::at(&self.zone, client, turn, || guests(client));
+        if let Some(found) = caller.and_then(|caller| caller.find(&query.name, query.record_type)) {
+            return Some((query, found));
+        }
+        // Few containers can reach IPv6 addresses, and scripts take the first address from `getent hosts`, which would be
+        // IPv6. A container can query before its address is registered, so every client other than this host counts.
+        let needs_no_ipv6 = query.record_type == RecordType::AAAA
+            && client.is_ipv4()
+            && matches!(
+                self.zone.find(&query.name, RecordType::A),
+                Found::Records(_)
+            )
+            && !is_of_this_host(client);
+        needs_no_ipv6.then(|| (query, Cow::Owned(RecordSet::none())))
     }
 
     /// Answers SERVFAIL, since no upstream can be asked now.
@@ -191,3 +190,6 @@ fn mix(counter: u32) -> u32 {
     x = (x ^ (x >> 13)).wrapping_mul(0xc2b2_ae35);
     x ^ (x >> 16)
 }
+
+#[cfg(test)]
+mod tests;

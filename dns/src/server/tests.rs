@@ -288,8 +288,8 @@ fn containers_get_addresses_that_they_can_reach() {
     let (_newest, zones) = watch::channel(Arc::new(zone));
     let container: IpAddr = [172, 30, 0, 2].into();
     let guests: Guests = Arc::new(move |client| match client == container {
-        true => vec!["default".to_owned()],
-        false => Vec::new(),
+        true => Some(Arc::new(["default/default".to_owned()].into())),
+        false => None,
     });
     let mut current = Current::new(zones, None, Some(guests), Counters::default());
     let mut answers = |client: IpAddr, kind| {

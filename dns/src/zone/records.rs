@@ -58,7 +58,7 @@ impl RecordSet {
         })
     }
 
-    pub(super) fn none() -> Self {
+    pub(crate) fn none() -> Self {
         Self {
             bytes: Box::default(),
             starts: Box::default(),

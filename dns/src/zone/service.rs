@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use dunlin_model::route::{Backend, ServiceRoute};
-use dunlin_model::{Protocol, ServiceKey};
+use dunlin_model::{Protocol, ServiceKey, Slot};
 use hickory_proto::rr::rdata::{PTR, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
@@ -28,6 +28,8 @@ pub(super) struct ServiceNames {
     /// The addresses of the service and of its replicas, each with its name for reverse lookups.
     pub(super) held: Vec<(IpAddr, Name)>,
     pub(super) further: Vec<further::Path>,
+    pub(super) shared: Vec<further::Path>,
+    has_ports: bool,
     /// The paths of linked services, each with its aliases in this service's namespace.
     pub(super) links: Vec<(Box<[u8]>, Vec<further::Path>)>,
 }
@@ -95,6 +97,18 @@ impl ServiceNames {
             targets.extend(of_port);
         }
         names.further = further::paths(&route.traffic.names, key.namespace());
+        let own = key.name().to_owned();
+        for network in route
+            .networks
+            .iter()
+            .filter_map(|name| name.strip_prefix("*/"))
+        {
+            names.shared.extend(further::paths(
+                route.traffic.names.iter().chain([&own]),
+                network,
+            ));
+        }
+        names.has_ports = !route.ports.is_empty();
         let links = route.traffic.links.iter().map(|(alias, target)| {
             let path = [wire(target.name()), wire(target.namespace())].concat();
             (path.into(), further::paths([alias], key.namespace()))
@@ -127,6 +141,14 @@ impl ServiceNames {
     /// additional names.
     pub(super) fn own_addresses(&self, kind: RecordType) -> Option<&RecordSet> {
         self.own.addresses.get(kind)
+    }
+
+    /// The virtual addresses of a ready replica. Without ports it has none, and those of the service do as well.
+    pub(super) fn of_slot(&self, slot: Slot, kind: RecordType) -> Option<&RecordSet> {
+        match self.has_ports {
+            true => self.get(&wire(&slot.to_string()))?.addresses.get(kind),
+            false => self.own_addresses(kind),
+        }
     }
 
     /// The records of a name. `before` holds the labels in front of the service's own name.

@@ -269,17 +269,6 @@ fn further_names_lead_to_their_service() {
     for (name, kind, expected) in cases {
         assert_eq!(ask(&zone, name, kind), expected, "{name} {kind}");
     }
-    // A full name resolves as an alias in the client's own namespace.
-    let whole = |text: &str, namespace: &str| {
-        let mut wire: Vec<u8> = text.split('.').flat_map(wire).collect();
-        wire.push(0);
-        let (name, _) = WireName::read(&wire, 0).unwrap();
-        let found = zone.find_in(&name, namespace, A);
-        found.map(|set| set.map_or(0, RecordSet::count))
-    };
-    assert_eq!(whole("store.old-db", "default"), Some(1));
-    assert_eq!(whole("store.old-db", "prod"), None);
-    assert_eq!(whole("old-db", "default"), None);
     // The next service gets the name when the first releases it.
     let mut new = old.clone();
     set(&mut new, "shop", &[]);

@@ -1,8 +1,10 @@
 //! Client handling shared by proxies and runtimes. The runtimes know the origin of a connection ([`Origins`]) and which
 //! replicas can answer a client's own address, and the proxies connect accordingly ([`Transparent`]).
 
+mod bridges;
 mod origin;
 mod transparent;
 
+pub use bridges::{Bridges, mac_of};
 pub use origin::{Origin, Origins, Peer, origin};
 pub use transparent::{Handshake, KEEP_ALIVE, SessionSocket, Transparent};

@@ -7,9 +7,11 @@
 //! use the node as an open relay.
 
 mod acceptor;
+mod batches;
 mod dial;
 mod heap;
 mod link;
+mod packets;
 mod places;
 mod restart;
 mod serve;
@@ -26,11 +28,12 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_clients::Transparent;
+use dunlin_clients::{Bridges, Transparent};
 use dunlin_model::route::RouteTable;
 use dunlin_model::{NodeId, Protocol, SlotId};
-use quinn::{ConnectionError, Endpoint, TokioRuntime, VarInt};
+use quinn::{ConnectionError, Endpoint, Runtime, TokioRuntime, VarInt};
 use thiserror::Error;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -111,6 +114,8 @@ pub struct NodeLinkConfig {
 /// Connects to replicas on other nodes.
 pub struct NodeLink {
     node: NodeId,
+    /// Drives the endpoints and all their connections, whichever task has opened them.
+    runtime: Handle,
     endpoint: Endpoint,
     tunnel: Option<Tunnel>,
     credentials: Credentials,
@@ -151,6 +156,7 @@ pub struct NodeLinkTask {
     server: Server,
     /// Cancelled when this node no longer uses the connections.
     users: Option<CancellationToken>,
+    bridges: Option<Arc<dyn Bridges>>,
 }
 
 impl NodeLink {
@@ -178,7 +184,9 @@ impl NodeLink {
         let crypto = credentials.server().map_err(NodeLinkSetupError::Key)?;
         let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
         server.transport_config(Arc::new(transport()));
-        let endpoint = Endpoint::new(
+        let socket = TokioRuntime.wrap_udp_socket(socket)?;
+        let socket = Arc::new(batches::BatchingSocket::new(socket));
+        let endpoint = Endpoint::new_with_abstract_socket(
             restart::endpoint(restart::PLAIN, &seed),
             Some(server),
             socket,
@@ -188,6 +196,7 @@ impl NodeLink {
         let (opened, links) = mpsc::channel(NEW_LINKS);
         let (unreached, asked) = mpsc::channel(NEW_LINKS);
         let node_link = Arc::new(Self {
+            runtime: Handle::current(),
             node,
             endpoint,
             tunnel: tunnel.transpose()?,
@@ -212,8 +221,15 @@ impl NodeLink {
                 transparent: Transparent::default(),
             },
             users: None,
+            bridges: None,
         };
         Ok((node_link, task))
+    }
+
+    /// The runtime in which it was set up.
+    #[must_use]
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
     }
 
     /// Current connections and totals, for display.
@@ -320,6 +336,13 @@ impl NodeLinkTask {
         self
     }
 
+    /// Carries the packets of the containers in these bridges too.
+    #[must_use]
+    pub fn bridges(mut self, bridges: Option<Arc<dyn Bridges>>) -> Self {
+        self.bridges = bridges;
+        self
+    }
+
     /// Yields a node each time that this node needs a connection and cannot dial it. The receiver asks that node to
     /// connect back.
     pub fn unreached(&mut self) -> Option<mpsc::Receiver<NodeId>> {
@@ -340,6 +363,15 @@ impl NodeLinkTask {
         let mut routes = self.node_link.routes.clone();
         let (mut acceptor, mut tasks) = (Acceptor::default(), JoinSet::new());
         let mut alive = true;
+        // These go on while streams drain, so that a restart interrupts packets only for a moment.
+        let (ports, mut datagrams) = (packets::Ports::default(), JoinSet::new());
+        if let Some(bridges) = self.bridges.take() {
+            datagrams.spawn(packets::carry(
+                Arc::clone(&self.node_link),
+                bridges,
+                ports.clone(),
+            ));
+        }
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -348,10 +380,13 @@ impl NodeLinkTask {
                 }
                 Some(link) = acceptor.next() => {
                     self.node_link.register(&link);
+                    datagrams.spawn(link.read_datagrams(ports.clone()));
                     let served = self.server.clone().serve(Arc::clone(&link), stop.clone(), drain);
                     acceptor.took(link.node, tasks.spawn(served).id());
                 }
+                Some(_ended) = datagrams.join_next() => {}
                 Some(link) = self.opened.recv() => {
+                    datagrams.spawn(link.read_datagrams(ports.clone()));
                     tasks.spawn(self.server.clone().serve(link, stop.clone(), drain));
                 }
                 changed = routes.changed(), if alive => {
@@ -380,6 +415,7 @@ impl NodeLinkTask {
         if timeout(drain, all).await.is_err() {
             tasks.shutdown().await;
         }
+        datagrams.shutdown().await;
         for endpoint in self.node_link.endpoints() {
             endpoint.close(CLOSED, b"stopping");
         }

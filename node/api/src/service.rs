@@ -1,7 +1,7 @@
 //! Services and their replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_model::{
     Endpoint, ExitReport, Health, Mode, NodeId, Outputs, Phase, PhaseChange, PortSpec, RuntimeKind,
@@ -482,4 +482,8 @@ pub struct Replica {
     pub history: Vec<PhaseChange>,
     /// The container's or process group's id.
     pub workload: Option<String>,
+    /// Its own address in each network, at which containers of all hosts reach it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, String>))]
+    pub addresses: BTreeMap<String, Ipv4Addr>,
 }

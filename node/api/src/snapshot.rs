@@ -54,6 +54,9 @@ pub struct KnownService {
     /// Names of the configs that its earlier revisions need, which a rollback may bring back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_configs: Vec<String>,
+    /// The nodes on which a container of it runs with an address that other hosts do not reach.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub local_on: Vec<NodeId>,
 }
 
 impl Snapshot {

@@ -27,6 +27,7 @@ pub fn facts(data_dir: &Path) -> Facts {
         memory: memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default()),
         disk: rustix::fs::statvfs(data_dir).map_or(0, |s| s.f_blocks.saturating_mul(s.f_frsize)),
         engine: None,
+        packets: None,
         devices: devices(std::iter::empty()),
     }
 }

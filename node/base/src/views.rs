@@ -418,6 +418,11 @@ impl<'a> Claims<'a> {
             last_exit: claim.last_exit.clone(),
             history: claim.history.clone(),
             workload: claim.workload.clone(),
+            addresses: claim
+                .addresses
+                .iter()
+                .map(|own| (own.segment.network().to_owned(), own.ip))
+                .collect(),
         }
     }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use dunlin_state::desired::MAX_REPLICAS;
 use dunlin_state::model::{
-    Constraint, ContainerOptions, DeviceRequest, FailureAction, Mode, Placement, Resources,
-    RestartCondition, RestartPolicy, ServiceSpec, UpdateOrder, UpdatePolicy,
+    Constraint, ContainerOptions, DeviceRequest, EndpointMode, FailureAction, Mode, Placement,
+    Resources, RestartCondition, RestartPolicy, ServiceSpec, UpdateOrder, UpdatePolicy,
 };
 
 use super::container::device_requests;
@@ -29,6 +29,8 @@ const MODES: &[(&str, (Mode, bool))] = &[
     ("global-job", (Mode::Global, true)),
 ];
 
+const ENDPOINT_MODES: &[(&str, EndpointMode)] =
+    &[("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::Dnsrr)];
 const ORDERS: &[(&str, UpdateOrder)] = &[
     ("stop-first", UpdateOrder::StopFirst),
     ("start-first", UpdateOrder::StartFirst),
@@ -117,6 +119,7 @@ pub(super) struct Deployment {
     pub(super) devices: Vec<DeviceRequest>,
     /// Node constraints derived from `generic_resources`.
     generic: Vec<Constraint>,
+    endpoint_mode: Option<EndpointMode>,
     pub(super) update: Option<UpdatePolicy>,
     pub(super) rollback: Option<UpdatePolicy>,
     pub(super) labels: BTreeMap<String, String>,
@@ -148,6 +151,7 @@ impl Deployment {
                 "rollback_config" => {
                     self.rollback = Some(update_config(report, &field, &ROLLBACK_CONFIG));
                 }
+                "endpoint_mode" => self.endpoint_mode = report.choice(&field, ENDPOINT_MODES),
                 "labels" => self.labels = labels(report, &field),
                 _ => report.unhandled(&field),
             }
@@ -209,6 +213,7 @@ impl Deployment {
             report.error_hint(at, path, text, "remove the number, or 'mode: global'");
         }
         spec.mode = self.mode;
+        spec.traffic.endpoint_mode = self.endpoint_mode;
         spec.limit = Resources {
             cpu_millis: self.limit_cpu.get().unwrap_or(0),
             memory: self.limit_memory.get().unwrap_or(0),

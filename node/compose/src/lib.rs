@@ -15,6 +15,7 @@ mod blkio;
 mod build;
 mod canonical;
 mod choice;
+mod clustered;
 mod container;
 mod depend;
 mod deploy;

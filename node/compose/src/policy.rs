@@ -1,6 +1,6 @@
 //! A service's policy: its priority among other services, and its behaviour when its node is isolated.
 
-use dunlin_state::model::{NodeId, Policy, TagRange};
+use dunlin_state::model::{NodeId, Policy, TagRange, is_volume_name};
 
 use super::read::View;
 use super::report::Report;
@@ -16,6 +16,8 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
         }
         "rebalance" => policy.rebalance = report.flag(field),
         "together" => policy.apart = report.flag(field) == Some(false),
+        "quorum" => policy.quorum = report.parsed(field, group),
+        "peers" => policy.peers.extend(report.parsed(field, group)),
         "follow" => follow(report, field, policy),
         "singleton" => singleton(report, field, policy),
         _ => return false,
@@ -124,4 +126,13 @@ fn isolation(text: &str) -> Result<Option<u64>, String> {
         ));
     }
     Ok(Some(ms))
+}
+
+fn group(text: &str) -> Result<String, String> {
+    match is_volume_name(text) && text.len() <= 63 {
+        true => Ok(text.to_owned()),
+        false => Err(format!(
+            "'{text}' is neither 'false' nor a name of up to 63 letters, digits, '_', '-' and '.'"
+        )),
+    }
 }

@@ -9,7 +9,7 @@ use super::ports::{PlacedPort, collide};
 use super::read::View;
 use super::report::Report;
 use super::service::{Read, service};
-use super::{ProjectService, Scope, depend, http, job, pre_start, together};
+use super::{ProjectService, Scope, clustered, depend, http, job, pre_start, together};
 
 const MAX_SERVICES: usize = 1_000;
 
@@ -102,6 +102,7 @@ fn linked(
     together::share_volumes(&mut found);
     together::stay_near(report, &mut found);
     together::restart(&mut found);
+    clustered::recognize(&mut found);
     http::of_other_proxies(report, &mut found);
     let keys = found.iter().map(|read| read.service.key.clone()).collect();
     let found = found.into_iter();

@@ -2,6 +2,7 @@
 
 mod autoscale;
 mod canonical;
+mod clustered;
 mod depend;
 mod engine;
 mod faults;

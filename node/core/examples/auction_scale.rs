@@ -372,6 +372,7 @@ impl Bus {
                 image_health: None,
                 volumes: Vec::new(),
                 exposes: Vec::new(),
+                addresses: None,
             }),
             RuntimeCommand::Stop { id, .. } => RuntimeEvent::Exited {
                 id,

@@ -6,11 +6,13 @@
 //! kept in a set. So a changed register costs one comparison with its previous version, and no input costs work
 //! proportional to nodes times services.
 
+pub(crate) mod addresses;
 mod filter;
 mod interest;
 pub(crate) mod isolation;
 pub mod liveness;
 mod needs;
+pub(crate) mod quorum;
 mod ranks;
 pub(crate) mod sites;
 mod startup;

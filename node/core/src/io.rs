@@ -4,6 +4,7 @@ mod runtime;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_gossip::membership::{MemberId, Profile};
@@ -11,7 +12,7 @@ use dunlin_gossip::replication::{PersistId, ProposalId};
 use dunlin_state::desired::{Command, Rejection, Rules};
 use dunlin_state::model::{
     BackupMark, Claim, ClosedPort, Facts, HeldVolume, KeptData, Lineage, Load, NodeId, NodeReport,
-    Notice, Problem, Resources, ServiceKey, SlotId, StandbyCopy, VipRange, VolumeId,
+    Notice, PacketFacts, Problem, Resources, ServiceKey, SlotId, StandbyCopy, VipRange, VolumeId,
 };
 
 use crate::cluster::liveness::NodeHealth;
@@ -152,6 +153,7 @@ pub enum Input {
     },
     /// The host's devices have changed: the count for each kind, and individual devices by path.
     Devices(BTreeMap<String, u32>),
+    Packets(Arc<PacketFacts>),
     /// The load on this node's proxies and replicas, for autoscaled services ([`crate::engine::Engine::followed`]).
     Measured(BTreeMap<ServiceKey, Load>),
     /// The draining replicas ([`crate::engine::Engine::draining`]) that still have connections. Send this before

@@ -15,6 +15,7 @@ mod handovers;
 mod keys;
 mod leftovers;
 mod outputs;
+pub(crate) mod quorum;
 mod refusals;
 mod replica;
 mod surroundings;

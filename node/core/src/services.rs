@@ -41,8 +41,6 @@ pub(crate) struct Services {
     ahead: Ahead,
     /// When the derived state next changes with the passing of time.
     due: Option<u64>,
-    /// Whether this node is handing over its replicas because its daemon is about to be stopped.
-    pausing: bool,
     recorder: Recorder,
     ends: Ends,
     steering: Steering,
@@ -60,7 +58,6 @@ impl Services {
             jobs: BTreeSet::new(),
             ahead: Ahead::default(),
             due: None,
-            pausing: false,
             recorder: Recorder::default(),
             ends: Ends::default(),
             steering: Steering::default(),
@@ -78,16 +75,6 @@ impl Services {
 
     pub(crate) fn jobs(&self) -> impl Iterator<Item = &ServiceKey> {
         self.jobs.iter()
-    }
-
-    /// Hands over this node's replicas as if it were drained, until it restarts. This is not written to desired state,
-    /// which would need operator rights: other nodes follow its claims, and a restart clears it.
-    pub(crate) fn pause(&mut self) {
-        self.pausing = true;
-    }
-
-    pub(crate) fn is_pausing(&self) -> bool {
-        self.pausing
     }
 
     /// Derives the effective desired state from the written state, the time and the load. `held` says whether this node
@@ -108,7 +95,7 @@ impl Services {
         self.pins.changed();
         self.jobs = jobs;
         let (mut desired, windows) = with_windows(desired, now.wall);
-        if self.pausing {
+        if view.pausing {
             drain(view.me(), &mut desired);
         }
         let again = again.into_iter().chain(windows).min();

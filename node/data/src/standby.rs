@@ -195,6 +195,7 @@ fn users(engine: &Engine, volume: &VolumeId, from: NodeId) -> Vec<Expected> {
                     || mounts.any(|mount| mount.volume(slot).as_ref() == Some(volume))
             };
             Some(Expected {
+                addresses: Vec::new(),
                 slot: slots.find(uses)?,
                 revision: service.revision.clone(),
                 spec: std::sync::Arc::clone(&service.spec),

@@ -10,8 +10,8 @@ use dunlin_state::model::{ItemKey, ServiceKey};
 use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
 use crate::{
-    Facts, Kind, Options, Refusal, binds, builds, choice, earlier, external, images, kept, links,
-    middlewares, once, orphans, ownership,
+    Facts, Kind, Options, Refusal, binds, builds, choice, clustered, earlier, external, images,
+    kept, links, middlewares, once, orphans, ownership,
 };
 
 /// The plan of a deploy. The fields are in the order in which the caller carries them out.
@@ -116,6 +116,9 @@ pub fn decide(
         }));
     }
     notes.extend(project.warnings.iter().map(ToString::to_string));
+    if !matches!(options.kind, Kind::Once(_)) {
+        notes.extend(clustered::notes(&project, snapshot));
+    }
     orphans.report(options.remove_orphans, &mut notes);
     label_items(&mut project);
     orphans.mark_successors(&mut project, read, snapshot);

@@ -11,6 +11,7 @@
 mod binds;
 pub mod builds;
 mod choice;
+mod clustered;
 mod contents;
 mod decide;
 mod earlier;

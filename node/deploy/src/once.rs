@@ -81,7 +81,10 @@ fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
             ..RestartPolicy::default()
         },
         traffic: TrafficPolicy::default(),
-        policy: Policy::default(),
+        policy: Policy {
+            peers: spec.policy.peers.clone(),
+            ..Policy::default()
+        },
         depends_on: Vec::new(),
         health: None,
         readiness: None,

@@ -36,6 +36,7 @@ pub(crate) fn known_service(name: &str, spec: ServiceSpec) -> KnownService {
         nodes: Vec::new(),
         changed_at: None,
         earlier_configs: Vec::new(),
+        local_on: Vec::new(),
     }
 }
 

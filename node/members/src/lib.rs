@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod cluster;
+mod clustered;
 pub mod join;
 pub mod maintenance;
 pub mod node;

@@ -75,11 +75,13 @@ mod read_log;
 mod resolv;
 mod restarted;
 mod rules;
+mod segments;
 mod setting;
 mod sources;
 mod start;
 mod stop;
 mod subnets;
+mod tap;
 mod trial;
 mod usage;
 mod volumes;
@@ -127,6 +129,8 @@ struct Engine {
     rootless: bool,
     /// Whether the engine may be on another host, with a different file system.
     remote: bool,
+    /// Its `default-address-pools`.
+    pools: Vec<model::Cidr>,
 }
 
 /// The Docker runtime of a node. The engine itself may stop and start at any time.
@@ -294,12 +298,16 @@ impl DockerRuntime {
         self.inner.source(address).boxed()
     }
 
-    /// Completes when an engine has appeared or disappeared.
+    /// Completes when an engine has appeared or disappeared, or the host uses other subnets.
     pub(super) fn changes(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut engine = self.inner.engine.subscribe();
+        let mut taken = self.inner.networks.taken.subscribe();
         async move {
-            // The sender lives as long as the runtime.
-            let _ = engine.changed().await;
+            // The senders live as long as the runtime.
+            tokio::select! {
+                _ = engine.changed() => {}
+                _ = taken.changed() => {}
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_core::io::Workload;
-use dunlin_state::model::Slot;
+use dunlin_state::model::Task;
 
 /// The `PATH` of a replica when the daemon has none: Docker's default.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -28,47 +28,14 @@ pub(super) fn of_replica(workload: &Workload) -> BTreeMap<String, String> {
     environment
 }
 
-/// Expands Swarm's task templates, such as `{{.Task.Slot}}`. All other text is left unchanged, because programs have
-/// their own templates.
 pub(super) fn fill_in(text: &str, workload: &Workload) -> String {
-    let mut filled = String::new();
-    let mut rest = text;
-    while let Some(start) = rest.find("{{") {
-        let (before, template) = rest.split_at(start);
-        filled.push_str(before);
-        let end = template.find("}}").map(|at| at + 2);
-        let value = end.and_then(|end| of_template(&template[2..end - 2], workload));
-        // An unknown template may contain a known one further on.
-        let taken = if value.is_some() { end.unwrap_or(2) } else { 2 };
-        filled.push_str(value.as_deref().unwrap_or("{{"));
-        rest = &template[taken..];
-    }
-    filled + rest
-}
-
-/// The value of a template's inner expression. `None` if Swarm does not know it either.
-fn of_template(name: &str, workload: &Workload) -> Option<String> {
-    let service = &workload.id.slot.service;
-    // Swarm counts from one, and does not count the tasks of global services.
-    let slot = match workload.id.slot.slot {
-        Slot::Replica(index) => u64::from(index) + 1,
-        Slot::Node(_) => 0,
+    let task = Task {
+        slot: &workload.id.slot,
+        epoch: workload.id.epoch,
+        node: workload.node,
+        node_name: &workload.node_name,
     };
-    let task = || match workload.id.slot.slot {
-        Slot::Replica(_) => format!("{}.{slot}.{}", service.name(), workload.id.epoch),
-        Slot::Node(node) => format!("{}.{}.{}", service.name(), node, workload.id.epoch),
-    };
-    Some(match name.trim() {
-        ".Service.ID" => format!("{}.{}", service.namespace(), service.name()),
-        ".Service.Name" => service.name().to_owned(),
-        ".Node.ID" => workload.node.to_string(),
-        ".Node.Hostname" => workload.node_name.clone(),
-        ".Node.Platform.OS" => "linux".to_owned(),
-        ".Node.Platform.Architecture" => std::env::consts::ARCH.to_owned(),
-        ".Task.ID" | ".Task.Name" => task(),
-        ".Task.Slot" => slot.to_string(),
-        _ => return None,
-    })
+    task.fill_in(text)
 }
 
 /// The environment of a host process: that of [`of_replica`] on top of a few of the daemon's variables. The rest of the
@@ -100,6 +67,8 @@ mod tests {
     use dunlin_core::io::WorkloadId;
     use dunlin_state::model::{NodeId, ServiceSpec, SlotId};
 
+    use dunlin_state::model::Slot;
+
     use super::*;
 
     fn workload(slot: Slot) -> Workload {
@@ -119,6 +88,7 @@ mod tests {
             given: BTreeMap::new(),
             reports_outputs: false,
             lease_ms: None,
+            addresses: Vec::new(),
         }
     }
 

@@ -89,6 +89,7 @@ impl Shared {
             given: BTreeMap::new(),
             reports_outputs: false,
             lease_ms: None,
+            addresses: replica.addresses,
         }
     }
 }

@@ -23,7 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::io::{Adopted, Running, RuntimeEvent, Workload, WorkloadId};
-use dunlin_state::model::{BadOutputs, Outputs, RuntimeKind, ServiceKey, SlotId, VolumeId};
+use dunlin_state::model::{
+    BadOutputs, Outputs, PacketFacts, RuntimeKind, ServiceKey, SlotId, VolumeId,
+};
 use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
@@ -112,6 +114,8 @@ pub struct Offer {
     pub engine: Option<String>,
     /// Warnings for the operator, such as limits that cannot be enforced.
     pub notes: Vec<String>,
+    /// Absent while no engine answers.
+    pub packets: Option<Arc<PacketFacts>>,
 }
 
 /// Why the runtimes of a node cannot be set up. Nothing was changed.
@@ -415,6 +419,10 @@ impl RuntimesHandle {
         }
     }
 
+    pub fn bridges(&self) -> Option<Arc<dyn dunlin_clients::Bridges>> {
+        Some(self.shared.docker.clone()?)
+    }
+
     /// Whether an address belongs to a container on this host.
     pub fn has_container(&self, address: IpAddr) -> bool {
         let docker = self.shared.docker.as_ref();
@@ -544,6 +552,11 @@ impl Shared {
             offer.runtimes.push("docker".to_owned());
         }
         offer.engine = engine;
+        offer.packets = self
+            .docker
+            .as_ref()
+            .and_then(|docker| docker.packet_facts())
+            .map(Arc::new);
         self.offer.send_if_modified(|current| {
             let changed = *current != offer;
             *current = offer;

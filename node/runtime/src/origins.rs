@@ -48,6 +48,11 @@ impl Origins for RuntimesHandle {
 type Asking<'a> = futures::future::BoxFuture<'a, Option<Arc<Networks>>>;
 
 impl RuntimesHandle {
+    /// The networks of the container that is known to have this address.
+    pub fn networks_at(&self, address: IpAddr) -> Option<Arc<Networks>> {
+        self.shared.docker.as_ref()?.source(address.to_canonical())
+    }
+
     /// Looks up the container at an address, if the address may belong to one.
     fn container_at(&self, address: IpAddr) -> Option<Asking<'_>> {
         let docker = self.shared.docker.as_ref()?;

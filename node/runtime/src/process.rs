@@ -353,6 +353,7 @@ impl Inner {
             image_health: None,
             volumes: Vec::new(),
             exposes: Vec::new(),
+            addresses: None,
         }
     }
 

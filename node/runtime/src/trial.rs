@@ -59,6 +59,7 @@ impl RuntimesHandle {
             given: BTreeMap::new(),
             reports_outputs: false,
             lease_ms: None,
+            addresses: Vec::new(),
         };
         let (choice, _) = shared
             .runtime_for(&workload)

@@ -18,6 +18,27 @@ use crate::Services;
 pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeResponse> {
     let (caller, service, request) = (call.caller, call.target, call.body);
     let by = Some(format!("{BY}{}", caller.author()));
+    if request.step == RolloutStep::Rollback {
+        // Otherwise the next member would take the bad version as soon as this one is well again.
+        let asked = service.clone();
+        for service in context
+            .engine
+            .ask(move |engine| engine.waiting_members(&asked))
+            .await?
+        {
+            let change = RolloutChange::Rollback { reason: by.clone() };
+            context
+                .change(
+                    &caller,
+                    Command::Rollout {
+                        service,
+                        revision: None,
+                        change,
+                    },
+                )
+                .await?;
+        }
+    }
     let command = Command::Rollout {
         service,
         revision: None,

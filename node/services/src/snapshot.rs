@@ -32,6 +32,7 @@ pub(crate) async fn take(
 
 fn gather(engine: &Engine, caller: &Caller, past_of: Option<&str>) -> Snapshot {
     let nodes = nodes_of_services(engine, caller);
+    let mut local = engine.local_addresses();
     let services = engine.desired().services.iter();
     let services = services
         .filter(|(key, service)| caller.sees(key.namespace()) && service.jobs.run.is_none())
@@ -39,6 +40,9 @@ fn gather(engine: &Engine, caller: &Caller, past_of: Option<&str>) -> Snapshot {
             let nodes = nodes.get(key).into_iter().flatten().copied().collect();
             let past = past_of.filter(|namespace| *namespace == key.namespace());
             let mut known = known(engine, key, service, past.is_some(), nodes);
+            known
+                .local_on
+                .extend(local.remove(key).into_iter().flatten());
             caller.redact(key, &mut known.spec);
             known
         });
@@ -86,6 +90,7 @@ fn known(
         nodes,
         changed_at,
         earlier_configs: configs.into_iter().collect(),
+        local_on: Vec::new(),
     }
 }
 

@@ -474,8 +474,13 @@ impl Driver {
         let Offer {
             runtimes,
             engine,
+            packets,
             notes: _,
         } = self.inbox.offer.borrow_and_update().clone();
+        // First, since replicas start as soon as there is an engine.
+        if let Some(packets) = packets {
+            self.input(Input::Packets(packets))?;
+        }
         self.input(Input::Host {
             runtimes,
             disk_ok: self.disk_ok && self.has_room,

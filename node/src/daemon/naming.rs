@@ -1,14 +1,12 @@
 //! The DNS server's setup: its address, the clients that it serves, and how replicas find it.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use dunlin_clients::{Origin, Origins as _, Peer};
 use dunlin_dns::{Allow, BindError, Bound, Counters, DnsServer, Guests, Suffix, Upstreams};
 use dunlin_lb::publish::Sockets;
 use dunlin_runtime::{Names, Resolver, RuntimesHandle};
-use dunlin_state::model::{Networks, Protocol, VipRange};
+use dunlin_state::model::VipRange;
 use dunlin_state::route::RouteTable;
 use tokio::sync::watch;
 
@@ -174,7 +172,7 @@ impl Naming {
         runtimes: RuntimesHandle,
     ) -> (DnsServer, Suffix) {
         let replicas = runtimes.clone();
-        let guests: Guests = Arc::new(move |client| namespaces(&replicas, client));
+        let guests: Guests = Arc::new(move |client| replicas.networks_at(client));
         let allow: Allow = Arc::new(move |client: IpAddr| {
             let routes = routes.borrow().clone();
             let addresses = routes.nodes.values().filter_map(|node| node.address);
@@ -185,19 +183,4 @@ impl Naming {
         });
         (self.server.allow(allow).guests(guests), self.suffix)
     }
-}
-
-/// Namespaces of the client container's networks; empty for other clients.
-fn namespaces(runtimes: &RuntimesHandle, client: IpAddr) -> Vec<String> {
-    let peer = Peer {
-        protocol: Protocol::Udp,
-        from: (client, PORT).into(),
-        to: (Ipv4Addr::UNSPECIFIED, PORT).into(),
-    };
-    let Some(Origin::Replica(networks)) = runtimes.known(&peer, &Networks::new()) else {
-        return Vec::new();
-    };
-    let namespaces = networks.iter().filter_map(|name| name.split_once('/'));
-    let namespaces: BTreeSet<&str> = namespaces.map(|(namespace, _)| namespace).collect();
-    namespaces.into_iter().map(str::to_owned).collect()
 }

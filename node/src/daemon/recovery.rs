@@ -73,6 +73,7 @@ fn engine(
     let offer = runtimes.offer();
     let facts = Facts {
         engine: offer.engine,
+        packets: offer.packets,
         ..host::facts(&config.data_dir)
     };
     let node = NodeConfig {

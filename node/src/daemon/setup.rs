@@ -34,7 +34,9 @@ use dunlin_ingress::http_proxy::{
 };
 use dunlin_ingress::vips::{Owner, Vips};
 use dunlin_lb::Publisher;
-use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig, NodeLinkTask, TunnelConfig};
+use dunlin_lb::proxy::node_link::{
+    NodeLink, NodeLinkConfig, NodeLinkSetupError, NodeLinkTask, TunnelConfig,
+};
 use dunlin_lb::publish::Sockets;
 use dunlin_members::{Members, rejoin};
 use dunlin_monitor::Monitor;
@@ -59,7 +61,7 @@ use super::naming::{self, Naming};
 use super::own::{Own, absolute, found, invitation, of_this_host_only, settle};
 use super::recovery::recover;
 use super::trust::{CertificateWriter, TrustManager};
-use super::{UpError, publishing};
+use super::{UpError, publishing, traffic_thread};
 use crate::config::UpConfig;
 use crate::store::{Store, Written};
 
@@ -452,6 +454,9 @@ fn proxies(
         socket,
         tunnel: Some(tunnel),
     };
+    let _inside = traffic_thread::runtime()
+        .map_err(NodeLinkSetupError::from)?
+        .enter();
     let (node_link, task) = NodeLink::new(config, routes.clone(), Arc::clone(&places))?;
     let publisher = publishing::publisher(publish_ip, node, events.clone());
     let publisher = publisher.node_link(node, Arc::clone(&node_link), places);
@@ -467,7 +472,7 @@ fn proxies(
         names: names.map(Naming::counters),
         http_proxy: None,
     };
-    Ok((publisher, task, traffic))
+    Ok((publisher, task.bridges(runtimes.bridges()), traffic))
 }
 
 /// The addresses at which members are expected: those in the ticket, and those known from before.

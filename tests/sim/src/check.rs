@@ -15,6 +15,7 @@ use dunlin_state::model::{
 
 use super::world::{SECOND, Simulation};
 
+mod addresses;
 mod evacuation;
 mod evenness;
 mod hooks;
@@ -255,6 +256,7 @@ pub(super) fn stop_is_justified(
     }
     match reason {
         Reason::None if isolation::may_stop(world, host, &id.slot) => {}
+        Reason::None if addresses::is_contested(&world.hosts[host], &id.slot) => {}
         Reason::None if world.moves_data(host, &id.slot) => {}
         Reason::None if volumes::is_superseded(&world.hosts[host], &id.slot) => {}
         Reason::None => world.violation(format!(

@@ -7,7 +7,7 @@ use dunlin_core::engine::Engine;
 use dunlin_core::io::{Effect, NodeConfig};
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_state::Now;
-use dunlin_state::model::{Facts, NodeId, Resources};
+use dunlin_state::model::{Cidr, Facts, NodeId, PacketFacts, Resources};
 use dunlin_state::observed::SharedSecret;
 
 use super::disk::Disk;
@@ -113,6 +113,17 @@ pub(super) fn config(index: usize, id: NodeId, boot: u64, seed: u64) -> NodeConf
     }
 }
 
+/// Small subnets make conflicts likely. The further hosts of a large cluster stand for an earlier release.
+fn packets(index: usize) -> Option<Arc<PacketFacts>> {
+    let pools = Vec::from_iter(Cidr::new([172, 26, 0, 0].into(), 20));
+    (index < 8).then(|| {
+        Arc::new(PacketFacts {
+            pools,
+            ..PacketFacts::default()
+        })
+    })
+}
+
 fn kernel_patch(index: usize) -> usize {
     7 + index
 }
@@ -156,7 +167,8 @@ impl Host {
         self.timer = None;
         let salt = seed ^ (self.boot << 32) ^ self.index as u64;
         let boot = self.disk.next_boot();
-        let config = config(self.index, self.id, boot, salt);
+        let mut config = config(self.index, self.id, boot, salt);
+        config.facts.packets = packets(self.index);
         let mut recovered = self.disk.recover();
         recovered.note_data(|volume| self.runtime.data(volume).is_some());
         if recovered.forgot {

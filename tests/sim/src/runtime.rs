@@ -3,12 +3,13 @@
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use dunlin_core::io::{
     Adopted, Obstacle, Probe, Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId,
 };
 use dunlin_state::model::{
-    BadOutputs, Endpoint, HostPort, Outputs, ServiceSpec, Slot, SlotId, VolumeId,
+    BadOutputs, Endpoint, HostPort, Outputs, Segment, ServiceSpec, Slot, SlotId, VolumeId,
 };
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
@@ -66,6 +67,7 @@ struct Process {
     revision: String,
     endpoints: Vec<Endpoint>,
     host_ports: Vec<HostPort>,
+    addresses: Vec<(Segment, Ipv4Addr)>,
     /// When the runtime reports its start.
     started_at: u64,
     /// When its port accepts connections.
@@ -300,6 +302,11 @@ impl Runtime {
             .map(|(id, _)| &id.slot)
     }
 
+    pub fn addresses(&self) -> impl Iterator<Item = (&SlotId, &(Segment, Ipv4Addr))> {
+        let alive = self.processes.iter().filter(|(_, p)| p.exited.is_none());
+        alive.flat_map(|(id, p)| p.addresses.iter().map(|address| (&id.slot, address)))
+    }
+
     /// The slots that may be writing now. Excludes replicas with expired leases, which are being killed.
     pub fn writing(&self, now: u64) -> impl Iterator<Item = &SlotId> {
         let alive = self.processes.iter().filter(|(_, p)| p.exited.is_none());
@@ -444,10 +451,12 @@ impl Runtime {
             return answers;
         }
         self.begin_volumes(&workload.spec, &id.slot, now);
+        let addresses = workload.addresses.into_iter();
         let process = Process {
             revision: workload.revision,
             endpoints: self.endpoints(&workload.spec),
             host_ports: workload.spec.host_ports().collect(),
+            addresses: addresses.map(|own| (own.segment, own.ip)).collect(),
             started_at: now + delay,
             answers_at: now + delay + rng.random_range(1_000..100_000),
             deaf: workload.spec.image.starts_with(DEAF_IMAGE),
@@ -525,5 +534,6 @@ fn running(id: &WorkloadId, process: &Process) -> Running {
         image_health: None,
         volumes: Vec::new(),
         exposes: Vec::new(),
+        addresses: Some(process.addresses.clone()),
     }
 }

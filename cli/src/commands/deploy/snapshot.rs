@@ -55,6 +55,7 @@ async fn known(
     let holders = detail.replicas.iter().filter(|replica| !replica.superseded);
     let configs = past.iter().flat_map(|entry| &entry.spec.configs);
     Ok(KnownService {
+        local_on: Vec::new(),
         service: detail.service,
         revision: detail.revision,
         running: detail.running,

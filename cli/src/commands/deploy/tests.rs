@@ -33,6 +33,7 @@ fn known((name, spec, on): &(&str, ServiceSpec, &str)) -> KnownService {
     let nodes = nodes();
     let on = nodes.iter().filter(|node| node.name == *on);
     KnownService {
+        local_on: Vec::new(),
         service: format!("p/{name}").parse().unwrap(),
         spec: spec.clone(),
         revision: "r".to_owned(),

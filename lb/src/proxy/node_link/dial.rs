@@ -29,17 +29,23 @@ enum Reached {
 }
 
 impl NodeLink {
+    /// The connection to a node, if there is one that suits its path.
+    pub(super) fn established(&self, node: NodeId) -> Option<Arc<Link>> {
+        let link = self.lock().get(&node)?.live()?;
+        // A plain connection does not survive a change of the path, and the tunnel is slower on one network.
+        if !self.fits(&link) && (link.dialed || !link.is_tunnelled()) {
+            link.retire();
+            return None;
+        }
+        Some(link)
+    }
+
     /// Returns the connection to a node, and opens one if needed.
     pub(super) async fn link(&self, node: NodeId) -> Result<Arc<Link>, NodeLinkError> {
-        let peer = Arc::clone(self.lock().entry(node).or_default());
-        match peer.live() {
-            // A plain connection does not survive a change of the path, and the tunnel is slower on one network.
-            Some(link) if !self.fits(&link) && (link.dialed || !link.is_tunnelled()) => {
-                link.retire()
-            }
-            Some(link) => return Ok(link),
-            None => {}
+        if let Some(link) = self.established(node) {
+            return Ok(link);
         }
+        let peer = Arc::clone(self.lock().entry(node).or_default());
         let _only_one = peer.dialing.lock().await;
         if let Some(link) = peer.live() {
             return Ok(link);
@@ -160,7 +166,10 @@ impl NodeLink {
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
         config.transport_config(transport);
         // The name goes unused: the peer is identified by its key.
-        let connecting = endpoint.connect_with(config, address, "node");
+        let connecting = {
+            let _inside = self.runtime.enter();
+            endpoint.connect_with(config, address, "node")
+        };
         let connecting = connecting.map_err(|error| NodeLinkError::Connect(error.to_string()))?;
         debug!(node = %node.short(), %address, "connecting to a node");
         Ok(connecting.await?)

@@ -5,9 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use dunlin_model::NodeId;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use quinn::SendDatagramError;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+
+use super::packets;
 
 /// UDP datagrams of one session that wait to be passed on; further ones are dropped, as a socket's
 /// buffer would.
@@ -15,12 +19,15 @@ const QUEUE: usize = 128;
 
 /// Bytes before a datagram that say which session it belongs to.
 const SESSION_BYTES: usize = 8;
+/// Most datagrams that are read in one go.
+const BATCH: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(super) node: NodeId,
     pub(super) connection: quinn::Connection,
     pub(super) dialed: bool,
+    pub(super) packets: Mutex<packets::Sender>,
     retired: CancellationToken,
     /// The UDP sessions on it, by the number of their stream.
     sessions: Mutex<BTreeMap<u64, mpsc::Sender<Bytes>>>,
@@ -34,6 +41,7 @@ impl Link {
             dialed,
             retired: CancellationToken::new(),
             sessions: Mutex::default(),
+            packets: Mutex::default(),
         })
     }
 
@@ -75,8 +83,31 @@ impl Link {
         }
     }
 
+    /// Passes on datagrams until the connection ends. That does not count as a use of the link.
+    pub(super) fn read_datagrams(
+        self: &Arc<Self>,
+        ports: packets::Ports,
+    ) -> BoxFuture<'static, ()> {
+        let (link, connection) = (Arc::downgrade(self), self.connection.clone());
+        let mut receiver = packets::Receiver::new(self.node, ports);
+        Box::pin(async move {
+            while let Ok(first) = connection.read_datagram().await {
+                let more = std::iter::from_fn(|| connection.read_datagram().now_or_never()?.ok());
+                for datagram in std::iter::once(first).chain(more).take(BATCH) {
+                    if packets::is_packet(&datagram) {
+                        receiver.take(datagram);
+                    } else if let Some(link) = link.upgrade() {
+                        link.dispatch(datagram);
+                    }
+                }
+                receiver.flush();
+                tokio::task::consume_budget().await;
+            }
+        })
+    }
+
     /// Passes a datagram to its session. Drops it if the session is unknown or its queue is full.
-    pub(super) fn dispatch(&self, mut datagram: Bytes) {
+    fn dispatch(&self, mut datagram: Bytes) {
         let Some((head, _payload)) = datagram.split_first_chunk::<SESSION_BYTES>() else {
             return;
         };

@@ -84,10 +84,6 @@ impl Server {
                         break;
                     }
                 },
-                datagram = link.connection.read_datagram() => match datagram {
-                    Ok(datagram) => link.dispatch(datagram),
-                    Err(_reported_by_the_streams) => break,
-                },
                 Some(ended) = streams.join_next() => {
                     if let Err(error) = ended {
                         warn!(%error, "the task of a stream failed");

@@ -26,7 +26,7 @@ const SEND_WINDOW: u64 = 8 << 20;
 const STREAMS: u32 = 8_192;
 
 /// Bytes of datagrams that wait to be sent or read; further ones replace the oldest.
-const DATAGRAMS: usize = 1 << 20;
+pub(super) const DATAGRAMS: usize = 1 << 20;
 
 /// Interval of keep-alive packets, so that middleboxes keep an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -76,5 +76,6 @@ pub(super) fn transport() -> quinn::TransportConfig {
         .keep_alive_interval(Some(KEEP_ALIVE))
         .max_idle_timeout(idle)
         .mtu_discovery_config(Some(mtu));
+
     config
 }

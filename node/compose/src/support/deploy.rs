@@ -1,6 +1,6 @@
 //! `deploy` of a service.
 
-use super::{Entry, Section, pass, yes};
+use super::{Entry, Section, yes};
 
 pub const DEPLOY: Section = Section {
     path: "services.<name>.deploy",
@@ -21,9 +21,9 @@ pub const DEPLOY: Section = Section {
             "labels",
             "of the containers; `labels` of the service override them",
         ),
-        pass(
+        yes(
             "endpoint_mode",
-            "a service has one address, and `tasks.<name>` those of its replicas",
+            "`dnsrr`: all containers get [own addresses](../guides/clustered.md#peers) for its name; `vip`: none does",
         ),
         yes("rollback_config", "default: as `update_config`"),
     ],

@@ -54,6 +54,14 @@ pub const SERVICE_DUNLIN: Section = Section {
             "-1000 to 1000, default 0: decides [which replicas are preempted](../guides/placement.md#priorities) when there is no room",
         ),
         yes(
+            "peers",
+            "a name, or `false`: services with the same name get [each other's own addresses](../guides/clustered.md#peers)",
+        ),
+        yes(
+            "quorum",
+            "a name, or `false`: services with the same name are [spread, and stopped one at a time](../guides/clustered.md#quorums)",
+        ),
+        yes(
             "rebalance",
             "whether running replicas [may be moved](../operate/rebalancing.md#which-moves) to even out nodes",
         ),

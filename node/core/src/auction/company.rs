@@ -1,4 +1,5 @@
-//! Auctions for services that should keep their data on the same node as the rest of their project.
+//! Auctions for services that should keep their data on the same node as the rest of their project, or away from the
+//! rest of their quorum.
 //!
 //! If several such services were auctioned at once, each would be placed without regard to the others. So they follow
 //! the first of them ([`together::leaders`]). They wait on a state that every node can see, not for a fixed time: the
@@ -32,7 +33,7 @@ pub(super) fn is_early(auctions: &Auctions, service: &ServiceKey, view: &Cluster
     let Some(data) = data(auctions, service, view) else {
         return false;
     };
-    if data.is_begun() {
+    if data.is_begun() && !data.is_quorum() {
         let nodes = data.nodes().into_iter();
         let healthiest = nodes.map(|node| view.cluster.health(node)).min();
         return healthiest == Some(NodeHealth::Suspect);
@@ -40,7 +41,9 @@ pub(super) fn is_early(auctions: &Auctions, service: &ServiceKey, view: &Cluster
     let gate = Gate::of(view);
     let mut leaders = together::leaders(&view.desired, service).into_iter();
     leaders.any(|(key, known)| {
-        gate.bars(key, known, Slot::Replica(0)).is_none() && has_place(key, known, view)
+        !data.is_placed(key)
+            && gate.bars(key, known, Slot::Replica(0)).is_none()
+            && has_place(key, known, view)
     })
 }
 
@@ -59,14 +62,14 @@ pub(super) fn nodes(
     service: &ServiceKey,
     view: &ClusterView,
 ) -> BTreeSet<NodeId> {
-    let nodes = data(auctions, service, view).map(|data| data.nodes());
+    let nodes = data(auctions, service, view).map(|data| data.favoured(&view.cluster));
     let mut nodes = nodes.unwrap_or_default();
     nodes.retain(|node| view.cluster.health(*node) == NodeHealth::Alive);
     nodes
 }
 
-/// Adds a bonus to the bids of nodes that have the project's data or capacity for it. Returns whether no node with the
-/// data has bid and one still might.
+/// Adds a bonus to the bids of nodes that have the project's data or capacity for it. Returns whether too few of the
+/// favoured nodes have bid and one still might.
 pub(super) fn favour(round: &mut Round, auctions: &Auctions, view: &ClusterView) -> bool {
     let service = round.service.clone();
     // Co-location alone never justifies preemption.
@@ -74,11 +77,12 @@ pub(super) fn favour(round: &mut Round, auctions: &Auctions, view: &ClusterView)
         return false;
     };
     round.favour(|node| node_view(node, view).map_or(0, |node| data.bonus(&node)));
-    let nodes = data.nodes();
+    let nodes = data.favoured(&view.cluster);
     let holds_claims = |node: &NodeId| view.cluster.health(*node).holds_claims();
-    !round.bidders().any(|bidder| nodes.contains(&bidder))
+    let bidders: BTreeSet<_> = round.bidders().collect();
+    nodes.intersection(&bidders).count() < round.slots.len()
         && nodes
-            .iter()
+            .difference(&bidders)
             .any(|n| holds_claims(n) && !round.is_refused(*n))
 }
 

@@ -7,6 +7,7 @@ use dunlin_state::desired::Desired;
 use dunlin_state::model::{NodeId, NodeReport};
 
 use super::Cluster;
+use super::addresses::Conflicts;
 use super::isolation::Isolation;
 use super::startup::Startup;
 
@@ -21,6 +22,9 @@ pub(crate) struct ClusterView {
     pub(crate) desired_known: bool,
     /// Whether this node is leaving the cluster and must stop all its replicas.
     pub(crate) leaving: bool,
+    /// Whether this node is handing over its replicas because its daemon is about to be stopped. That is not written to
+    /// desired state, which would need operator rights: other nodes follow its claims, and a restart clears it.
+    pub(crate) pausing: bool,
     /// Whether this node has lost its state and is asking peers for it. It publishes no claims meanwhile, so it takes
     /// no slots.
     pub(crate) recalling: bool,
@@ -28,6 +32,7 @@ pub(crate) struct ClusterView {
     pub(crate) host: NodeReport,
     pub(crate) isolation: Isolation,
     pub(crate) startup: Startup,
+    pub(crate) address_conflicts: Conflicts,
 }
 
 impl ClusterView {
@@ -38,7 +43,9 @@ impl ClusterView {
             desired: Arc::default(),
             desired_known: false,
             leaving: false,
+            pausing: false,
             recalling: false,
+            address_conflicts: Conflicts::new(),
             host,
             isolation: Isolation::new(peers_known, now),
             startup: Startup::new(peers_known, now),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::model::{Availability, NodeId, VolumeId};
 
 use super::{active_on, moves, standby_on};
+use crate::cluster::quorum;
 use crate::cluster::volumes::Together;
 use crate::engine::Engine;
 
@@ -42,7 +43,14 @@ impl Drain {
 
     /// `None` if the volume is not in use, or no node can take it.
     fn best_move(&self, engine: &Engine, volume: &VolumeId) -> Option<(Together, NodeId)> {
-        let service = engine.volume_users(volume).into_iter().next()?.service;
+        let users = engine.volume_users(volume);
+        if users.iter().any(|slot| engine.awaits_quorum(slot)) {
+            return None;
+        }
+        let service = users.into_iter().next()?.service;
+        let members = quorum::members(engine.desired(), &service)
+            .flat_map(|(key, _)| engine.cluster().all_claims(key));
+        let members: Vec<NodeId> = members.map(|(node, _)| node).collect();
         let mut nodes = engine.explain(&service)?.nodes;
         let has_copy = |node, volume: &VolumeId| {
             standby_on(engine, node, volume).is_some_and(|copy| copy.from == engine.me().node)
@@ -51,7 +59,11 @@ impl Drain {
         // the nodes take turns after a failure.
         nodes.sort_by_key(|candidate| {
             let last = self.attempts.get(&(volume.clone(), candidate.node));
-            (last, !has_copy(candidate.node, volume))
+            let beside = members
+                .iter()
+                .filter(|node| **node == candidate.node)
+                .count();
+            (last, beside, !has_copy(candidate.node, volume))
         });
         nodes.iter().map(|candidate| candidate.node).find_map(|to| {
             let plan = moves::plan(engine, volume, to).ok()?;

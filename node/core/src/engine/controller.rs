@@ -24,7 +24,7 @@ use dunlin_state::model::{
 use crate::alerts::Alerts;
 use crate::auction::{Auctioneer, Bidder};
 use crate::cluster::liveness::{self, Heard, Liveness, NodeHealth};
-use crate::cluster::{ClusterView, volumes};
+use crate::cluster::{ClusterView, addresses, volumes};
 use crate::commitments::lease::Memory;
 use crate::io::{NodeConfig, Outbox, Request, Write};
 use crate::planning::prediction::Predictor;
@@ -82,6 +82,8 @@ pub struct Controller {
     /// Whether the authoritative copy of a volume may have changed. `None` until the state from before the restart is
     /// known.
     homes_changed: Option<bool>,
+    /// Whether conflicts of addresses may have begun or ended.
+    addresses_changed: bool,
     saves: Saves,
 }
 
@@ -114,6 +116,7 @@ impl Controller {
             version: Version { boot, seq: 0 },
             published: false,
             homes_changed: None,
+            addresses_changed: false,
             saves: Saves::default(),
         };
         controller.view.host.notices = controller.alerts.notices();
@@ -175,6 +178,7 @@ impl Controller {
         out.append(of_replicas);
         for node in self.distrusted.take_due(now.mono) {
             self.dirty.extend(self.view.cluster.trust(node));
+            self.addresses_changed = true;
             out.push(Request::RoutesChanged);
         }
         self.replicas.keys_due(&self.view, now, &mut out);
@@ -194,6 +198,7 @@ impl Controller {
     fn settle(&mut self, now: Now, out: &mut Outbox) {
         loop {
             self.absorb_own_changes(now);
+            self.review_addresses();
             if let Some(message) = out.next_own() {
                 self.deliver(self.view.me(), message, now, out);
             } else if let Some(service) = self.dirty.pop_first() {
@@ -219,6 +224,18 @@ impl Controller {
             out.push(Request::Report(Box::new(self.report())));
         }
         self.save(now, out);
+    }
+
+    fn review_addresses(&mut self) {
+        if !std::mem::take(&mut self.addresses_changed) {
+            return;
+        }
+        let conflicts = addresses::conflicts(&self.view);
+        if conflicts != self.view.address_conflicts {
+            let slots = conflicts.keys().chain(self.view.address_conflicts.keys());
+            self.dirty.extend(slots.map(|slot| slot.service.clone()));
+            self.view.address_conflicts = conflicts;
+        }
     }
 
     fn review(&mut self, service: &ServiceKey, now: Now, out: &mut Outbox) {
@@ -301,6 +318,9 @@ impl Controller {
         let ask_roomier = is_own || self.auctioneer.has_unplaced();
         let change = self.view.cluster.set_register(register, ask_roomier);
         self.dirty.extend(change.services);
+        let own = self.view.cluster.register(self.view.me());
+        self.addresses_changed |= !self.view.address_conflicts.is_empty()
+            || own.is_some_and(|own| addresses::may_conflict(&own.report, &register.report));
         if change.roomier {
             self.auctioneer.retry_now(now.mono);
             if is_own {
@@ -341,6 +361,8 @@ impl Controller {
             self.publish_own(now);
         }
         let old = std::mem::replace(&mut self.view.desired, Arc::clone(&new));
+        // Addresses count only once their service is known.
+        self.addresses_changed = true;
         let ports = OnceCell::new();
         for service in inputs::changed_services(&old, &new) {
             let mut mine = self.view.cluster.set_service(service, &new);
@@ -453,6 +475,7 @@ impl Controller {
         cluster.note_silence(node, health, now.wall);
         let touched = cluster.set_health(node, health, desired);
         self.dirty.extend(touched);
+        self.addresses_changed = true;
         self.alerts.changed(now.mono);
         out.push(Request::NodeHealth { node, health });
         self.count_seen(now);

@@ -70,6 +70,7 @@ impl Engine {
             | Input::Pause
             | Input::Host { .. }
             | Input::Devices(_)
+            | Input::Packets(_)
             | Input::Measured(_)
             | Input::InUse(_)
             | Input::ClosedPorts(_)
@@ -134,6 +135,10 @@ impl Engine {
                 self.carry_out(requests, out);
             }
             Input::Devices(devices) => self.on_devices(devices, out),
+            Input::Packets(facts) => {
+                let requests = self.controller.packets_changed(facts, now);
+                self.carry_out(requests, out);
+            }
             Input::Measured(samples) => self.on_measured(samples, out),
             Input::InUse(slots) => self.controller.set_in_use(slots),
             Input::ClosedPorts(ports) => self.on_ports_closed(ports, out),

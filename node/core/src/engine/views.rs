@@ -1,6 +1,6 @@
 //! Read-only views of the engine's state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -8,18 +8,18 @@ use dunlin_gossip::membership::{MemberId, MemberState};
 use dunlin_gossip::replication::Metrics;
 use dunlin_state::desired::{
     AuditRecord, Command, Conflict, Desired, DocumentId, HistoryEntry, InvalidRegister, Rejection,
-    Removed,
+    Removed, Service,
 };
 use dunlin_state::model::{
-    BackupPolicy, ItemKey, NodeId, NodeRegister, NodeReport, ScaleDecision, ServiceKey,
+    BackupPolicy, ItemKey, NodeId, NodeRegister, NodeReport, Phase, ScaleDecision, ServiceKey,
     ServiceSpec, SlotId, VolumeId,
 };
 use dunlin_state::route::RouteTable;
 use dunlin_trust::Credential;
 
 use super::{Engine, VolumeCopy};
-use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::{Cluster, quorum};
 use crate::io::{NodeConfig, WorkloadId};
 use crate::planning::explain::Explanation;
 use crate::planning::plan::Plan;
@@ -88,6 +88,74 @@ impl Engine {
 
     pub fn health(&self, node: NodeId) -> NodeHealth {
         self.controller.health(node)
+    }
+
+    /// For each service, the nodes on which a container runs with an address that other hosts do not reach.
+    pub fn local_addresses(&self) -> BTreeMap<ServiceKey, BTreeSet<NodeId>> {
+        let mut found: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for register in self.reachable() {
+            for claim in register
+                .report
+                .claims
+                .iter()
+                .filter(|claim| claim.phase == Phase::Running)
+            {
+                let key = &claim.slot.service;
+                let spec = self
+                    .desired()
+                    .services
+                    .get(key)
+                    .and_then(|service| service.spec_of(&claim.revision));
+                if spec.is_some_and(|spec| spec.attachments(key).len() > claim.addresses.len()) {
+                    found.entry(key.clone()).or_default().insert(register.node);
+                }
+            }
+        }
+        found
+    }
+
+    /// The other members of a service's quorum that wait to follow its update.
+    pub fn waiting_members(&self, key: &ServiceKey) -> Vec<ServiceKey> {
+        let is_updated =
+            |service: &Service| service.rollout.previous.is_some() && !service.rollout.is_rollback;
+        if !self.desired().services.get(key).is_some_and(is_updated) {
+            return Vec::new();
+        }
+        let others = quorum::members(self.desired(), key).filter(|(other, member)| {
+            let claims = self.cluster().all_claims(other);
+            *other != key
+                && is_updated(member)
+                && !claims.is_empty()
+                && claims
+                    .iter()
+                    .all(|(_, claim)| claim.revision != member.revision)
+        });
+        others.map(|(other, _)| other.clone()).collect()
+    }
+
+    /// A service of each quorum that would lose its majority with one node although there are three, and that node.
+    pub fn gathered_quorums(&self) -> Vec<(ServiceKey, String)> {
+        let (desired, cluster) = (self.desired(), self.cluster());
+        let gathered = desired.services.keys().filter_map(|key| {
+            quorum::members(desired, key)
+                .next()
+                .filter(|(first, _)| *first == key && cluster.alive().len() >= 3)?;
+            let claims =
+                quorum::members(desired, key).flat_map(|(member, _)| cluster.all_claims(member));
+            let nodes: Vec<_> = claims
+                .filter(|(_, claim)| !claim.leaving)
+                .map(|(node, _)| node)
+                .collect();
+            let mut counts = BTreeMap::<NodeId, usize>::new();
+            for node in &nodes {
+                *counts.entry(*node).or_default() += 1;
+            }
+            let (node, _) = counts
+                .into_iter()
+                .find(|(_, count)| *count > 1 && 2 * count > nodes.len())?;
+            Some((key.clone(), cluster.register(node)?.report.name.clone()))
+        });
+        gathered.collect()
     }
 
     pub fn route_table(&self) -> RouteTable {
@@ -165,6 +233,10 @@ impl Engine {
     /// Whether this node is handing over its replicas because it is being stopped.
     pub fn is_pausing(&self) -> bool {
         self.controller.is_pausing()
+    }
+
+    pub(crate) fn awaits_quorum(&self, slot: &SlotId) -> bool {
+        self.controller.awaits_quorum(slot)
     }
 
     /// Whether this node is moving data to another node.

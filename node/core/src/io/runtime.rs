@@ -1,11 +1,12 @@
 //! The commands that the engine gives to the runtimes, and their events.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use dunlin_state::model::{
-    BadOutputs, Endpoint, HealthCheck, HttpTest, NodeId, Outputs, ServiceSpec, SlotId, VolumeId,
+    BadOutputs, Endpoint, HealthCheck, HttpTest, NodeId, Outputs, OwnAddress, Segment, ServiceSpec,
+    SlotId, VolumeId,
 };
 
 /// One attempt to run a slot on this node.
@@ -39,6 +40,8 @@ pub struct Workload {
     /// Milliseconds from now by which the replica must be dead, unless [`RuntimeCommand::Extend`] extends the deadline.
     /// `None` means no deadline.
     pub lease_ms: Option<u64>,
+    /// Its addresses. In other networks the engine chooses one, which is valid only on this host.
+    pub addresses: Vec<OwnAddress>,
 }
 
 /// Files that a replica has written through a bind mount.
@@ -57,6 +60,8 @@ pub struct Expected {
     /// Hash of the specification.
     pub revision: String,
     pub spec: Arc<ServiceSpec>,
+    /// The addresses that it will probably get, so that its bridges can be made.
+    pub addresses: Vec<OwnAddress>,
 }
 
 /// Commands to the runtimes. Every command is idempotent, and is answered by an event unless noted otherwise.
@@ -203,6 +208,8 @@ pub struct Running {
     pub volumes: Vec<VolumeId>,
     /// The endpoints of the TCP ports that its image exposes.
     pub exposes: Vec<Endpoint>,
+    /// Its addresses that are valid on all hosts; `None` if the runtime cannot tell.
+    pub addresses: Option<Vec<(Segment, Ipv4Addr)>>,
 }
 
 /// A replica that a runtime found from before the daemon's restart.

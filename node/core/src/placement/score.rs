@@ -10,7 +10,7 @@ use super::{NodeView, facts};
 use crate::hashing::{mix, node_hash, service_hash};
 
 /// One replica of the same service on the node outweighs any load: spreading comes first.
-const SAME_SERVICE_WEIGHT: i64 = 2_000_000_000_000;
+pub(super) const SAME_SERVICE_WEIGHT: i64 = 2_000_000_000_000;
 
 /// Replicas of one service on one node beyond which more make no difference; keeps scores in range.
 const MAX_SAME_SERVICE: u32 = 1_000_000;

@@ -4,6 +4,8 @@
 //! it; on one node, only the loss of that node does. So the auctioneer of such a service adds a bonus to the bids of
 //! nodes that have the project's data or capacity for all of it. Bidders cannot judge that, because it depends on other
 //! nodes' claims.
+//!
+//! Members of a quorum are there to survive the loss of a node. For them the bonus is negative.
 
 use std::collections::BTreeSet;
 
@@ -12,13 +14,15 @@ use dunlin_state::model::{
     Constraint, ConstraintOp, Mode, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, Strategy,
 };
 
-use super::score::PREFERENCE_WEIGHT;
+use super::score::{PREFERENCE_WEIGHT, SAME_SERVICE_WEIGHT};
 use super::{NodeView, Verdict, judge};
-use crate::cluster::Cluster;
 use crate::cluster::volumes::{self, files};
+use crate::cluster::{Cluster, quorum};
 
 /// Maximum number of other services considered: a larger project is really several applications.
 const MAX_OTHERS: usize = 32;
+/// Nodes without a member of its quorum that an auction waits for. In a larger cluster others answer anyway.
+const AWAITED: usize = 7;
 
 /// The bonus for one other service on the node: more than the difference between an empty node and a full one.
 const SERVICE_WEIGHT: i64 = PREFERENCE_WEIGHT * 110;
@@ -49,7 +53,7 @@ impl<'a> ProjectData<'a> {
     ) -> Option<Self> {
         let service = desired.services.get(key)?;
         let spec = &*service.spec;
-        if !seeks_company(key, service) {
+        if !has_company(key, service) {
             return None;
         }
         let others = others(desired, key, service).map(|(key, other)| Other {
@@ -58,6 +62,14 @@ impl<'a> ProjectData<'a> {
             nodes: placed(key, &other.spec),
         });
         let others: Vec<Other<'_>> = others.collect();
+        if quorum::is_member(service) {
+            return Some(Self {
+                key,
+                spec,
+                others,
+                weight: -SAME_SERVICE_WEIGHT / 2,
+            });
+        }
         let count = i64::try_from(others.len())
             .ok()
             .filter(|count| *count > 0)?;
@@ -67,6 +79,7 @@ impl<'a> ProjectData<'a> {
         let weight = least.map_or(SERVICE_WEIGHT, |least| {
             PREFERENCE_WEIGHT * least / 10 * 9 / (2 * count)
         });
+
         Some(Self {
             key,
             spec,
@@ -75,9 +88,39 @@ impl<'a> ProjectData<'a> {
         })
     }
 
+    /// Whether the others are members of its quorum, which it avoids.
+    pub(crate) fn is_quorum(&self) -> bool {
+        self.weight < 0
+    }
+
     /// Whether any of the others has a node.
     pub(crate) fn is_begun(&self) -> bool {
         self.others.iter().any(|other| !other.nodes.is_empty())
+    }
+
+    pub(crate) fn is_placed(&self, key: &ServiceKey) -> bool {
+        self.others
+            .iter()
+            .any(|other| other.key == key && !other.nodes.is_empty())
+    }
+
+    /// The nodes whose bids are worth waiting for.
+    pub(crate) fn favoured(&self, cluster: &Cluster) -> BTreeSet<NodeId> {
+        let mut nodes = self.nodes();
+        if !self.is_quorum() {
+            return nodes;
+        }
+        nodes.extend(
+            cluster
+                .all_claims(self.key)
+                .into_iter()
+                .map(|(node, _)| node),
+        );
+        cluster
+            .alive()
+            .filter(|node| !nodes.contains(node))
+            .take(AWAITED)
+            .collect()
     }
 
     /// Nodes that have data of the others.
@@ -95,7 +138,8 @@ impl<'a> ProjectData<'a> {
         for other in &self.others {
             if other.nodes.contains(&node.id) {
                 worth += 2;
-            } else if other.nodes.is_empty()
+            } else if !self.is_quorum()
+                && other.nodes.is_empty()
                 && matches!(judge(other.spec, other.key, &filled), Verdict::Fit { .. })
             {
                 filled.add_replica(other.key, other.spec);
@@ -106,7 +150,7 @@ impl<'a> ProjectData<'a> {
     }
 }
 
-/// Services of the same project that keep data, apart from the one itself.
+/// The other members of its quorum, or else the other services of its project that keep data.
 fn others<'a>(
     desired: &'a Desired,
     key: &'a ServiceKey,
@@ -115,13 +159,16 @@ fn others<'a>(
     let project = project_of(service);
     // `0` sorts before every other service name.
     let first = ServiceKey::new(key.namespace(), "0").ok();
-    let services = first.map(|first| desired.services.range(first..));
+    let services = first
+        .filter(|_| !quorum::is_member(service))
+        .map(|first| desired.services.range(first..));
     let services = services.into_iter().flatten();
     services
         .take_while(|(other, _)| other.namespace() == key.namespace())
         .filter(move |(other, known)| {
             *other != key && project_of(known) == project && keeps_data(other, known)
         })
+        .chain(quorum::members(desired, key).filter(move |(other, _)| *other != key))
         .take(MAX_OTHERS)
 }
 
@@ -131,7 +178,7 @@ pub(crate) fn leaders<'a>(
     desired: &'a Desired,
     key: &'a ServiceKey,
 ) -> Vec<(&'a ServiceKey, &'a Service)> {
-    let Some(service) = desired.services.get(key).filter(|s| seeks_company(key, s)) else {
+    let Some(service) = desired.services.get(key).filter(|s| has_company(key, s)) else {
         return Vec::new();
     };
     let rank = |service: &Service| {
@@ -179,6 +226,10 @@ pub(crate) fn nodes_of(
     nodes
 }
 
+fn has_company(key: &ServiceKey, service: &Service) -> bool {
+    quorum::is_member(service) || seeks_company(key, service)
+}
+
 fn seeks_company(key: &ServiceKey, service: &Service) -> bool {
     let spec = &service.spec;
     !spec.policy.apart
@@ -188,7 +239,7 @@ fn seeks_company(key: &ServiceKey, service: &Service) -> bool {
 }
 
 fn keeps_data(key: &ServiceKey, service: &Service) -> bool {
-    has_one_replica(service) && writes(key, &service.spec)
+    !quorum::is_member(service) && has_one_replica(service) && writes(key, &service.spec)
 }
 
 /// Excludes services with several replicas, which are meant to survive the loss of a node, and jobs, which end.

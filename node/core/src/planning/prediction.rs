@@ -10,9 +10,9 @@ use dunlin_state::model::{NodeId, SlotId};
 
 use super::plan::replacements;
 use crate::auction::ASK_ALL;
-use crate::cluster::ClusterView;
 use crate::cluster::liveness::{NodeHealth, REFUTATION_MS};
 use crate::cluster::sites::is_metered;
+use crate::cluster::{ClusterView, addresses};
 use crate::io::{Expected, Outbox, RuntimeCommand};
 use crate::timers::Timers;
 
@@ -76,8 +76,10 @@ fn expected(suspect: NodeId, view: &ClusterView) -> Vec<Expected> {
     }
     let expected = by_service.into_iter().filter_map(|(service, slot)| {
         let (revision, spec) = desired.services.get(&service)?.target(slot);
+        let slot = SlotId { service, slot };
         Some(Expected {
-            slot: SlotId { service, slot },
+            addresses: addresses::choose(&slot, spec, &[], view, 0),
+            slot,
             revision: revision.to_owned(),
             spec: Arc::clone(spec),
         })

@@ -14,6 +14,7 @@
 //! | [`update`], [`trial`], [`surge`] | changing to the next specification, and proving it |
 //! | [`adopt`], [`engine`], [`moving`] | adoption after a restart, a missing engine, a move from another node |
 
+mod addresses;
 mod adopt;
 mod checks;
 mod decision;
@@ -116,6 +117,8 @@ pub(crate) struct LocalReplica {
     engineless_since: Option<u64>,
     /// Whether it is not running because the engine is down, and may be tried on another node.
     is_stranded: bool,
+    /// How often it has changed its addresses after a conflict.
+    renumberings: u32,
 }
 
 /// The replica's state, in more detail than its reported [`Phase`].
@@ -212,6 +215,7 @@ impl LocalReplica {
             left_behind: None,
             engineless_since: None,
             is_stranded: false,
+            renumberings: 0,
         }
     }
 
@@ -439,5 +443,6 @@ impl LocalReplica {
         self.claim.phase = phase;
         self.claim.resources = Resources::ZERO;
         self.claim.host_ports.clear();
+        self.claim.addresses.clear();
     }
 }

@@ -1,12 +1,13 @@
 //! One bridge per service network. Engines forward nothing between bridges, so containers on this host that share no
 //! network cannot bypass the proxy to reach each other.
 //!
-//! Containers that are only in the default network of the default namespace stay on the engine's default bridge. That
-//! covers most containers and costs nothing. A bridge is created on first use and removed when it has no containers,
-//! not even stopped ones, which may be started again. Each bridge gets a small subnet ([`subnets`](super::subnets)),
-//! and an internal bridge can reach only this host ([`rules`](super::rules)).
+//! A bridge is created on first use and removed when it has no containers, not even stopped ones, which may be started
+//! again. It has the subnet of its network ([`segments`](super::segments)), or else one for this host alone
+//! ([`subnets`](super::subnets)); for `default/default` that is the engine's default bridge. An internal bridge can
+//! reach only this host ([`rules`](super::rules)).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 
 use bollard::errors::Error;
@@ -15,9 +16,10 @@ use bollard::models::{
     NetworkConnectRequest, NetworkCreateRequest, NetworkingConfig,
 };
 use bollard::query_parameters::ListNetworksOptions;
+use dunlin_clients::mac_of;
 use dunlin_core::io::Workload;
 use dunlin_state::model::{
-    Cidr, DEFAULT_NETWORK, Ipv6Options, Network, NetworkOptions, ServiceKey, networks_of,
+    Cidr, DEFAULT_NETWORK, Ipv6Options, NetworkOptions, OwnAddress, ServiceKey,
 };
 use tokio::sync::{Mutex, RwLock, RwLockReadGuard};
 use tracing::{debug, warn};
@@ -26,7 +28,7 @@ use super::super::StartError;
 use super::naming::Owner;
 use super::start::{message, refused, status};
 use super::subnets::{self, MemberAddresses, UsedSubnets};
-use super::{Engine, Inner, options, rules};
+use super::{Engine, Inner, rules, segments};
 
 const OWN_BRIDGE: &str = "bridge";
 
@@ -49,30 +51,6 @@ pub(super) struct Bridges {
 /// The networks of a replica by full name, each with the replica's options for it.
 pub(super) type Wanted = BTreeMap<String, NetworkOptions>;
 
-/// The networks that a replica should join. Empty if its specification sets another network mode.
-pub(super) fn wanted(workload: &Workload) -> Wanted {
-    let (service, spec) = (&workload.id.slot.service, &workload.spec);
-    if options::has_own_network(spec) {
-        return Wanted::new();
-    }
-    let special = spec.container.as_ref().map(|o| &o.network_options);
-    let of = |name: &str| {
-        special
-            .and_then(|s| s.get(name))
-            .cloned()
-            .unwrap_or_default()
-    };
-    if spec.networks.is_empty() {
-        let names = networks_of(service, &spec.networks);
-        return names
-            .into_iter()
-            .map(|name| (name, of(DEFAULT_NETWORK)))
-            .collect();
-    }
-    let one = |network: &Network| (network.full(service.namespace()), of(&network.to_string()));
-    spec.networks.iter().map(one).collect()
-}
-
 /// The bridges of one container: the bridge that it is created in, and the others.
 #[derive(Debug, Clone)]
 pub(super) struct AttachedBridges {
@@ -84,27 +62,36 @@ pub(super) struct AttachedBridges {
 
 impl AttachedBridges {
     /// `None` if the engine's default bridge suffices.
-    pub(super) fn of(owner: &Owner, wanted: &Wanted) -> Option<Self> {
-        if wanted
-            .iter()
-            .all(|(network, options)| is_plain(network, options))
-        {
-            return None;
-        }
-        let room = |(network, options): (&String, &NetworkOptions)| {
-            let name = match is_plain(network, options) {
-                true => OWN_BRIDGE.to_owned(),
-                false => owner.network_name(network, options),
-            };
-            (name, endpoint(options))
-        };
-        let ends: BTreeMap<String, EndpointSettings> = wanted.iter().map(room).collect();
-        let mut names = ends.keys().cloned();
-        Some(Self {
-            first: names.next()?,
-            others: names.collect(),
-            ends: ends.clone(),
+    pub(super) fn of(owner: &Owner, wanted: &Wanted, own: &[&OwnAddress]) -> Option<Self> {
+        let ends = wanted.iter().map(|(network, options)| {
+            match own.iter().find(|own| own.segment.network() == network) {
+                Some(own) => (
+                    owner.segment_name(&own.segment, options),
+                    own_endpoint(own.ip, options),
+                ),
+                None => (local_name(owner, network, options), endpoint(options)),
+            }
+        });
+        let ends: BTreeMap<String, EndpointSettings> = ends.collect();
+        let mut others: Vec<String> = ends.keys().cloned().collect();
+        others.iter().any(|name| name != OWN_BRIDGE).then(|| Self {
+            first: others.remove(0),
+            others,
+            ends,
         })
+    }
+
+    pub(super) fn default_bridge() -> Self {
+        Self {
+            first: OWN_BRIDGE.to_owned(),
+            others: Vec::new(),
+            ends: BTreeMap::new(),
+        }
+    }
+
+    /// Whether a container that was created with these bridges has the wanted own addresses.
+    pub(super) fn has_addresses_of(&self, ends: &HashMap<String, EndpointSettings>) -> bool {
+        segments::addresses(&self.ends) == segments::addresses(ends)
     }
 
     /// Makes the engine resolve a replica's names when this node cannot, so that containers on one host can at least
@@ -152,6 +139,24 @@ fn is_plain(network: &str, options: &NetworkOptions) -> bool {
     network == format!("{own}/{DEFAULT_NETWORK}") && *options == NetworkOptions::default()
 }
 
+/// The name of a network's bridge if its addresses are valid only on this host.
+pub(super) fn local_name(owner: &Owner, network: &str, options: &NetworkOptions) -> String {
+    match is_plain(network, options) {
+        true => OWN_BRIDGE.to_owned(),
+        false => owner.network_name(network, options),
+    }
+}
+
+fn own_endpoint(ip: Ipv4Addr, options: &NetworkOptions) -> EndpointSettings {
+    EndpointSettings {
+        mac_address: Some(mac_of(ip).map(|byte| format!("{byte:02x}")).join(":")),
+        ..endpoint(&NetworkOptions {
+            ipv4_address: Some(ip),
+            ..options.clone()
+        })
+    }
+}
+
 fn endpoint(options: &NetworkOptions) -> EndpointSettings {
     let address = options.has_address().then(|| EndpointIpamConfig {
         ipv4_address: options.ipv4_address.map(|address| address.to_string()),
@@ -170,40 +175,59 @@ impl Inner {
     pub(super) async fn attached(
         &self,
         engine: &Engine,
-        wanted: &Wanted,
+        workload: &Workload,
     ) -> Result<(Option<AttachedBridges>, RwLockReadGuard<'_, ()>), StartError> {
+        let wanted = &workload.spec.attachments(&workload.id.slot.service);
         let in_use = self.bridges.in_use.read().await;
         // A rootless engine's bridges do not use the host's packet filter.
         let internal = wanted.iter().find(|(_, options)| options.internal);
         if let Some((network, _)) = internal.filter(|_| engine.rootless) {
             return Err(cannot_seal(network, "its container engine is rootless"));
         }
-        let attached = AttachedBridges::of(&self.owner, wanted);
-        if attached.is_some() {
-            let _one = self.bridges.making.lock().await;
-            let mut made = false;
-            for (network, options) in wanted {
-                made |= self.make(engine, network, options).await?;
+        let _one = self.bridges.making.lock().await;
+        let mut own = Vec::new();
+        for (network, options) in wanted {
+            let address = workload
+                .addresses
+                .iter()
+                .find(|own| own.segment.network() == network);
+            if let Some(address) = address
+                && self.make_segment(engine, &address.segment, options).await?
+            {
+                own.push(address);
+            } else if !is_plain(network, options) {
+                self.make(
+                    engine,
+                    self.owner.network_name(network, options),
+                    network,
+                    options,
+                )
+                .await?;
             }
-            if made {
-                // From now on, the new bridge's addresses are recognised as container addresses.
-                self.networks.list(engine).await;
-            }
+        }
+        let mut attached = AttachedBridges::of(&self.owner, wanted, &own);
+        let mac = workload
+            .spec
+            .container
+            .as_ref()
+            .and_then(|options| options.mac_address.clone());
+        if let Some(first) = attached
+            .as_mut()
+            .and_then(|all| all.ends.get_mut(&all.first))
+        {
+            first.mac_address = mac.or(first.mac_address.take());
         }
         Ok((attached, in_use))
     }
 
-    /// Creates the bridge of a network unless it exists. Returns whether it was created.
-    async fn make(
+    /// Creates a bridge unless it exists.
+    pub(super) async fn make(
         &self,
         engine: &Engine,
+        name: String,
         network: &str,
         options: &NetworkOptions,
-    ) -> Result<bool, StartError> {
-        if is_plain(network, options) {
-            return Ok(false);
-        }
-        let name = self.owner.network_name(network, options);
+    ) -> Result<(), StartError> {
         let device = options.internal.then(|| device(&name));
         if let Some(device) = &device {
             if engine.remote {
@@ -217,7 +241,7 @@ impl Inner {
             sealed.map_err(|error| cannot_seal(network, &error.to_string()))?;
         }
         if engine.client.inspect_network(&name, None).await.is_ok() {
-            return Ok(false);
+            return Ok(());
         }
         let device = device.into_iter().map(|device| (DEVICE.to_owned(), device));
         let mtu = options.mtu.map(|mtu| (MTU.to_owned(), mtu.to_string()));
@@ -229,7 +253,10 @@ impl Inner {
             ..NetworkCreateRequest::default()
         };
         self.make_in_subnet(engine, (network, options), request)
-            .await
+            .await?;
+        // From now on, the new bridge's addresses are recognised as container addresses.
+        self.networks.list(engine).await;
+        Ok(())
     }
 
     /// Creates a bridge with the requested subnet, or else with a free one.
@@ -238,7 +265,7 @@ impl Inner {
         engine: &Engine,
         (network, options): (&str, &NetworkOptions),
         mut request: NetworkCreateRequest,
-    ) -> Result<bool, StartError> {
+    ) -> Result<(), StartError> {
         let members = self.bridges.members.get().map(Arc::as_ref);
         let mut taken = UsedSubnets::of(engine, members).await;
         let is_fixed = options.fixed || options.has_address();
@@ -278,12 +305,12 @@ impl Inner {
                 ..Ipam::default()
             });
             let error = match engine.client.create_network(request.clone()).await {
-                Ok(_) => return Ok(true),
+                Ok(_) => return Ok(()),
                 // A bridge with this name already exists.
-                Err(error) if status(&error) == Some(409) => return Ok(false),
+                Err(error) if status(&error) == Some(409) => return Ok(()),
                 Err(error) => error,
             };
-            match subnet.filter(|_| subnets::is_taken(&message(&error))) {
+            match subnet.filter(|_| !is_fixed && subnets::is_taken(&message(&error))) {
                 Some(subnet) => taken.add(subnet),
                 None => return Err(no_room(network, &error)),
             }
@@ -322,6 +349,7 @@ impl Inner {
     /// Removes this daemon's bridges that none of these containers uses, and restores the rules of the others.
     pub(super) async fn tear_down(&self, engine: &Engine, containers: &[ContainerSummary]) {
         self.note_missing(engine).await;
+        self.networks.list(engine).await;
         self.sweep_returns().await;
         self.open_firewall(engine).await;
         let alone = self.bridges.in_use.try_write();
@@ -338,18 +366,27 @@ impl Inner {
             .filter_map(|c| c.network_settings.as_ref()?.networks.as_ref())
             .flat_map(HashMap::keys)
             .collect();
-        let unused = networks.into_iter().filter_map(|network| {
-            let name = network.name.filter(|name| !used.contains(name))?;
-            Some((name, network.options.unwrap_or_default().remove(DEVICE)))
-        });
-        for (name, device) in unused {
-            // The engine refuses while a foreign container is attached.
-            if let Err(error) = engine.client.remove_network(&name).await {
-                debug!(name, %error, "a bridge could not be removed");
-            } else if let Some(device) = device {
-                rules::unseal(&device).await;
+        for network in networks {
+            if network
+                .name
+                .as_ref()
+                .is_some_and(|name| !used.contains(name))
+            {
+                remove(engine, &network).await;
             }
         }
+    }
+}
+
+/// Removes a bridge. The engine refuses while a container runs on it.
+pub(super) async fn remove(engine: &Engine, network: &bollard::models::Network) {
+    let name = network.name.as_deref().unwrap_or_default();
+    if let Err(error) = engine.client.remove_network(name).await {
+        return debug!(name, %error, "a bridge could not be removed");
+    }
+    segments::remove_leftover(network).await;
+    if let Some(device) = device_of(network) {
+        rules::unseal(device).await;
     }
 }
 
@@ -435,7 +472,7 @@ mod tests {
     fn attached(names: &[&str]) -> Option<(String, Vec<String>)> {
         let wanted = names.iter();
         let wanted = wanted.map(|name| ((*name).to_owned(), NetworkOptions::default()));
-        AttachedBridges::of(&owner(), &wanted.collect())
+        AttachedBridges::of(&owner(), &wanted.collect(), &[])
             .map(|attached| (attached.first, attached.others))
     }
 
@@ -464,7 +501,7 @@ mod tests {
             ("shop/a".to_owned(), inner),
             ("shop/b".to_owned(), NetworkOptions::default()),
         ]);
-        let attached = AttachedBridges::of(&owner(), &wanted).unwrap();
+        let attached = AttachedBridges::of(&owner(), &wanted, &[]).unwrap();
         assert_eq!(attached.first, "dunlin-aeaqca-shop.b");
         assert!(attached.others[0].starts_with("internal-dunlin-aeaqca"));
         assert!(device(&attached.others[0]).len() < 16);
@@ -478,7 +515,7 @@ mod tests {
             ..NetworkOptions::default()
         };
         let wanted = Wanted::from([("shop/a".to_owned(), fixed.clone())]);
-        let attached = AttachedBridges::of(&owner(), &wanted).unwrap();
+        let attached = AttachedBridges::of(&owner(), &wanted, &[]).unwrap();
         let mut body = ContainerCreateBody::default();
         attached.apply(&mut body);
         let ends = body.networking_config.unwrap().endpoints_config.unwrap();
@@ -487,7 +524,7 @@ mod tests {
         // All services of the network share its bridge.
         let others = Wanted::from([("shop/a".to_owned(), fixed.shared())]);
         assert_eq!(
-            AttachedBridges::of(&owner(), &others).unwrap().first,
+            AttachedBridges::of(&owner(), &others, &[]).unwrap().first,
             attached.first
         );
     }

@@ -121,8 +121,11 @@ async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
     let version = format!("/v{}", client.client_version());
     let client = client.with_request_modifier(move |request| mend(request, &version));
     let version = client.version().await?.version.unwrap_or_default();
-    let security = client.info().await?.security_options.unwrap_or_default();
+    let info = client.info().await?;
+    let security = info.security_options.unwrap_or_default();
+    let pools = info.default_address_pools.into_iter().flatten();
     Ok(Engine {
+        pools: pools.filter_map(|pool| pool.base?.parse().ok()).collect(),
         client,
         place: place.to_owned(),
         version,

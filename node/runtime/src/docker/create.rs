@@ -267,6 +267,7 @@ mod tests {
             given: BTreeMap::new(),
             reports_outputs: false,
             lease_ms: None,
+            addresses: Vec::new(),
         };
         let owner = Owner::new("c", node);
         let root = VolumeRoot::below(Path::new("/data"));

@@ -7,7 +7,8 @@ use std::collections::HashMap;
 
 use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{
-    NetworkOptions, Networks, NodeId, PublishMode, ServiceKey, Slot, SlotId, VolumeId, networks_of,
+    Cidr, NetworkOptions, Networks, NodeId, PublishMode, Segment, ServiceKey, Slot, SlotId,
+    VolumeId, networks_of,
 };
 
 use super::create::port_name;
@@ -108,15 +109,22 @@ impl Owner {
     /// The name of a network's bridge. It includes a hash of the network's options, because a bridge cannot be changed.
     /// A container's outbound traffic uses its first bridge by name, so internal bridges get names that sort last.
     pub(super) fn network_name(&self, network: &str, options: &NetworkOptions) -> String {
-        let (shared, node) = (options.shared(), self.node_part());
+        let node = self.node_part();
         let network = network.replacen('/', ".", 1).replacen('*', "_", 1);
-        if shared == NetworkOptions::default() {
-            return format!("dunlin-{node}-{network}");
+        let lead = if options.internal { "internal-" } else { "" };
+        match options.hash() {
+            Some(hash) => format!("{lead}dunlin-{node}.{hash}-{network}"),
+            None => format!("dunlin-{node}-{network}"),
         }
-        let text = serde_json::to_string(&shared).unwrap_or_default();
-        let hash = blake3::hash(text.as_bytes()).to_hex();
-        let lead = if shared.internal { "internal-" } else { "" };
-        format!("{lead}dunlin-{node}.{}-{network}", &hash[..8])
+    }
+
+    /// The name of a segment's bridge, from which [`segment_of`] reads the segment.
+    pub(super) fn segment_name(&self, segment: &Segment, options: &NetworkOptions) -> String {
+        let (name, subnet) = (
+            self.network_name(segment.network(), options),
+            segment.subnet,
+        );
+        format!("{name}_{}-{}", subnet.address(), subnet.prefix())
     }
 
     pub(super) fn network_labels(&self, network: &str) -> HashMap<String, String> {
@@ -230,6 +238,25 @@ impl Owner {
     }
 }
 
+/// The segment that a bridge of this name belongs to. `None` if its addresses are valid only on this host.
+pub(super) fn segment_of(bridge: &str) -> Option<Segment> {
+    let (rest, subnet) = bridge.rsplit_once('_')?;
+    let (address, prefix) = subnet.split_once('-')?;
+    let subnet = Cidr::new(address.parse().ok()?, prefix.parse().ok()?)?;
+    let (owner, network) = rest
+        .trim_start_matches("internal-")
+        .strip_prefix("dunlin-")?
+        .split_once('-')?;
+    let mut name = match network.split_once('.')? {
+        ("_", network) => format!("*/{network}"),
+        (namespace, network) => format!("{namespace}/{network}"),
+    };
+    if let Some((_node, hash)) = owner.split_once('.') {
+        name = format!("{name}#{hash}");
+    }
+    Some(Segment { name, subnet })
+}
+
 /// The label that holds a container's creation settings beyond its specification.
 pub(super) fn setting_label() -> String {
     format!("{PREFIX}setting")
@@ -283,6 +310,7 @@ mod tests {
             given: std::collections::BTreeMap::new(),
             reports_outputs: false,
             lease_ms: None,
+            addresses: Vec::new(),
         }
     }
 

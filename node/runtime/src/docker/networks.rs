@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use bollard::models::Network;
 use bollard::query_parameters::ListNetworksOptions;
-use tokio::sync::Notify;
+use dunlin_state::model::Cidr;
+use tokio::sync::{Notify, watch};
 use tracing::debug;
 
-use super::Engine;
+use super::{Engine, segments};
 
 /// Minimum interval between network listings, however many unknown peers send requests.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -24,6 +25,8 @@ pub(super) struct Networks {
     subnets: Mutex<Vec<Subnet>>,
     listed: Mutex<Option<Instant>>,
     wanted: Notify,
+    /// The subnets that no network of the cluster should get, since this host uses them otherwise.
+    pub(super) taken: watch::Sender<Vec<Cidr>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,12 +58,22 @@ impl Networks {
     /// Updates the subnets from the engine's networks.
     pub(super) async fn list(&self, engine: &Engine) {
         *self.listed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        // Before the list, so that a new bridge does not count as a route of the host.
+        let of_host = super::subnets::of_host();
         match engine
             .client
             .list_networks(None::<ListNetworksOptions>)
             .await
         {
             Ok(networks) => {
+                let taken = segments::taken(
+                    engine,
+                    &networks,
+                    of_host.into_iter().map(|(subnet, _)| subnet),
+                );
+                if *self.taken.borrow() != taken {
+                    self.taken.send_replace(taken);
+                }
                 let found = networks
                     .iter()
                     .flat_map(subnets)

@@ -14,12 +14,6 @@ use dunlin_state::model::{
 /// The default log driver, with which the engine stores logs in files.
 pub(super) const LOG_FILES: &str = "json-file";
 
-/// Whether the container uses a network other than the cluster's networks.
-pub(super) fn has_own_network(spec: &ServiceSpec) -> bool {
-    let options = spec.container.as_ref();
-    options.is_some_and(|options| options.network_mode.is_some())
-}
-
 /// The pull policy. `None` means that the image is pulled only if it is missing.
 pub(super) fn pull_policy(spec: &ServiceSpec) -> Option<PullPolicy> {
     spec.container.as_ref()?.pull_policy

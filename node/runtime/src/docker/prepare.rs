@@ -10,7 +10,7 @@ use dunlin_core::io::Workload;
 
 use super::super::{StartContext, StartError};
 use super::previous::PreviousContainer;
-use super::{Engine, Inner, bridges};
+use super::{Engine, Inner};
 
 /// The directory in which the kernel lists emulators for other architectures.
 const EMULATORS: &str = "/proc/sys/fs/binfmt_misc";
@@ -44,9 +44,9 @@ impl Inner {
         context: StartContext<'_>,
     ) -> Result<(), StartError> {
         let engine = self.engine_to_start()?;
-        let wanted = bridges::wanted(workload);
+
         let (attached, fetched) = tokio::join!(
-            async { self.attached(&engine, &wanted).await.map(drop) },
+            async { self.attached(&engine, workload).await.map(drop) },
             self.image_if_missing(&engine, workload, &context),
         );
         attached.and(fetched)

@@ -10,9 +10,12 @@
 //! - A container that is running when the next attempt starts was either started by another program, or written off
 //!   while its engine was unavailable. It is taken over or stopped, so a slot never runs twice on this node.
 
+use std::collections::{BTreeSet, HashMap};
+
 use bollard::errors::Error;
 use bollard::models::{
-    ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum, NetworkDisconnectRequest,
+    ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum, EndpointSettings,
+    NetworkDisconnectRequest,
 };
 use bollard::query_parameters::{RenameContainerOptions, StopContainerOptions};
 use dunlin_core::io::{Workload, WorkloadId};
@@ -40,6 +43,7 @@ pub(super) struct PreviousContainer {
     /// Whether the engine is removing the container, or was doing so when the host lost power. It can never start
     /// again.
     is_going: bool,
+    bridges: HashMap<String, EndpointSettings>,
 }
 
 impl PreviousContainer {
@@ -51,6 +55,10 @@ impl PreviousContainer {
             runs: found.state.is_some_and(is_alive),
             is_new: found.state == Some(ContainerSummaryStateEnum::CREATED),
             is_going: found.state.is_some_and(is_going),
+            bridges: found
+                .network_settings
+                .and_then(|settings| settings.networks)
+                .unwrap_or_default(),
         })
     }
 
@@ -180,11 +188,16 @@ impl Inner {
     ) -> Result<Live, StartError> {
         let container = &previous.container;
         self.stand_in_files(workload, previous).await;
+        let default = AttachedBridges::default_bridge();
+        let wanted = attached.unwrap_or(&default);
+        if !wanted.has_addresses_of(&previous.bridges) {
+            self.enter_anew(engine, previous, wanted).await?;
+        }
         if let Err(error) = engine.client.start_container(container, None).await {
             let Some(attached) = attached.filter(|_| lacks_network(&error)) else {
                 return Err(refused("start", &error));
             };
-            self.enter_anew(engine, container, attached).await?;
+            self.enter_anew(engine, previous, attached).await?;
             let started = engine.client.start_container(container, None);
             started.await.map_err(|error| refused("start", &error))?;
         }
@@ -261,20 +274,29 @@ impl Inner {
         }
     }
 
-    /// Reattaches a stopped container to its bridges, which were removed and recreated.
+    /// Reattaches a stopped container, whose bridges were recreated or whose addresses have changed.
     async fn enter_anew(
         &self,
         engine: &Engine,
-        container: &str,
+        previous: &PreviousContainer,
         attached: &AttachedBridges,
     ) -> Result<(), StartError> {
-        for room in std::iter::once(&attached.first).chain(&attached.others) {
+        let container = &previous.container;
+        let wanted = std::iter::once(&attached.first).chain(&attached.others);
+        for room in previous
+            .bridges
+            .keys()
+            .chain(wanted.clone())
+            .collect::<BTreeSet<_>>()
+        {
             let leave = NetworkDisconnectRequest {
                 container: container.to_owned(),
                 force: Some(true),
             };
             // The container may not be attached to this bridge.
             let _left = engine.client.disconnect_network(room, leave).await;
+        }
+        for room in wanted {
             let enter = attached.connect(container, room);
             let entered = engine.client.connect_network(room, enter).await;
             entered.map_err(|error| refused("connect", &error))?;

@@ -13,8 +13,8 @@ use tracing::debug;
 
 use super::{Engine, Inner};
 
-/// Line in `resolv.conf` for the engine's built-in DNS server.
-const OF_ENGINE: &str = "nameserver 127.0.0.11";
+/// Docker's built-in DNS server. Podman's listens on the gateways, and hides from this node which container asks.
+const OF_DOCKER: &str = "127.0.0.11";
 
 /// Size limit in bytes. A longer file was not written by an engine.
 const MAX_BYTES: u64 = 64 * 1024;
@@ -33,11 +33,16 @@ impl Inner {
         let Some(path) = path else {
             return;
         };
+        let ends = found
+            .network_settings
+            .iter()
+            .flat_map(|settings| settings.networks.iter().flatten());
+        let gateways: Vec<_> = ends.filter_map(|(_, end)| end.gateway.clone()).collect();
         let written = tokio::task::spawn_blocking(move || {
             if fs::metadata(&path)?.len() > MAX_BYTES {
                 return Ok(());
             }
-            match lead(&fs::read_to_string(&path)?, server) {
+            match lead(&fs::read_to_string(&path)?, server, &gateways) {
                 // Overwrite in place, because the container's mount follows the inode, not the name.
                 Some(text) => fs::write(&path, text),
                 None => Ok(()),
@@ -51,8 +56,14 @@ impl Inner {
 }
 
 /// Returns the file with `server` in place of the engine, or `None` if it does not name the engine.
-fn lead(text: &str, server: IpAddr) -> Option<String> {
-    let is_engine = |line: &str| line.trim() == OF_ENGINE;
+fn lead(text: &str, server: IpAddr, gateways: &[String]) -> Option<String> {
+    let is_engine = |line: &str| {
+        line.trim()
+            .strip_prefix("nameserver ")
+            .is_some_and(|address| {
+                address == OF_DOCKER || gateways.iter().any(|gateway| gateway == address)
+            })
+    };
     let lines = text.lines().map(|line| match is_engine(line) {
         true => format!("nameserver {server}\n"),
         false => format!("{line}\n"),
@@ -69,9 +80,12 @@ mod tests {
         let server = [10, 93, 0, 1].into();
         let text = "# By the engine.\nnameserver 127.0.0.11\nsearch shop.dunlin.internal\noptions ndots:2\n";
         let expected = text.replace("127.0.0.11", "10.93.0.1");
-        assert_eq!(lead(text, server), Some(expected));
+        let gateways = ["10.94.0.1".to_owned()];
+        for text in [text, &text.replace("127.0.0.11", &gateways[0])] {
+            assert_eq!(lead(text, server, &gateways).as_ref(), Some(&expected));
+        }
         for other in ["", "nameserver 192.0.2.1\n", "# nameserver 127.0.0.11\n"] {
-            assert_eq!(lead(other, server), None, "{other}");
+            assert_eq!(lead(other, server, &gateways), None, "{other}");
         }
     }
 }

@@ -208,7 +208,7 @@ fn added(result: Result<(), Error>) -> io::Result<()> {
     }
 }
 
-fn to_io(error: Error) -> io::Error {
+pub(super) fn to_io(error: Error) -> io::Error {
     match error {
         Error::NetlinkError(message) => message.to_io(),
         other => io::Error::other(other.to_string()),

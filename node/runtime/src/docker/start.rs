@@ -12,13 +12,13 @@ use tokio::sync::RwLockReadGuard;
 use tracing::warn;
 
 use super::super::{Live, StartContext, StartError};
-use super::bridges::{self, AttachedBridges};
+use super::bridges::AttachedBridges;
 use super::images::Image;
 use super::join::Joined;
 use super::naming::{Labelled, setting_label};
 use super::previous::PreviousContainer;
 use super::setting::Setting;
-use super::{Engine, Inner, create, health, hooks, join, sources};
+use super::{Engine, Inner, create, health, hooks, join, segments, sources};
 
 const MAX_MESSAGE: usize = 300;
 
@@ -89,16 +89,19 @@ impl Inner {
         engine: &Engine,
         workload: &Workload,
     ) -> Result<Surroundings<'_>, StartError> {
-        let (mut attached, in_use) = self.attached(engine, &bridges::wanted(workload)).await?;
+        let (mut attached, in_use) = self.attached(engine, workload).await?;
         if let (Some(attached), None) = (&mut attached, &self.resolver) {
             attached.call(workload);
         }
         let joined = self.joined(engine, workload).await?;
+        // Own addresses are left out, since a container can get others and keep its files.
+        let wanted = workload.spec.attachments(&workload.id.slot.service);
+        let local = AttachedBridges::of(&self.owner, &wanted, &[]);
         let setting = Setting {
             outputs: &workload.given,
             resolver: self.resolver.as_ref(),
             publish_on: engine.rootless.then_some(self.advertise),
-            bridges: attached.as_ref().map(|all| (&*all.first, &*all.others)),
+            bridges: local.as_ref().map(|all| (&*all.first, &*all.others)),
             joined: &joined,
         };
         Ok(Surroundings {
@@ -325,6 +328,7 @@ impl Inner {
             image_health: None,
             volumes: self.own_volumes(found),
             exposes: exposes(found, own),
+            addresses: segments::of_running(found),
         }
     }
 
@@ -405,6 +409,7 @@ pub(super) fn refused(what: &str, error: &Error) -> StartError {
         || [
             "already allocated",
             "address already in use",
+            "Address already in use",
             "could not select device driver",
             "executable file not found",
             "no such file or directory",

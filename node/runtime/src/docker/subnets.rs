@@ -1,5 +1,5 @@
-//! Allocates small subnets for bridges. The engine gives each of its bridges about 65,000 addresses, and runs out after
-//! thirty.
+//! Allocates small subnets for bridges whose addresses are valid only on this host. The engine gives each of its bridges
+//! about 65,000 addresses, and runs out after thirty.
 //!
 //! The subnets come from Docker's own default range, starting at the end, which Docker reaches last. An engine with
 //! configured address pools chooses the subnets itself.
@@ -55,14 +55,12 @@ impl fmt::Display for Holder {
 
 impl UsedSubnets {
     pub(super) async fn of(engine: &Engine, members: Option<&dyn MemberAddresses>) -> Self {
-        let mut taken = Self::default();
-        let pools = engine.client.info().await.ok();
-        let pools = pools.and_then(|info| info.default_address_pools);
-        taken.left_to_engine = engine.remote || pools.is_some_and(|pools| !pools.is_empty());
+        let mut taken = Self {
+            left_to_engine: engine.remote || !engine.pools.is_empty(),
+            ..Self::default()
+        };
         if !engine.remote {
-            let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-            taken.subnets.extend(routes(&read("/proc/net/route")));
-            taken.subnets.extend(servers(&read("/etc/resolv.conf")));
+            taken.subnets.extend(of_host());
         }
         if let Some(members) = members {
             // A bridge that overlaps the members' addresses would make them unreachable from this host.
@@ -118,6 +116,14 @@ impl UsedSubnets {
         let others: Vec<&Cidr> = self.subnets.keys().filter(|s| !is_same(s)).collect();
         all.find(|subnet| !same.contains(subnet) && !others.iter().any(|s| s.overlaps(subnet)))
     }
+}
+
+/// The subnets that this host routes, and its DNS servers.
+pub(super) fn of_host() -> Vec<(Cidr, Holder)> {
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let mut used = routes(&read("/proc/net/route"));
+    used.extend(servers(&read("/etc/resolv.conf")));
+    used
 }
 
 /// A private IPv6 subnet for a bridge (RFC 4193), derived from the hash of its name, so that bridges have

@@ -112,6 +112,7 @@ fn workload(secrets: Vec<FileMount>, configs: Vec<FileMount>) -> Workload {
         given: BTreeMap::new(),
         reports_outputs: false,
         lease_ms: None,
+        addresses: Vec::new(),
     }
 }
 

@@ -54,6 +54,7 @@ impl Inner {
                     image_health: None,
                     volumes: Vec::new(),
                     exposes: Vec::new(),
+                    addresses: None,
                 },
                 revision: spec.revision.clone(),
                 exited: Some((code, oom)),

@@ -99,6 +99,7 @@ async fn start(lab: &mut Lab, namespace: &str, attempt: u32, spec: &ServiceSpec)
         given: BTreeMap::new(),
         reports_outputs: false,
         lease_ms: None,
+        addresses: Vec::new(),
     };
     lab.send(RuntimeCommand::Start(Box::new(workload))).await;
     loop {

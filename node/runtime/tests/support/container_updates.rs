@@ -128,6 +128,7 @@ async fn the_replica_of_a_suspect_gets_its_image_and_network_and_no_container() 
         ..container("exec sleep 1000")
     };
     let replicas = vec![Expected {
+        addresses: Vec::new(),
         slot: support::id(0).slot,
         revision: lab.revision.clone(),
         spec: spec.clone().into(),

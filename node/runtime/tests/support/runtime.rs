@@ -264,6 +264,7 @@ impl Lab {
 
     fn workload(&mut self, slot: u32, number: u32, spec: ServiceSpec) -> Workload {
         Workload {
+            addresses: Vec::new(),
             id: attempt(slot, number),
             revision: self.revision.clone(),
             spec: Arc::new(spec),

@@ -23,6 +23,7 @@ pub(crate) fn at_rest(world: &Simulation) -> Vec<String> {
     wrong.extend(super::rollouts::outdated(world));
     wrong.extend(super::rollouts::not_undone(world));
     wrong.extend(routes_are_whole(world));
+    wrong.extend(super::addresses::ambiguous(world));
     wrong.extend(clashes_are_reported(world));
     wrong.extend(super::evenness::uneven(world));
     wrong.extend(super::moves::uneven(world));

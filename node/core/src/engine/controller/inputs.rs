@@ -11,7 +11,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::{Desired, PublishedPorts, Rules, Service};
 use dunlin_state::model::{
     BackupMark, ClosedPort, HostPort, KeptData, Lineage, Load, MAX_KEPT, NodeId, NodeRegister,
-    NodeReport, ServiceKey, ServiceSpec, SlotId, StandbyCopy, VolumeId,
+    NodeReport, PacketFacts, ServiceKey, ServiceSpec, SlotId, StandbyCopy, VolumeId,
 };
 use dunlin_state::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
 
@@ -215,6 +215,7 @@ impl Controller {
         if !adopted && self.replicas.is_adopted() {
             let committed = self.replicas.commitments.committed();
             self.view.startup.allow_excess(committed);
+            self.addresses_changed = true;
             self.review_all_own();
         }
         self.settle(now, &mut out);
@@ -254,6 +255,14 @@ impl Controller {
                 self.replicas.engine_came(&self.view, now, &mut out);
             }
         }
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn packets_changed(&mut self, facts: Arc<PacketFacts>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.view.host.facts.packets = Some(facts);
+        self.publish_own(now);
         self.settle(now, &mut out);
         out
     }
@@ -308,7 +317,7 @@ impl Controller {
     /// Hands over this node's replicas and takes no more until it restarts: its daemon is about to be stopped.
     pub fn pause(&mut self, now: Now) -> Outbox {
         let mut out = self.outbox();
-        self.services.pause();
+        self.view.pausing = true;
         self.derive_desired(now, &mut out);
         self.settle(now, &mut out);
         out

@@ -1,3 +1,4 @@
+mod addresses;
 mod alerts;
 mod chaos;
 mod containers;
@@ -12,6 +13,7 @@ mod planning;
 mod predicting;
 mod preempting;
 mod preferences;
+mod quorums;
 mod returning;
 mod rough;
 mod scaling;

@@ -8,7 +8,7 @@ use dunlin_state::model::{
     BackupPolicy, Claim, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport, Resources,
     ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange, VolumeId,
 };
-use dunlin_state::route::{self, RouteTable};
+use dunlin_state::route::{self, Contact, RouteTable};
 
 use super::Controller;
 use crate::cluster::liveness::NodeHealth;
@@ -18,6 +18,7 @@ use crate::planning::explain::{Explanation, Sources, explain};
 use crate::planning::plan::{Plan, plan};
 use crate::planning::rebalance::{Forecast, forecast};
 use crate::planning::standby::{Copied, wanted};
+use crate::replicas::quorum;
 use crate::secrets::recipients;
 use crate::services::backups::{self, DueBackup};
 use crate::services::depend::{Gate, Wait};
@@ -81,16 +82,25 @@ impl Controller {
     pub fn route_table(&self, range: VipRange) -> RouteTable {
         let desired = &self.view.desired;
         let mut table = route::of_services(desired, range);
-        for (_node, known) in self.view.cluster.nodes() {
+        for (node, known) in self.view.cluster.nodes() {
             let Some(register) = known.register.as_ref() else {
                 continue;
             };
+            let contact = match known.health {
+                _ if node == self.view.me() => Contact::Own,
+                NodeHealth::Alive if known.trusted => Contact::Current,
+                NodeHealth::Alive | NodeHealth::Suspect => Contact::Doubtful,
+                NodeHealth::Gone => Contact::Lost,
+                NodeHealth::Left => continue,
+            };
+            route::add_replicas(&mut table, register, desired, contact);
             if !known.health.holds_claims() {
                 continue;
             }
             let serving = known.health == NodeHealth::Alive && known.trusted;
             route::add_node(&mut table, register, desired, serving);
         }
+        table.lacks_replicas = route::lacks_replicas(&table, desired);
         table
     }
 
@@ -104,6 +114,11 @@ impl Controller {
             own_refusal: &|revision| self.replicas.refusal(service, revision, now),
         };
         explain(service, &sources)
+    }
+
+    /// Whether a drain must leave this replica alone for now, for the sake of its quorum.
+    pub(crate) fn awaits_quorum(&self, slot: &SlotId) -> bool {
+        quorum::waits(slot, quorum::Disruption::Drain, &self.view).is_some()
     }
 
     /// The dependency that the current revision of a service waits for, if any.
@@ -187,7 +202,7 @@ impl Controller {
 
     /// Whether this node is handing over its replicas because it is being stopped.
     pub fn is_pausing(&self) -> bool {
-        self.services.is_pausing()
+        self.view.pausing
     }
 
     /// Whether this node is moving data to another node.

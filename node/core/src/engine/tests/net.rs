@@ -446,5 +446,6 @@ fn running(id: &WorkloadId) -> Running {
         image_health: None,
         volumes: Vec::new(),
         exposes: Vec::new(),
+        addresses: None,
     }
 }

@@ -23,6 +23,15 @@ pub(super) fn explain(
     let name = project_of(service)?;
     let others = project(key, sources).filter(ProjectData::is_begun)?.nodes();
     let own = nodes_of(sources.cluster, key, &service.spec);
+    if let Some(quorum) = &service.spec.policy.quorum {
+        return Some(match own.intersection(&others).next() {
+            Some(node) => format!(
+                "shares {} with another member of the quorum '{quorum}'",
+                name_of(*node, sources)
+            ),
+            None => format!("keeps away from the other members of the quorum '{quorum}'"),
+        });
+    }
     let all: BTreeSet<NodeId> = own.union(&others).copied().collect();
     if all.len() == 1 {
         return Some(format!("keeps the data of '{name}' on one node"));

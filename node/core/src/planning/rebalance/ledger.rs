@@ -9,8 +9,8 @@ use dunlin_state::model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::{Cluster, quorum};
 
 /// Why no replica of a service is moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +23,7 @@ pub enum Stays {
     Data,
     /// The service must never run twice at the same time.
     Strict,
+    Quorum,
     /// A rollout of the service is under way or paused.
     Rollout,
     /// Not every replica is ready and proven.
@@ -40,7 +41,7 @@ impl fmt::Display for Stays {
                 "it runs where the data of its volumes is: 'rebalance: true' moves both, with a pause of \
                  seconds, unless other replicas use that data too"
             }
-            Self::Strict => "it is a strict singleton",
+            Self::Quorum => "it is a member of a quorum", Self::Strict => "it is a strict singleton",
             Self::Rollout => "its rollout is under way, or paused",
             Self::Unready => "not all of its replicas are ready and proven",
         })
@@ -149,6 +150,9 @@ fn may_move(key: &ServiceKey, service: &Service, desired: &Desired) -> Result<()
         }
         None if !spec.volumes.is_empty() => return Err(Stays::Volumes),
         Some(true) | None => {}
+    }
+    if quorum::is_member(service) && spec.policy.rebalance.is_none() {
+        return Err(Stays::Quorum);
     }
     // In a move with data, the old replica stops before the new one starts.
     if spec.policy.is_strict() && !with_data {

@@ -56,6 +56,7 @@ impl LocalReplica {
             return Next::Nothing;
         }
         let started_at = self.claim.started_at;
+        self.confirm_addresses(&running, around);
         self.set_running(running, around.now.wall, around.now.mono);
         self.claim.started_at = started_at.or(self.claim.started_at);
         // Secrets and configs may have changed while the daemon was down.

@@ -10,9 +10,11 @@ use dunlin_state::windows::in_words;
 use super::waits::Bar;
 use super::{LocalReplica, Stage, surge};
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::quorum::is_member;
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::Evicted;
 use crate::placement::{NodeView, Reason, Verdict, judge, matches_constraints};
+use crate::replicas::quorum::{self, Disruption};
 use crate::replicas::volumes::writers;
 use crate::replicas::votes::Votes;
 use crate::services::depend::Gate;
@@ -22,6 +24,8 @@ use crate::services::rollout::Rollout;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Decision {
     Keep,
+    /// Stay as it is until its quorum can spare it.
+    AwaitQuorum(String),
     /// Stay until another node has the slot.
     Leave(String),
     /// Stop it, and restart it when it may run again. The flag says whether the stop is urgent.
@@ -56,8 +60,18 @@ impl LocalReplica {
         match (self.bar(votes, view, now), decision) {
             (
                 Some(Bar { why, urgent }),
-                Decision::Keep | Decision::Leave(_) | Decision::Replace | Decision::ReplaceSoon,
+                Decision::AwaitQuorum(_)
+                | Decision::Keep
+                | Decision::Leave(_)
+                | Decision::Replace
+                | Decision::ReplaceSoon,
             ) if self.may_run() => Decision::Halt(why, urgent),
+            (_, Decision::Keep | Decision::AwaitQuorum(_) | Decision::Leave(_))
+                if self.may_run()
+                    && let Some(why) = self.address_conflict(view) =>
+            {
+                Decision::Halt(why.to_owned(), false)
+            }
             (_, decision) => decision,
         }
     }
@@ -97,7 +111,7 @@ fn decide(
         return Decision::Stop(format!("{} runs it", other.short()));
     }
     if let Some(winner) = beaten_by(held, service, view) {
-        return Decision::Stop(format!("{} holds the slot", winner.short()));
+        return Decision::Stop(format!("{} holds the slot", view.name(winner)));
     }
     let (_, target) = service.target(claim.slot.slot);
     if !held.may_run() && held.stage != Stage::Ended {
@@ -116,7 +130,11 @@ fn decide(
     }
     let intent = view.desired.nodes.get(&view.me());
     if let Some(intent) = intent.filter(|i| i.availability == Availability::Drained) {
-        return go(held, service, view, why_drained(intent));
+        let wait = (!claim.leaving).then(|| quorum::waits(&claim.slot, Disruption::Drain, view));
+        return match wait.flatten() {
+            Some(why) => Decision::AwaitQuorum(why),
+            None => go(held, service, view, why_drained(intent)),
+        };
     }
     if let Some(why) = held.is_lost(view) {
         return go(held, service, view, why);
@@ -195,6 +213,11 @@ fn update(
     };
     if waits && !is_stranded(claim, service) {
         return Decision::Keep;
+    }
+    if !claim.leaving
+        && let Some(why) = quorum::waits(&claim.slot, Disruption::Update, view)
+    {
+        return Decision::AwaitQuorum(why);
     }
     if let Some(decision) = surge::step(held, service, view, &node) {
         return decision;
@@ -386,10 +409,16 @@ fn beaten_by(held: &LocalReplica, service: &Service, view: &ClusterView) -> Opti
         .claims_of(&slot.service, slot.slot)
         .filter(|(node, _)| *node != me && view.cluster.health(*node) == NodeHealth::Alive)
         .filter(|(node, _)| view.cluster.is_trusted(*node))
-        .filter(|(node, _)| !is_excluded(*node, service))
+        .filter(|(node, _)| !service.spec.placement.excludes(*node))
         .find(|(node, other)| {
             let better = beats((node, other), (&me, &held.claim)).is_gt();
-            if other.leaving {
+            // A quorum may refuse the successor a moment after it has opened its port.
+            let is_unproven = is_member(service)
+                && held.claim.leaving
+                && held.serves()
+                && other.trial != Trial::Proven
+                && !view.pausing;
+            if other.leaving || is_unproven {
                 false
             } else if is_settled(other) && !is_about_to_change(other, &held.claim, service, view) {
                 better || held.claim.leaving || is_pointless(&held.claim, service)
@@ -398,15 +427,6 @@ fn beaten_by(held: &LocalReplica, service: &Service, view: &ClusterView) -> Opti
             }
         })
         .map(|(node, _)| node)
-}
-
-/// Whether the specification's `node.id` constraints exclude this node. All other constraints test self-reported
-/// properties: a malicious member can lie about those, but not about its id.
-fn is_excluded(node: NodeId, service: &Service) -> bool {
-    let id = node.to_string();
-    let constraints = service.spec.placement.constraints.iter();
-    let mut by_id = constraints.filter(|c| c.key().eq_ignore_ascii_case("node.id"));
-    by_id.any(|constraint| !constraint.holds(Some(&id)))
 }
 
 /// Whether the other replica may stop at any moment for an update that this one already has. Yielding to it now could

@@ -6,6 +6,7 @@ use dunlin_state::model::{NodeId, Phase, ServiceSpec, Trial};
 
 use super::update::Successor;
 use super::{LocalReplica, Stage, Surroundings};
+use crate::cluster::addresses;
 use crate::io::{Running, RuntimeCommand, Workload, WorkloadId};
 use crate::replicas::{outputs, volumes};
 use crate::services::rollout::Rollout;
@@ -103,6 +104,7 @@ impl LocalReplica {
         if let Some(why) = self.spent(around) {
             return self.fail_run(&why, around);
         }
+        self.claim_addresses(around);
         if self.has_to_wait(around) {
             return around.report();
         }
@@ -148,6 +150,12 @@ impl LocalReplica {
             volumes: around.shared.volumes.expected(self, spec),
             files: volumes::needed_files(&id.slot, spec, view),
             lease_ms: None,
+            addresses: match id == self.id() {
+                true => self.claim.addresses.clone(),
+                false => {
+                    addresses::choose(&id.slot, spec, &self.claim.addresses, view, around.now.wall)
+                }
+            },
             id,
         }
     }
@@ -178,6 +186,7 @@ impl LocalReplica {
         match self.stage {
             Stage::Starting { .. } => {
                 let exposes = running.exposes.clone();
+                self.confirm_addresses(&running, around);
                 self.set_running(running, around.now.wall, around.now.mono);
                 self.await_port(exposes, around.view);
                 around.report();

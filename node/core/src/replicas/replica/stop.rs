@@ -9,6 +9,7 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::commitments::lease::FENCE_GRACE_MS;
 use crate::io::RuntimeCommand;
+use crate::replicas::quorum;
 
 /// Milliseconds before rechecking an update that waits for offers to expire.
 pub(crate) const REPLACE_SOON_MS: u64 = 200;
@@ -35,7 +36,11 @@ impl LocalReplica {
         if decision != Decision::Replace {
             self.turn_since = None;
         }
+        self.say_of_quorum(&decision, around);
         match (decision, service) {
+            (Decision::AwaitQuorum(_), _) => {
+                around.revisit(&self.claim.slot, around.now.mono + LOOK_MS)
+            }
             (Decision::Keep, _) => self.keep(around),
             (Decision::Leave(why), _) => self.leave(&why, around),
             (Decision::Halt(why, urgent), _) => self.halt(&why, urgent, around),
@@ -62,6 +67,10 @@ impl LocalReplica {
         if self.follow_settings(around) == Next::Release {
             return Next::Release;
         }
+        if !self.may_run() && self.address_conflict(around.view).is_some() {
+            self.claim_addresses(around);
+            around.save();
+        }
         self.follow_round(around);
         self.follow_update(around);
         self.note_recorded(around.view);
@@ -74,6 +83,17 @@ impl LocalReplica {
             return Next::Release;
         }
         Next::Nothing
+    }
+
+    fn say_of_quorum(&mut self, decision: &Decision, around: &mut Surroundings<'_>) {
+        let said = self.claim.message.as_deref().unwrap_or_default();
+        match decision {
+            Decision::AwaitQuorum(why) if said == why => return,
+            Decision::AwaitQuorum(why) => self.say(why),
+            _ if said.starts_with(quorum::WAITS) => self.claim.message = None,
+            _ => return,
+        }
+        around.report();
     }
 
     fn keep(&mut self, around: &mut Surroundings<'_>) {

@@ -14,6 +14,9 @@ const DEADLINE_MS: u64 = 120_000;
 /// Consecutive failed starts that fail the revision. Fewer may be a hiccup of a registry or an engine.
 const START_TRIES: u32 = 3;
 
+/// Milliseconds for which a member of a quorum must be ready on a new node: the others may still refuse it.
+const MOVED_MEMBER_MS: u64 = 5_000;
+
 impl LocalReplica {
     pub(super) fn judge_trial(&mut self, around: &mut Surroundings<'_>) {
         let now = around.now.mono;
@@ -82,7 +85,17 @@ impl LocalReplica {
 
     pub(super) fn trial_due(&self) -> Option<u64> {
         let ready = self.ready_since;
-        let proven = ready.map(|at| at.saturating_add(self.monitor_ms));
+        let is_member = self
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.policy.quorum.is_some());
+        let has_moved = self.claim.epoch > 1 && !self.in_place;
+        let least = if is_member && has_moved {
+            MOVED_MEMBER_MS
+        } else {
+            0
+        };
+        let proven = ready.map(|at| at.saturating_add(self.monitor_ms.max(least)));
         match (self.claim.trial, &self.stage) {
             (Trial::Proven, _) => None,
             (Trial::Pending | Trial::Failed(_), Stage::Running { .. }) if proven.is_some() => {

@@ -384,6 +384,7 @@ impl TestCluster {
             image_health: None,
             volumes: volume.into_iter().collect(),
             exposes: exposed.map(|(port, _)| end(*port)).into_iter().collect(),
+            addresses: None,
         }
     }
 }
