@@ -1,4 +1,4 @@
-//! Measures Redis and a download between containers on two hosts, beside Swarm's overlay network.
+//! Measures Redis and a download between containers on two hosts, beside Swarm's overlay and WireGuard.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,6 +7,7 @@ use std::process::Command;
 use super::results::{Comparison, OWN};
 use super::scripts::{found, lacks, stdout};
 use super::swarm::Swarm;
+use super::wireguard::Tunnel;
 use super::{Bench, machine};
 use dunlin_tests::lab::{Lab, LabError, Workloads, eventually};
 
@@ -35,10 +36,24 @@ pub(super) async fn run(bench: &Bench, taken: &mut Comparison) -> Result<(), Lab
     let lab = Lab::start(&bench.binary, 2, Workloads::Containers).await?;
     let _swarm = Swarm::form(&lab)?;
     import_image(&lab)?;
-    let mut clients = [
-        (OWN, start_with_dunlin(&lab)?),
+    let mut clients = vec![
+        (OWN, start_with_dunlin(&lab, "vip")?),
+        ("dunlin, own addresses", start_with_dunlin(&lab, "dnsrr")?),
         ("swarm overlay", start_on_overlay(&lab)?),
     ];
+    let mut _tunnel = None;
+    if let Some(reason) = lacks(&["wireguard-go", "wg"]) {
+        taken.skipped.push(reason);
+    } else {
+        let version = machine::version(&found("wireguard-go"), &["--version"]);
+        taken.versions.insert("wireguard-go".to_owned(), version);
+        _tunnel = Some(Tunnel::open(&lab)?);
+        let server = format!("--add-host=server:{}", Tunnel::address(1));
+        clients.push((
+            "wireguard-go",
+            start_with_docker(&lab, &["--network=host", &server], &["--network=host"])?,
+        ));
+    }
     for (_, client) in &clients {
         eventually("Redis answers from the other host", 60, async || {
             Ok(redis(&lab, client, "-c 1 -n 100").is_ok())
@@ -78,14 +93,16 @@ fn import_image(lab: &Lab) -> Result<(), LabError> {
 }
 
 /// Starts the client on the first host and the server on the second. Returns the client's container.
-fn start_with_dunlin(lab: &Lab) -> Result<String, LabError> {
+fn start_with_dunlin(lab: &Lab, mode: &str) -> Result<String, LabError> {
     let on = |host: usize| {
         let name = lab.hosts[host].name();
-        format!("image: {IMAGE}, deploy: {{placement: {{constraints: [node.hostname=={name}]}}}}")
+        format!(
+            "image: {IMAGE}, deploy: {{endpoint_mode: {mode}, placement: {{constraints: [node.hostname=={name}]}}}}"
+        )
     };
     let text = format!(
-        "name: across\nservices:\n  \
-         client: {{{}, command: [busybox, sleep, '9999'], labels: [client]}}\n  \
+        "name: {mode}\nservices:\n  \
+         client: {{{}, command: [busybox, sleep, '9999'], labels: [{mode}]}}\n  \
          server: {{{}, command: [busybox, sh, -c, '{SERVE}'], expose: [80, 6379]}}\n",
         on(0),
         on(1)
@@ -93,18 +110,36 @@ fn start_with_dunlin(lab: &Lab) -> Result<String, LabError> {
     let file = lab.folder().join("compose.yaml");
     fs::write(&file, text).map_err(|e| LabError::new("write a Compose file", e))?;
     stdout(lab.hosts[0].command().args(["deploy", "--file"]).arg(file))?;
-    lab.hosts[0].docker(&["ps", "--quiet", "--filter", "label=client"])
+    lab.hosts[0].docker(&["ps", "--quiet", "--filter", &format!("label={mode}")])
 }
 
 /// Like [`start_with_dunlin`]. The client reaches the server directly, without Swarm's load balancer.
 fn start_on_overlay(lab: &Lab) -> Result<String, LabError> {
     lab.hosts[0].docker(&["network", "create", "-d=overlay", "--attachable", "peer"])?;
-    let run = |host: usize, name, script| {
-        let options = ["run", "--detach", "--network=peer", "--name", name];
-        lab.hosts[host].docker(&[options, [IMAGE, "busybox", "sh", "-c", script]].concat())
+    start_with_docker(
+        lab,
+        &["--network=peer"],
+        &["--network=peer", "--name=server"],
+    )
+}
+
+fn start_with_docker(
+    lab: &Lab,
+    of_client: &[&str],
+    of_server: &[&str],
+) -> Result<String, LabError> {
+    let run = |host: usize, options: &[&str], script| {
+        lab.hosts[host].docker(
+            &[
+                &["run", "--detach"],
+                options,
+                &[IMAGE, "busybox", "sh", "-c", script],
+            ]
+            .concat(),
+        )
     };
-    run(1, "server", SERVE)?;
-    run(0, "client", "exec busybox sleep 9999")
+    run(1, of_server, SERVE)?;
+    run(0, of_client, "exec busybox sleep 9999")
 }
 
 /// Requests per second.

@@ -22,6 +22,7 @@ mod soak;
 mod summary;
 mod swarm;
 mod update;
+mod wireguard;
 
 use std::path::PathBuf;
 
