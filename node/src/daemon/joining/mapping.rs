@@ -1,6 +1,7 @@
 //! Asks the router to forward the membership port, once a member is reached only through a relay.
 //!
-//! It tries PCP and NAT-PMP, then UPnP, and only with the default gateway. A mapping that is not renewed expires.
+//! It tries PCP and NAT-PMP, then UPnP, and only with the default gateway. A mapping that is not renewed expires,
+//! unless the router has only permanent ones.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use crab_nat::{GatewayAddress, InternetProtocol, PortMapping, PortMappingOptions, TimeoutConfig};
 use dunlin_base::host::addresses;
 use dunlin_gossip::net::Tunnel;
-use igd_next::{PortMappingProtocol, SearchOptions};
+use igd_next::{AddAnyPortError, PortMappingProtocol, SearchOptions};
 
 const LIFETIME_S: u32 = 1_800;
 
@@ -85,13 +86,45 @@ fn by_upnp(router: Ipv4Addr, own: SocketAddr, before: Option<u16>) -> Result<u16
         return Err(format!("{} is not this host's router", found.addr.ip()));
     }
     let udp = PortMappingProtocol::UDP;
-    let renewed = |port: &u16| {
-        found
-            .add_port(udp, *port, own, LIFETIME_S, "dunlin")
-            .is_ok()
-    };
-    match before.filter(renewed) {
-        Some(port) => Ok(port),
-        None => (found.add_any_port(udp, own, LIFETIME_S, "dunlin")).map_err(|e| e.to_string()),
+    let this = |port, seconds| found.add_port(udp, port, own, seconds, "dunlin").is_ok();
+    let any = |seconds| found.add_any_port(udp, own, seconds, "dunlin");
+    lease(this, any, before, own.port()).map_err(|error| error.to_string())
+}
+
+/// `this` maps a given outside port for so many seconds, and `any` lets the router choose one.
+fn lease(
+    this: impl Fn(u16, u32) -> bool,
+    any: impl Fn(u32) -> Result<u16, AddAnyPortError>,
+    before: Option<u16>,
+    own: u16,
+) -> Result<u16, AddAnyPortError> {
+    const PERMANENT: u32 = 0;
+    match before
+        .filter(|port| this(*port, LIFETIME_S))
+        .map_or_else(|| any(LIFETIME_S), Ok)
+    {
+        // Always the same few ports, so that restarts do not fill the router's table.
+        Err(AddAnyPortError::OnlyPermanentLeasesSupported) => {
+            let mut ports = before.into_iter().chain((own..=u16::MAX).take(16));
+            ports
+                .find(|port| this(*port, PERMANENT))
+                .ok_or(AddAnyPortError::NoPortsAvailable)
+        }
+        leased => leased,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_router_without_leases_gets_a_permanent_mapping() {
+        let this = |port, seconds| port != 7_000 && seconds == 0;
+        let permanent = |_| Err(AddAnyPortError::OnlyPermanentLeasesSupported);
+        assert_eq!(lease(this, permanent, None, 7_000).ok(), Some(7_001));
+        assert_eq!(lease(this, permanent, Some(7_005), 7_000).ok(), Some(7_005));
+        let refuses = |_| Err(AddAnyPortError::ActionNotAuthorized);
+        assert!(lease(this, refuses, None, 7_000).is_err());
     }
 }
