@@ -66,6 +66,7 @@ pub(crate) struct Target {
     wanted: Option<u32>,
     started: bool,
     is_new: bool,
+    is_rollback: bool,
 }
 
 impl Target {
@@ -77,6 +78,7 @@ impl Target {
             wanted: None,
             started: false,
             is_new: false,
+            is_rollback: false,
         }
     }
 
@@ -91,6 +93,12 @@ impl Target {
     #[must_use]
     pub(crate) fn of_scale(mut self, replicas: u32) -> Self {
         self.wanted = Some(replicas);
+        self
+    }
+
+    #[must_use]
+    pub(crate) fn of_rollback(mut self) -> Self {
+        self.is_rollback = true;
         self
     }
 
@@ -440,6 +448,7 @@ impl<'t> Watch<'t> {
             let (ready, wanted): (u32, u32) =
                 (all().map(|p| p.ready).sum(), all().map(|p| p.wanted).sum());
             let state = match (ready > 0 && self.targets.iter().all(|t| t.is_new), one) {
+                (_, true) if self.targets[0].is_rollback => "is rolled back".to_owned(),
                 (true, true) => format!("runs, {ready} of {wanted} ready"),
                 (true, false) => format!("run, {ready} of {wanted} ready"),
                 (false, true) => "is up to date".to_owned(),

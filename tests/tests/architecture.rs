@@ -38,6 +38,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dunlin-core",
             "dunlin-clients",
             "dunlin-files",
+            "dunlin-outbound",
         ],
     ),
     ("dunlin-compose", &["dunlin-state"]),
@@ -149,6 +150,7 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("rustic_core", "dunlin-backup", &["node/backup/src"]),
     ("reqwest", "dunlin-outbound", &["node/outbound/src"]),
     ("openidconnect", "dunlin-server", &["node/server/src/panel"]),
+    ("lettre", "dunlin-monitor", &["node/monitor/src/alerts"]),
     ("maud", "dunlin-panel", &["node/panel/src"]),
 ];
 

@@ -359,5 +359,9 @@ pub(super) async fn update(
     for note in report.notes {
         context.out.note(note)?;
     }
-    progress::wait(&targets(report.services), wait, context).await
+    let mut targets = targets(report.services);
+    if matches!(change, ServiceChange::Revision(_)) {
+        targets = targets.into_iter().map(Target::of_rollback).collect();
+    }
+    progress::wait(&targets, wait, context).await
 }

@@ -1,6 +1,7 @@
 //! `dunlin restart`: restarts replicas one at a time, as in an update.
 //!
-//! A tag that was pushed again gets its new image. Unchanged services keep their containers, with their files.
+//! A tag that was pushed again gets its new image, unless that was rolled back. Unchanged services keep their
+//! containers, with their files.
 
 use clap::Args;
 use dunlin_api::{Exit, ServiceChange};

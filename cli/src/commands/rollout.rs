@@ -177,7 +177,7 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
             steered => steered?,
         };
         let status = context.client.rollout(&key).await?;
-        let target = Target::new(key).of_revision(status.revision);
+        let target = Target::new(key).of_revision(status.revision).of_rollback();
         return progress::wait(&[target], &args.wait, context).await;
     };
     let list = context.client.revisions(&key).await?.revisions;

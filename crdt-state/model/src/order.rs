@@ -77,6 +77,7 @@ mod tests {
                     history: Vec::new(),
                     health: None,
                     failed_update: None,
+                    updated_at_restart: None,
                     outputs: crate::Outputs::default(),
                 };
                 (NodeId::from_bytes([node; 32]), claim)

@@ -57,6 +57,10 @@ pub struct Policy {
     /// absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follow_tag: Option<String>,
+    /// Whether the file asks for `failure_action: pause`. The same action as a mere default lets a failed unattended
+    /// update roll back.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pauses_on_failure: bool,
 }
 
 fn project_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {

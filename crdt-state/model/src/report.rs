@@ -149,8 +149,11 @@ pub struct Claim {
     pub resources: Resources,
     pub host_ports: Vec<HostPort>,
     pub endpoints: Vec<Endpoint>,
-    /// Number of restarts after the first start.
+    /// Number of starts after the first one, including those for updates.
     pub restarts: u32,
+    /// The value of `restarts` at the first start of this revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub updated_at_restart: Option<u32>,
     pub last_exit: Option<ExitReport>,
     /// The reason why the replica is not running, cut to 300 characters.
     pub message: Option<String>,
@@ -192,6 +195,12 @@ pub struct FailedUpdate {
 }
 
 impl Claim {
+    /// The restarts that users see. As in Docker, an update begins the count anew.
+    pub fn restarts_since_update(&self) -> u32 {
+        self.restarts
+            .saturating_sub(self.updated_at_restart.unwrap_or(0))
+    }
+
     /// The claim of a slot that was just won, before anything was started.
     pub fn won(slot: SlotId, epoch: u64, revision: &str, spec: &ServiceSpec, since: u64) -> Self {
         Self {
@@ -216,6 +225,7 @@ impl Claim {
             outputs: Outputs::default(),
             health: None,
             failed_update: None,
+            updated_at_restart: None,
         }
     }
 }

@@ -127,6 +127,12 @@ pub enum RolloutChange {
     Promote,
     /// The rollout is complete. Nodes issue this once every slot has proven the new specification.
     Finish,
+    /// Marks the rollout that the preceding deploy begins as one that no user watches.
+    Unattended,
+    /// Records that the preceding deploy goes back from the image with this digest.
+    Reject(String),
+    /// The tag names the running image again, so an automatic rollback is no fault any more.
+    Withdrawn,
     Rollback {
         reason: Option<String>,
     },

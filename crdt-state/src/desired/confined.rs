@@ -139,6 +139,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         keeps_node: _,
         follow_ms: _,
         follow_tag: _,
+        pauses_on_failure: _,
     } = policy;
     let mut volumes = backups.keys().chain(standby.keys());
     match volumes.find(|volume| volume.contains('/')) {
@@ -197,7 +198,8 @@ pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rej
         match command {
             Command::Deploy { service, spec, .. } => check(service, spec)?,
             Command::Rollout {
-                change: RolloutChange::Finish,
+                // The last two only accompany a deploy.
+                change: RolloutChange::Finish | RolloutChange::Unattended | RolloutChange::Reject(_),
                 ..
             } => {}
             // A rollout command rewrites the previous specification.

@@ -209,6 +209,7 @@ fn summary(aspect: Aspect, register: &Register, base: Option<&Register>) -> Stri
             changed.truncate(MAX_SUMMARY_FIELDS);
             match (changed.is_empty(), more) {
                 (true, _) => "deployed".to_owned(),
+                _ if changed == ["restarts"] => "restarted".to_owned(),
                 (false, 0) => format!("changed {}", changed.join(", ")),
                 (false, more) => format!("changed {} and {more} more", changed.join(", ")),
             }
@@ -239,6 +240,7 @@ fn rollout_summary(fields: &serde_json::Map<String, serde_json::Value>) -> Strin
         (Some(true), ..) => "rollout paused".to_owned(),
         (_, Some(true), _) => "rolled back".to_owned(),
         (_, _, Some(slots)) => format!("rollout to {slots} slots"),
+        (_, _, None) if flag("unattended") == Some(true) => "automatic update".to_owned(),
         (_, _, None) => "rollout".to_owned(),
     };
     match text("reason") {

@@ -9,8 +9,8 @@ use super::jobs::Jobs;
 use super::trust::TrustRecords;
 use super::vips::Assigned;
 use crate::model::{
-    Availability, Hook, Hooks, Job, NodeId, Outcome, Quota, Rebalancing, RunId, ServiceKey,
-    ServiceSpec, Slot, UpdatePolicy, Window,
+    Availability, Hook, Hooks, ImageRef, Job, NodeId, Outcome, Quota, Rebalancing, RunId,
+    ServiceKey, ServiceSpec, Slot, UpdatePolicy, Window,
 };
 
 /// Desired state at one moment. Cheap to clone and never changed in place.
@@ -58,9 +58,14 @@ pub struct Rollout {
     pub reason: Option<String>,
     /// Whether a followed tag or a webhook began this rollout, or the one that it rolls back.
     pub unattended: bool,
+    /// Digests of images that earlier rollouts have undone, newest first. Read [`Service::rejected_images`].
+    pub rejected: Vec<String>,
 }
 
 impl Rollout {
+    /// A tag rarely returns to an image from before so many rollbacks.
+    pub(super) const MAX_REJECTED: usize = 8;
+
     /// The prefix of the reason if a user paused or rolled back. Other reasons describe a failure.
     pub const BY: &str = "by ";
 
@@ -137,6 +142,32 @@ impl Service {
         rollback
             .filter(|_| self.rollout.is_rollback)
             .unwrap_or(&self.spec.update)
+    }
+
+    /// Milliseconds for which a new replica has to be ready to be proven. The default is short because a user waits
+    /// for it; an unattended update has the time to catch a program that crashes after its start.
+    pub fn monitor_ms(&self) -> u64 {
+        const UNATTENDED_MS: u64 = 15_000;
+        let (set, rollout) = (self.update().monitor_ms, &self.rollout);
+        let is_on_trial = rollout.unattended && !rollout.is_rollback && !rollout.done;
+        match is_on_trial && set == UpdatePolicy::default().monitor_ms {
+            true => UNATTENDED_MS,
+            false => set,
+        }
+    }
+
+    /// The digests of images that were rolled back, newest first. Only a deploy that names one brings it back.
+    pub fn rejected_images(&self) -> impl Iterator<Item = &str> {
+        let undone = self
+            .rollout
+            .previous
+            .iter()
+            .filter(|_| self.rollout.is_rollback);
+        let undone = undone.filter_map(|undone| ImageRef::new(&undone.spec.image).digest);
+        let runs = ImageRef::new(&self.spec.image).digest;
+        let all = undone.chain(self.rollout.rejected.iter().map(String::as_str));
+        all.filter(move |digest| Some(*digest) != runs)
+            .take(Rollout::MAX_REJECTED)
     }
 
     /// Whether the service is a job. A job has no replicas itself; its runs have.

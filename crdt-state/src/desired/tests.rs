@@ -19,6 +19,7 @@ mod refused;
 mod roles;
 mod sharing;
 mod signed;
+mod unattended;
 mod undo;
 mod vips;
 mod visible;

@@ -179,6 +179,8 @@ pub(super) struct StoredRollout {
     pub(super) reason: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) unattended: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) rejected: Vec<String>,
 }
 
 impl Value for RolloutValue {
@@ -189,6 +191,10 @@ impl Value for RolloutValue {
             serde_json::Value::Null => None,
             json => Some(SpecValue::read(json)?.previous()),
         };
+        let rejected = stored
+            .rejected
+            .into_iter()
+            .filter(|digest| digest.len() <= MAX_DIGEST);
         // A revision cannot be its own rollback target.
         let previous = previous.filter(|previous| previous.revision != stored.revision);
         Ok(Self {
@@ -203,6 +209,7 @@ impl Value for RolloutValue {
                 hooks: stored.hooks,
                 reason: stored.reason.map(|r| r.chars().take(MAX_REASON).collect()),
                 unattended: stored.unattended,
+                rejected: rejected.take(Rollout::MAX_REJECTED).collect(),
             }),
         })
     }
@@ -230,6 +237,9 @@ impl Value for DoneValue {
         Ok(Self(revision))
     }
 }
+
+/// Longest digest of a rejected image, in bytes. SHA-512 fits.
+const MAX_DIGEST: usize = 160;
 
 /// Longest reason of a rollout, in characters.
 const MAX_REASON: usize = 300;

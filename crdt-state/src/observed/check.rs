@@ -317,6 +317,7 @@ pub fn size(register: &NodeRegister) -> usize {
             + claim.message.as_ref().map_or(0, String::len)
             + claim.workload.as_ref().map_or(0, String::len)
             + STEP * claim.history.len()
+            + claim.updated_at_restart.map_or(0, |_| STEP)
             + claim
                 .last_exit
                 .iter()

@@ -69,5 +69,6 @@ fn claim_of(name: &str, slot: Slot) -> Claim {
         outputs: crate::model::Outputs::default(),
         health: None,
         failed_update: None,
+        updated_at_restart: None,
     }
 }

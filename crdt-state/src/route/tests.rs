@@ -75,6 +75,7 @@ fn claim(name: &str, index: u32, phase: Phase, ready: bool) -> Claim {
         outputs: crate::model::Outputs::default(),
         health: None,
         failed_update: None,
+        updated_at_restart: None,
     }
 }
 

@@ -79,17 +79,19 @@ pub enum AlertService {
     Discord,
     Telegram,
     Gotify,
+    Matrix,
     Mail,
 }
 
 impl AlertService {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Webhook,
         Self::Ntfy,
         Self::Slack,
         Self::Discord,
         Self::Telegram,
         Self::Gotify,
+        Self::Matrix,
         Self::Mail,
     ];
 
@@ -102,6 +104,7 @@ impl AlertService {
             Self::Discord => "discord",
             Self::Telegram => "telegram",
             Self::Gotify => "gotify",
+            Self::Matrix => "matrix",
             Self::Mail => "mail",
         }
     }
@@ -118,7 +121,7 @@ pub struct AlertAddress {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BadAlertAddress {
     #[error(
-        "an address begins with https://, http:// or smtp://, with slack+, discord+, ntfy+, gotify+ or telegram+ before it where the host does not say which service it is"
+        "an address begins with https://, http:// or smtp://, with slack+, discord+, ntfy+, gotify+, matrix+ or telegram+ before it where the host does not say which service it is"
     )]
     Scheme,
     #[error(transparent)]
@@ -132,6 +135,9 @@ impl FromStr for AlertAddress {
 
     fn from_str(text: &str) -> Result<Self, BadAlertAddress> {
         let mut url: Url = text.parse()?;
+        if let Some(plain) = of_watchtower(&url)? {
+            url = plain.parse()?;
+        }
         let (named, scheme) = named(&url.scheme)?;
         url.scheme = scheme;
         let service = named.unwrap_or_else(|| guess(&url));
@@ -139,6 +145,38 @@ impl FromStr for AlertAddress {
         address.check()?;
         Ok(address)
     }
+}
+
+/// Translates the addresses of Watchtower, which have no server in the place of the host.
+fn of_watchtower(url: &Url) -> Result<Option<String>, BadAlertAddress> {
+    let lacks = |what| Err(BadAlertAddress::Lacks(what));
+    let Some(token) = url.user.as_ref().filter(|_| url.plain_path() == "/") else {
+        return Ok(None);
+    };
+    Ok(Some(match (url.scheme.as_str(), url.host.as_str()) {
+        ("discord", id) => format!(
+            "https://discord.com/api/webhooks/{id}/{token}{}",
+            &url.path[1..]
+        ),
+        ("telegram", "telegram") => {
+            let chat = url.query("chats").or_else(|| url.query("channels"));
+            let Some(chat) = chat.filter(|chat| !chat.is_empty() && !chat.contains(',')) else {
+                return lacks(
+                    "a receiver has one chat of Telegram: telegram://TOKEN@telegram?chats=CHAT",
+                );
+            };
+            let chat = chat.replace(':', "&message_thread_id=");
+            format!("https://api.telegram.org/bot{token}/sendMessage?chat_id={chat}")
+        }
+        ("slack", _) => match token.strip_prefix("hook:") {
+            Some(hook) => format!(
+                "https://hooks.slack.com/services/{}",
+                hook.replace('-', "/")
+            ),
+            None => return lacks("Slack needs a webhook: https://hooks.slack.com/services/…"),
+        },
+        _ => return Ok(None),
+    }))
 }
 
 /// Splits a scheme such as `slack+https` into the service and the URL scheme.
@@ -193,6 +231,15 @@ impl AlertAddress {
             AlertService::Gotify if url.query("token").is_none() => {
                 lacks("the address of Gotify lacks the token: https://HOST/message?token=TOKEN")
             }
+            AlertService::Matrix if self.matrix().is_none() => lacks(
+                "Matrix needs an access token without a user, and the id of one room: matrix://:TOKEN@HOST/?rooms=!ID:SERVER",
+            ),
+            AlertService::Mail if url.query("tls").is_some_and(|tls| tls != "unverified") => {
+                lacks("tls= has one value, 'unverified', which accepts any certificate")
+            }
+            AlertService::Mail if url.query("helo").is_some_and(|name| !is_host_name(&name)) => {
+                lacks("helo= needs a host name")
+            }
             AlertService::Mail if self.recipients().is_empty() => lacks(
                 "the address of a mail server lacks the recipient: smtp://USER:PASSWORD@HOST:587/?to=MAIL&from=MAIL",
             ),
@@ -201,6 +248,13 @@ impl AlertAddress {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The access token and the room of a Matrix address.
+    pub fn matrix(&self) -> Option<(String, String)> {
+        let ((user, token), room) = (self.url.login()?, self.url.query("rooms")?);
+        let is_one_room = room.starts_with('!') && !room.contains(',');
+        (user.is_empty() && !token.is_empty() && is_one_room).then_some((token, room))
     }
 
     /// The mail recipients, from the `to` parameter.
@@ -216,6 +270,11 @@ impl AlertAddress {
         from.or_else(|| self.recipients().into_iter().next())
             .unwrap_or_default()
     }
+}
+
+fn is_host_name(text: &str) -> bool {
+    let fine = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
+    !text.is_empty() && text.bytes().all(fine)
 }
 
 /// Whether the address is safe to put unescaped into an SMTP command and a header.
@@ -313,6 +372,11 @@ mod tests {
             "smtp://mail.example.com/",
             "smtp://mail.example.com/?to=a%0d%0ab@c",
             "mail+https://example.com/?to=a@b",
+            "smtp://mail.example.com/?to=a@b&helo=a%0d%0aQUIT",
+            "smtp://mail.example.com/?to=a@b&tls=no",
+            "matrix://user:password@example.com/?rooms=!a:b",
+            "telegram://1:x@telegram?chats=1,2",
+            "slack://xoxb:1-2-3@C001",
         ] {
             assert!(bad.parse::<AlertAddress>().is_err(), "{bad:?}");
         }
@@ -324,5 +388,22 @@ mod tests {
             !shown.contains("hidden") && !shown.contains("pass"),
             "{shown}"
         );
+    }
+
+    #[test]
+    fn addresses_of_watchtower_lead_to_their_services() {
+        for (theirs, plain) in [
+            ("discord://x@12", "https://discord.com/api/webhooks/12/x"),
+            (
+                "slack://hook:T-B-X@webhook",
+                "https://hooks.slack.com/services/T/B/X",
+            ),
+            (
+                "telegram://1:x@telegram?chats=-5:7",
+                "https://api.telegram.org/bot1:x/sendMessage?chat_id=-5&message_thread_id=7",
+            ),
+        ] {
+            assert_eq!(read(theirs), read(plain));
+        }
     }
 }

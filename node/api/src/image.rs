@@ -26,6 +26,9 @@ pub struct ImageQuestion {
     /// content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known: Option<String>,
+    /// The name of a service of the namespace that runs this tag. The answer then describes its possible updates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub updates_of: Option<String>,
 }
 
 /// Where to resolve a tag.
@@ -38,7 +41,7 @@ pub enum ImageLook {
     /// In the registry, if the node does not have the image.
     #[default]
     NodeFirst,
-    /// On the node, if the registry gives no result.
+    /// In the registry. If that gives no result, only an image that was built or loaded on the node counts.
     RegistryFirst,
 }
 
@@ -69,7 +72,14 @@ pub struct ImageContent {
     /// The image's architectures, such as `arm64`, if they are known and the nodes differ in architecture.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub archs: Vec<String>,
-    /// Why the tag could not be resolved.
+    /// With `updates_of`: the newest tag in the service's range or, without a range, the newest patch, minor and major
+    /// version.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<String>,
+    /// With `updates_of`: why no automatic update takes the tag's image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<String>,
+    /// Why the tag could not be resolved, or the versions could not be listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

@@ -72,11 +72,15 @@ impl FromStr for Url {
 impl Url {
     /// The decoded value of a query parameter.
     pub fn query(&self, name: &str) -> Option<String> {
-        let (_, query) = self.path.split_once('?')?;
-        let mut words = query.split('&').filter_map(|word| word.split_once('='));
-        words
-            .find(|(key, _)| *key == name)
-            .map(|(_, value)| decode(value))
+        self.parameters()
+            .find_map(|(key, value)| (key == name).then_some(value))
+    }
+
+    /// The query parameters, with decoded values.
+    pub fn parameters(&self) -> impl Iterator<Item = (&str, String)> {
+        let (_, query) = self.path.split_once('?').unwrap_or_default();
+        let words = query.split('&').filter_map(|word| word.split_once('='));
+        words.map(|(key, value)| (key, decode(value)))
     }
 
     /// The path without the query.

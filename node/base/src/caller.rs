@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dunlin_api::routes::Segments as _;
 use dunlin_api::{ErrorBody, ErrorCode, Operation, Right};
-use dunlin_state::desired::{Command, GrantKind, TrustCommand};
+use dunlin_state::desired::{Command, GrantKind, RolloutChange, TrustCommand};
 use dunlin_state::model::{ServiceKey, ServiceSpec};
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
@@ -175,7 +175,13 @@ impl Caller {
     pub(crate) fn may_propose(&self, command: &Command) -> Result<(), Failure> {
         match (command, &self.rights) {
             (
-                Command::Deploy { service, .. } | Command::AskRun { service, .. },
+                Command::Deploy { service, .. }
+                | Command::AskRun { service, .. }
+                | Command::Rollout {
+                    service,
+                    change: RolloutChange::Unattended | RolloutChange::Withdrawn,
+                    ..
+                },
                 Rights::ImageTrigger(own),
             ) if service == own => return Ok(()),
             (Command::Trust(TrustCommand::Grant { grant, .. }), Rights::Login)

@@ -10,7 +10,7 @@ use dunlin_core::handover::Change;
 use dunlin_core::io::VolumeEvent;
 use dunlin_runtime::MemberAddresses;
 use dunlin_state::desired::{Command, Desired, Rejection, check_commands};
-use dunlin_state::model::{Load, Problem, ServiceKey, StandbyCopy};
+use dunlin_state::model::{Load, Problem, ServiceKey, StandbyCopy, UncheckedTag};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use thiserror::Error;
@@ -45,6 +45,7 @@ pub enum Request {
     Volume(VolumeEvent),
     Handover(Change),
     Copies(Vec<StandbyCopy>),
+    UncheckedTags(Vec<UncheckedTag>),
     /// Measured load of autoscaled services.
     Measured(BTreeMap<ServiceKey, Load>),
     /// The problems that this node has detected on its own host.
@@ -252,6 +253,10 @@ impl EngineHandle {
     /// Reports this node's consistent standby copies of volumes that are active on other nodes.
     pub fn copies(&self, copies: Vec<StandbyCopy>) -> Result<(), Unanswered> {
         self.send(Request::Copies(copies))
+    }
+
+    pub fn unchecked_tags(&self, tags: Vec<UncheckedTag>) -> Result<(), Unanswered> {
+        self.send(Request::UncheckedTags(tags))
     }
 
     pub fn measured(&self, samples: BTreeMap<ServiceKey, Load>) -> Result<(), Unanswered> {

@@ -410,7 +410,7 @@ impl<'a> Claims<'a> {
             superseded: winner.is_some_and(|(node, _)| *node != register.node),
             epoch: claim.epoch,
             revision: claim.revision.clone(),
-            restarts: claim.restarts,
+            restarts: claim.restarts_since_update(),
             endpoints: claim.endpoints.iter().flat_map(Endpoint::each).collect(),
             since: claim.since,
             started_at: claim.started_at,

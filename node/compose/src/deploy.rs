@@ -118,6 +118,7 @@ pub(super) struct Deployment {
     /// Node constraints derived from `generic_resources`.
     generic: Vec<Constraint>,
     pub(super) update: Option<UpdatePolicy>,
+    pauses_on_failure: bool,
     pub(super) rollback: Option<UpdatePolicy>,
     pub(super) labels: BTreeMap<String, String>,
 }
@@ -143,10 +144,12 @@ impl Deployment {
                     self.condition = word.map(str::to_owned);
                 }
                 "update_config" => {
-                    self.update = Some(update_config(report, &field, &UPDATE_CONFIG));
+                    let (update, action) = update_config(report, &field, &UPDATE_CONFIG);
+                    self.update = Some(update);
+                    self.pauses_on_failure = action == Some(FailureAction::Pause);
                 }
                 "rollback_config" => {
-                    self.rollback = Some(update_config(report, &field, &ROLLBACK_CONFIG));
+                    self.rollback = Some(update_config(report, &field, &ROLLBACK_CONFIG).0);
                 }
                 "labels" => self.labels = labels(report, &field),
                 _ => report.unhandled(&field),
@@ -227,6 +230,7 @@ impl Deployment {
         if let Some(update) = self.update {
             spec.update = update;
         }
+        spec.policy.pauses_on_failure = self.pauses_on_failure;
         spec.rollback = self.rollback;
         for (key, value) in self.labels {
             spec.labels.entry(key).or_insert(value);
@@ -268,8 +272,13 @@ fn within(report: &mut Report, what: &str, reserved: &Once<u64>, limit: &Once<u6
     }
 }
 
-fn update_config(report: &mut Report, view: &View<'_>, section: &Section) -> UpdatePolicy {
-    let mut policy = UpdatePolicy::default();
+/// Also returns the failure action if the file names one.
+fn update_config(
+    report: &mut Report,
+    view: &View<'_>,
+    section: &Section,
+) -> (UpdatePolicy, Option<FailureAction>) {
+    let (mut policy, mut action) = (UpdatePolicy::default(), None);
     for (key, field) in report.section(view, section) {
         match key {
             "parallelism" => {
@@ -281,7 +290,7 @@ fn update_config(report: &mut Report, view: &View<'_>, section: &Section) -> Upd
             "delay" => set(&mut policy.delay_ms, report.parsed(&field, duration_ms)),
             "monitor" => set(&mut policy.monitor_ms, report.parsed(&field, duration_ms)),
             "order" => set(&mut policy.order, report.choice(&field, ORDERS)),
-            "failure_action" => set(&mut policy.failure_action, report.choice(&field, ACTIONS)),
+            "failure_action" => action = report.choice(&field, ACTIONS),
             "max_failure_ratio" => {
                 let ratio = report.parsed(&field, permille);
                 set(&mut policy.max_failure_permille, ratio);
@@ -289,7 +298,8 @@ fn update_config(report: &mut Report, view: &View<'_>, section: &Section) -> Upd
             _ => report.unhandled(&field),
         }
     }
-    policy
+    set(&mut policy.failure_action, action);
+    (policy, action)
 }
 
 fn set<T>(slot: &mut T, value: Option<T>) {

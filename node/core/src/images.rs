@@ -1,5 +1,6 @@
 //! Decisions about images that the daemon carries out. They read an engine and have no effects.
 
+pub mod choice;
 pub mod spares;
 pub mod tags;
 pub mod updates;

@@ -11,7 +11,7 @@ use dunlin_gossip::replication::{PersistId, ProposalId};
 use dunlin_state::desired::{Command, Rejection, Rules};
 use dunlin_state::model::{
     BackupMark, Claim, ClosedPort, Facts, HeldVolume, KeptData, Lineage, Load, NodeId, NodeReport,
-    Notice, Problem, Resources, ServiceKey, SlotId, StandbyCopy, VipRange, VolumeId,
+    Notice, Problem, Resources, ServiceKey, SlotId, StandbyCopy, UncheckedTag, VipRange, VolumeId,
 };
 
 use crate::cluster::liveness::NodeHealth;
@@ -157,6 +157,8 @@ pub enum Input {
     /// The draining replicas ([`crate::engine::Engine::draining`]) that still have connections. Send this before
     /// [`Input::Timeout`], which is what stops them. Without this input they count as idle.
     InUse(BTreeSet<SlotId>),
+    /// The followed tags that this node polls without success.
+    UncheckedTags(Vec<UncheckedTag>),
     /// The published ports that this node cannot open.
     ClosedPorts(Vec<ClosedPort>),
     /// Problems that this node has detected locally, for the node that sends alerts.

@@ -45,7 +45,7 @@ pub(crate) fn settle(
         one.known = one.known.take().or(want.known);
     }
     let mut contents = BTreeMap::new();
-    let (mut open, mut unknown) = (Vec::new(), Vec::new());
+    let (mut open, mut unknown, mut stale) = (Vec::new(), Vec::new(), Vec::new());
     for (image, want) in &wanted {
         let question = question(image, want, when);
         let Some(answer) = facts.answer(&question) else {
@@ -55,6 +55,7 @@ pub(crate) fn settle(
         let Some(answer) = answer else {
             continue;
         };
+        stale.extend(unchecked(want, answer, when)?);
         match choose(want, answer) {
             Some(digest) => drop(contents.insert(image.clone(), (digest, &answer.archs))),
             None => unknown.push(answer),
@@ -65,6 +66,7 @@ pub(crate) fn settle(
         return Ok(open);
     }
     report(&unknown, when, notes)?;
+    notes.extend(stale);
     for service in &mut project.services {
         if want(service, when, snapshot).is_some()
             && let Some((digest, archs)) = contents.get(&service.spec.image)
@@ -123,6 +125,7 @@ fn question(image: &str, want: &Wanted, when: Option<Pull>) -> ImageQuestion {
             (false, ..) => ImageLook::Node,
         },
         known: want.known.clone(),
+        updates_of: None,
     }
 }
 
@@ -157,6 +160,7 @@ fn on_node(image: &str) -> ImageQuestion {
         image: image.to_owned(),
         look: ImageLook::Node,
         known: None,
+        updates_of: None,
     }
 }
 
@@ -233,6 +237,27 @@ fn known(service: &ServiceKey, image: &str, snapshot: &Snapshot) -> Option<Optio
     let known = &snapshot.service(service)?.spec.image;
     let digest = ImageRef::new(known).digest.map(str::to_owned);
     ImageRef::is_same_tag(known, image).then_some(digest)
+}
+
+/// Refuses `--pull always` if the registry did not resolve a tag. A file's `pull_policy` only gets a warning, so that
+/// the file can be deployed while its registry is down.
+fn unchecked(
+    want: &Wanted,
+    answer: &ImageContent,
+    when: Option<Pull>,
+) -> Result<Option<String>, Refusal> {
+    let known = want.known.as_deref();
+    if !want.newest || answer.digest.is_some() || (answer.absent && known.is_none()) {
+        return Ok(None);
+    }
+    let (image, reason) = (&answer.image, answer.reason.as_deref().unwrap_or_default());
+    let text = format!("cannot check {image} for a newer image: {reason}");
+    let is_local = known.is_some_and(|known| known.starts_with(ImageRef::LOCAL));
+    if when == Some(Pull::Always) && !is_local {
+        let hint = "try again later, or deploy without --pull always";
+        return Err(Refusal::new(format!("{text}; nothing was changed")).hint(hint));
+    }
+    Ok(known.map(|_| format!("warning: {text}; the deployed image stays")))
 }
 
 /// Chooses the digest to pin for an image.

@@ -46,6 +46,9 @@ pub enum Omitted {
     Files(BTreeSet<String>),
     /// All entries except the image lists.
     Content,
+    /// None, and an empty file stands for each layer that the sender has omitted. Podman needs a file for every layer,
+    /// but reads only those that it lacks.
+    AsEmpty,
 }
 
 impl Omitted {
@@ -57,6 +60,7 @@ impl Omitted {
         match self {
             Self::Files(files) => name.to_str().is_some_and(|name| files.contains(name)),
             Self::Content => true,
+            Self::AsEmpty => false,
         }
     }
 }
@@ -222,7 +226,28 @@ fn pass<'a, R: Read + 'a>(
             }
         }
     }
+    if matches!(omitted, Omitted::AsEmpty) {
+        append_empty(out, &described.listed, names)?;
+    }
     Ok((described, lists))
+}
+
+fn append_empty(
+    out: &mut Builder<impl Write>,
+    layers: &[String],
+    mut names: Names,
+) -> io::Result<()> {
+    for layer in layers {
+        let name = normal(Path::new(layer))?;
+        if !names.all.contains(&name) {
+            names.take(&name, EntryType::Regular)?;
+            let mut header = Header::new_gnu();
+            header.set_mode(0o644);
+            header.set_size(0);
+            out.append_data(&mut header, name, io::empty())?;
+        }
+    }
+    Ok(())
 }
 
 /// Appends a file and returns its digest. A decompressor pulls the content, so the builder writes only the header.
@@ -516,5 +541,25 @@ mod tests {
         let from = header.as_bytes().chain(io::repeat(b'a'));
         let error = rewrite(from, io::sink(), (&Omitted::nothing(), None)).unwrap_err();
         assert!(error.to_string().contains("8 MiB of headers"), "{error}");
+    }
+
+    #[test]
+    fn an_empty_file_can_stand_for_an_omitted_layer() {
+        let list = json!([{ "Config": "c", "Layers": ["1", "2", "1"] }]).to_string();
+        let (sent, mut filled) = (
+            archive(&[(MANIFEST, list.as_bytes()), ("2", b"new")]),
+            Vec::new(),
+        );
+        rewrite(&sent[..], &mut filled, (&Omitted::AsEmpty, None)).unwrap();
+        let mut filled = Archive::new(&filled[..]);
+        let entries = filled.entries().unwrap().flatten();
+        let found = entries.map(|entry| {
+            format!(
+                "{} {}",
+                entry.path().unwrap().display(),
+                entry.size().min(9)
+            )
+        });
+        assert_eq!(Vec::from_iter(found), ["2 3", "1 0", "manifest.json 9"]);
     }
 }

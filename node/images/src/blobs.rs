@@ -12,6 +12,7 @@ use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{Destination, Stream, StreamRequest};
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::Distance;
+use dunlin_runtime::registry::Registry;
 use dunlin_runtime::{RegistryAccess, SharedImage};
 use dunlin_state::model::route::ZONE_LABEL;
 use dunlin_state::model::{Mode, NodeId, NodeRegister, Phase, SlotId};
@@ -23,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 use crate::Images;
 use crate::image::{Order, Peers, alike, arriving, check, destination, lenders, pass_on, stops};
 use crate::pulls::{Pieces, Upstream, locked};
-use crate::registry::Registry;
 
 /// Nodes on either side of this one that are asked for a blob.
 const MAX_ASKED: usize = 4;

@@ -1,12 +1,13 @@
 //! Images: resolves tags, shares pulls between nodes, and removes images that no service needs.
 
 pub mod blobs;
+pub mod doctor;
 pub mod image;
 pub mod operations;
 mod pulls;
-pub mod registry;
 mod spares;
 pub mod stored;
+pub mod updates;
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -12,11 +12,11 @@ use dunlin_core::engine::Engine;
 use dunlin_core::images::tags::pushed;
 use dunlin_runtime::{FoundImage, LoginVerdict as Verdict, LookAtImage, RuntimesHandle};
 use dunlin_state::model::ImageRef;
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, stream};
 
-use crate::Images;
 use crate::image::may_be_elsewhere;
 use crate::stored::ask as ask_for_stored;
+use crate::{Images, updates};
 
 /// Maximum images per request: enough for the largest deploy.
 const MAX_IMAGES: usize = 500;
@@ -55,6 +55,12 @@ pub async fn look_up_all(
     let runtimes = &context.runtimes;
     let questions = stream::iter(questions.into_iter().zip(pushed));
     let answers = questions.map(async |(question, pushed)| {
+        if let Some(answer) = updates::describe(context, namespace, &question)
+            .boxed()
+            .await
+        {
+            return answer;
+        }
         let found = match pushed.filter(|_| by_content) {
             Some(content) if question.look != ImageLook::RegistryFirst => here(content),
             pushed => {

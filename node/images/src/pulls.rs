@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_base::host::free_bytes;
+use dunlin_runtime::registry::Registry;
 use dunlin_state::model::ImageRef;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -23,7 +24,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::blob::Blob;
-use crate::registry::Registry;
 
 pub(crate) use server::Offer;
 
@@ -181,7 +181,8 @@ impl Pull {
             return Ok(known.clone());
         }
         let fetched = timeout(MANIFEST_TIMEOUT, self.sources.registry.manifest(digest)).await;
-        let manifest = fetched.map_err(|_elapsed| "it does not answer in time")??;
+        let manifest = fetched.map_err(|_elapsed| "it does not answer in time")?;
+        let manifest = manifest.map_err(|error| error.reason)?;
         let parsed: Value = serde_json::from_slice(&manifest.1).unwrap_or_default();
         let layers = parsed["layers"].as_array().into_iter().flatten();
         let named = layers.chain([&parsed["config"]]).take(MAX_BLOBS);

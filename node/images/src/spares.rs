@@ -1,9 +1,10 @@
 //! Keeps a spare copy of a service's image on a second node while only one node runs the service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_core::images::spares::wanted;
+use dunlin_state::model::ImageRef;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::Images;
@@ -13,6 +14,9 @@ const LOOK: Duration = Duration::from_secs(60);
 /// Interval for checking that a copy still exists.
 const RECHECK: Duration = Duration::from_secs(3_600);
 
+/// The round in which a failure becomes an event.
+const REPORTED: u32 = 2;
+
 /// Fetches the spare images that this node should have, for as long as it is polled.
 pub(crate) async fn follow(server: &Images) {
     let mut ticks = interval(LOOK);
@@ -20,6 +24,7 @@ pub(crate) async fn follow(server: &Images) {
     // Skip the first tick, because placement may still change right after startup.
     ticks.tick().await;
     let (mut seen, mut since) = (BTreeSet::new(), Instant::now());
+    let mut rounds: BTreeMap<String, u32> = BTreeMap::new();
     loop {
         ticks.tick().await;
         if since.elapsed() > RECHECK {
@@ -28,15 +33,29 @@ pub(crate) async fn follow(server: &Images) {
         let Ok(wanted) = server.engine.ask(wanted).await else {
             return;
         };
+        let wanted = BTreeMap::from_iter(
+            wanted
+                .into_iter()
+                .filter(|(image, _)| !seen.contains(image)),
+        );
+        rounds.retain(|image, _| wanted.contains_key(image));
         for (image, slot) in wanted {
-            if !seen.insert(image.clone()) {
+            let round = rounds.entry(image.clone()).or_default();
+            *round += 1;
+            // An attempt may count against a registry's rate limit.
+            if !round.is_power_of_two() && !round.is_multiple_of(32) {
                 continue;
             }
+            seen.insert(image.clone());
             match server.runtimes.keep_image(&image, &slot).await {
                 Ok(true) => tracing::info!(image, "keeping a copy of an image for another node"),
                 Ok(false) => {}
                 Err(reason) => {
-                    tracing::debug!(image, reason, "no copy of an image could be got");
+                    if *round == REPORTED {
+                        let (node, image) = (&server.name, ImageRef::shown(&image));
+                        let text = format!("{node} cannot keep a spare copy of {image}: {reason}");
+                        server.events.note(server.node, true, text);
+                    }
                     seen.remove(&image);
                 }
             }

@@ -118,6 +118,7 @@ pub async fn doctor(context: &Members, _call: Call<op::Doctor>) -> Answer<Doctor
     checks.insert(0, joined(&context.info, alone));
     checks.extend(crate::paths::checks(context).await?);
     checks.extend(host_checks(context, &node));
+    checks.extend(dunlin_images::doctor::checks(context).await);
     checks.extend(dunlin_data::backup::doctor::checks(context).await);
     checks.push(routing(&context.runtimes.routing_rules().await));
     let http_proxy = context.monitor.traffic.http_proxy.as_ref();

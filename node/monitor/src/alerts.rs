@@ -6,6 +6,7 @@
 
 mod formats;
 mod mail;
+mod matrix;
 mod problems;
 mod rules;
 #[cfg(test)]
@@ -69,7 +70,9 @@ async fn answer(context: Monitor, message: Message) {
     let letter = Letter::new(&context.info.cluster.to_string(), &message, wall_millis());
     let delivered = match deliver(&context, &message.receiver, &letter).await {
         Ok(()) => true,
-        Err(Undelivered { reason, .. }) => {
+        Err(Undelivered {
+            reason, partial, ..
+        }) => {
             let name = Receiver::name(&message.receiver).unwrap_or_default();
             let text = format!("an alert has not reached {name} from here: {reason}");
             let event = Event {
@@ -79,7 +82,7 @@ async fn answer(context: Monitor, message: Message) {
                 node: None,
             };
             record_event(&context.events, event);
-            false
+            partial
         }
     };
     if let Err(error) = context.engine.notified(id, delivered) {
@@ -132,6 +135,7 @@ pub(crate) async fn test(context: &Monitor, receiver: &ItemKey) -> Result<(), Un
 async fn send(reach: &Reach, address: &AlertAddress, letter: &Letter) -> Result<(), Undelivered> {
     let sending = async {
         match address.service {
+            AlertService::Matrix => matrix::send(reach, address, letter).await,
             AlertService::Mail => mail::send(reach, address, letter).await,
             _ => {
                 let body = formats::body(address, letter);

@@ -3,7 +3,7 @@
 use dunlin_api::Url;
 use dunlin_outbound::{Client, Error, Reach, read};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
-use hyper::{Request, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use serde_json::Value;
 
 /// Maximum bytes read of a response, to report why a request was refused.
@@ -18,6 +18,8 @@ pub(crate) struct Undelivered {
     pub(crate) reason: String,
     /// Whether a retry is pointless.
     pub(crate) permanent: bool,
+    /// Whether some recipients got the message, so that no node may send it again.
+    pub(crate) partial: bool,
 }
 
 impl Undelivered {
@@ -25,6 +27,7 @@ impl Undelivered {
         Self {
             reason: reason.into(),
             permanent: false,
+            partial: false,
         }
     }
 
@@ -32,6 +35,7 @@ impl Undelivered {
         Self {
             reason: reason.into(),
             permanent: true,
+            partial: false,
         }
     }
 
@@ -57,8 +61,21 @@ pub(crate) async fn json(
     headers: &[(&str, String)],
     body: &Value,
 ) -> Result<(), Undelivered> {
+    send(Method::POST, reach, url, path, headers, body).await
+}
+
+pub(crate) async fn send(
+    method: Method,
+    reach: &Reach,
+    url: &Url,
+    path: &str,
+    headers: &[(&str, String)],
+    body: &Value,
+) -> Result<(), Undelivered> {
     let (host, _port) = host_and_port(&url.host, 0)?;
-    let mut request = Request::post(format!("{}://{}{path}", url.scheme, url.host))
+    let mut request = Request::builder()
+        .method(method)
+        .uri(format!("{}://{}{path}", url.scheme, url.host))
         .header(CONTENT_TYPE, "application/json");
     if let Some((user, password)) = url.login() {
         let login = data_encoding::BASE64.encode(format!("{user}:{password}").as_bytes());

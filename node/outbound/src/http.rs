@@ -12,6 +12,7 @@ use reqwest::{Body, ClientBuilder};
 use rustls::RootCertStore;
 use tokio::sync::OnceCell;
 
+use crate::unverified::accept_any_certificate;
 use crate::{Error, Reach, tls};
 
 /// Includes the DNS lookup and the TLS handshake.
@@ -25,6 +26,7 @@ const SILENCE: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Default)]
 pub struct Client {
     ca_file: Option<PathBuf>,
+    is_unverified: bool,
     reach: Reach,
     idle: usize,
     /// Indexed by whether TLS is used, then by whether a proxy is.
@@ -36,6 +38,14 @@ impl Client {
     pub fn trusting(ca_file: Option<PathBuf>) -> Self {
         Self {
             ca_file,
+            ..Self::default()
+        }
+    }
+
+    /// Accepts any certificate.
+    pub fn unverified() -> Self {
+        Self {
+            is_unverified: true,
             ..Self::default()
         }
     }
@@ -85,12 +95,16 @@ impl Client {
 
     async fn builder(&self, is_tls: bool, is_proxied: bool) -> Result<ClientBuilder, Error> {
         // Plain HTTP must work on a host without CA certificates.
-        let roots = match is_tls {
+        let roots = match is_tls && !self.is_unverified {
             true => tls::roots(self.ca_file.clone()).await?,
             false => RootCertStore::empty(),
         };
+        let mut config = tls::config(roots)?;
+        if self.is_unverified {
+            accept_any_certificate(&mut config);
+        }
         let builder = ClientBuilder::new()
-            .tls_backend_preconfigured(tls::config(roots)?)
+            .tls_backend_preconfigured(config)
             .user_agent("dunlin")
             .redirect(Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)

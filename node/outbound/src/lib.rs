@@ -4,9 +4,10 @@ mod error;
 mod http;
 mod reach;
 mod tls;
+mod unverified;
 
 pub use error::Error;
 pub use http::{Client, read};
 pub use reach::{AddressFilter, Reach};
 pub use reqwest::Body;
-pub use tls::{Connection, secure};
+pub use tls::{Connection, secure, secure_unverified};

@@ -13,6 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
 
 use crate::Error;
+use crate::unverified::accept_any_certificate;
 
 /// A connection, with or without TLS.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -20,9 +21,27 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
 /// Starts TLS on a connection to `host`, trusting the system's CA certificates.
 pub async fn secure(host: &str, stream: Box<dyn Connection>) -> Result<Box<dyn Connection>, Error> {
+    handshake(config(roots(None).await?)?, host, stream).await
+}
+
+/// Like [`secure`], but accepts any certificate.
+pub async fn secure_unverified(
+    host: &str,
+    stream: Box<dyn Connection>,
+) -> Result<Box<dyn Connection>, Error> {
+    let mut config = config(RootCertStore::empty())?;
+    accept_any_certificate(&mut config);
+    handshake(config, host, stream).await
+}
+
+async fn handshake(
+    config: ClientConfig,
+    host: &str,
+    stream: Box<dyn Connection>,
+) -> Result<Box<dyn Connection>, Error> {
     let name = ServerName::try_from(host.to_owned());
     let name = name.map_err(|error| Error::Invalid(error.to_string()))?;
-    let connector = TlsConnector::from(Arc::new(config(roots(None).await?)?));
+    let connector = TlsConnector::from(Arc::new(config));
     Ok(Box::new(connector.connect(name, stream).await?))
 }
 

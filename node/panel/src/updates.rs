@@ -30,15 +30,28 @@ impl Found {
 
     /// Whether the service's tag points to a different image than the service runs.
     pub fn is_newer(&self, service: &ServiceSummary) -> bool {
-        let newest = self.of(service).and_then(|found| found.digest.as_ref());
+        let newest = self.of(service).filter(|found| found.skipped.is_none());
+        let newest = newest.and_then(|found| found.digest.as_ref());
         newest
             .zip(service.digest.as_ref())
             .is_some_and(|(newest, runs)| newest != runs)
     }
 
     fn fault<'a>(&'a self, service: &ServiceSummary) -> Option<&'a str> {
-        let found = self.of(service).filter(|found| found.digest.is_none())?;
-        found.reason.as_deref()
+        self.of(service)?.reason.as_deref()
+    }
+
+    /// The newer images that no button deploys.
+    fn remark(&self, service: &ServiceSummary) -> Option<String> {
+        let found = self.of(service)?;
+        let versions = (!found.versions.is_empty())
+            .then(|| format!("newer versions: {}", found.versions.join(", ")));
+        versions.or_else(|| {
+            Some(format!(
+                "its newest image is skipped: {}",
+                found.skipped.as_ref()?
+            ))
+        })
     }
 }
 
@@ -57,7 +70,14 @@ impl Updates {
         let is_newer =
             |service: &&ServiceSummary| found.is_some_and(|found| found.is_newer(service));
         let newer: Vec<&ServiceSummary> = self.services.iter().filter(is_newer).collect();
+        let has_more = |found: &Found| {
+            self.services
+                .iter()
+                .any(|one| found.fault(one).is_some() || found.remark(one).is_some())
+        };
+        let has_more = found.is_some_and(has_more);
         let title = match (found, newer.len()) {
+            (Some(_), 0) if has_more => "Updates".to_owned(),
             (None, _) => "Updates".to_owned(),
             (Some(_), 0) => "No service can have a newer image".to_owned(),
             (Some(_), n) => format!("{} can have a newer image", words::count(n, "service")),
@@ -66,7 +86,8 @@ impl Updates {
             h1 { (title) }
             (self.lead(frame))
             (self.under_way(frame))
-            (table(&newer, frame, found.is_some()))
+            @if !newer.is_empty() || !has_more { (table(&newer, frame, found.is_some())) }
+            (self.remarks())
             (self.faults())
         };
         frame.page(Some(Screen::Updates), &title, true, content)
@@ -105,6 +126,21 @@ impl Updates {
                 section aria-labelledby="now" {
                     div.bar { h2 #now { "Under way" } }
                     ul.todo { @for (service, progress) in running { li { (rollout(service, progress, frame)) } } }
+                }
+            }
+        }
+    }
+
+    fn remarks(&self) -> Markup {
+        let remark = |service| Some((service, self.found.as_ref()?.remark(service)?));
+        let remarks = Vec::from_iter(self.services.iter().filter_map(remark));
+        html! {
+            @if !remarks.is_empty() {
+                section aria-labelledby="versions" {
+                    div.bar { h2 #versions { "Other versions" } }
+                    @for (service, remark) in remarks {
+                        p { (service_link(&service.service)) " runs " (words::plain(&service.image)) "; " (words::plain(&remark)) "." }
+                    }
                 }
             }
         }

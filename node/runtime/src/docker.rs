@@ -125,6 +125,7 @@ struct Engine {
     version: String,
     /// Whether containers have no address that this host can reach.
     rootless: bool,
+    is_podman: bool,
     /// Whether the engine may be on another host, with a different file system.
     remote: bool,
 }

@@ -5,14 +5,17 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dunlin_core::images::choice::Manifest;
+use dunlin_core::images::tags::TagError;
 use dunlin_state::model::{RegistryLogin, SlotId};
 use futures::stream::BoxStream;
 
 use super::RuntimesHandle;
 pub use super::docker::images::{
-    Access, Borrowed, Description, Found, ImagePeers, Lent, Look, Meaning, NotLent, Piles, Shared,
+    Borrowed, Description, Found, ImageDisk, ImagePeers, Lent, Look, NotLent, Piles, Shared,
     StoredImage, Verdict,
 };
+use crate::registry::Registry;
 
 const NO_CONTAINERS: &str = "this node runs no containers";
 
@@ -31,11 +34,11 @@ impl RuntimesHandle {
         }
     }
 
-    /// Resolves an image's tag in its registry, or returns the reason why that failed.
-    pub async fn newest_image(&self, image: &str, namespace: &str) -> Result<Meaning, String> {
+    /// Resolves an image's tag or digest in its registry, or returns the reason why that failed.
+    pub async fn newest_image(&self, image: &str, namespace: &str) -> Result<Manifest, TagError> {
         match &self.shared.docker {
             Some(docker) => docker.newest(image, namespace).await,
-            None => Err(NO_CONTAINERS.to_owned()),
+            None => Err(NO_CONTAINERS.into()),
         }
     }
 
@@ -47,11 +50,18 @@ impl RuntimesHandle {
         }
     }
 
-    /// The settings for contacting an image's registry directly, for queries that the engine's API lacks.
-    pub async fn registry_access(&self, image: &str, namespace: &str) -> Access {
+    /// The tags of an image's repository. Uses the namespace's login if it has one.
+    pub async fn image_tags(&self, image: &str, namespace: &str) -> Result<Vec<String>, TagError> {
+        let docker = self.shared.docker.as_ref().ok_or(NO_CONTAINERS)?;
+        let access = docker.registry_access(image, namespace).await;
+        Registry::of(image, access).await.tags().await
+    }
+
+    /// The disks on which the engine keeps images and containers; none if it runs on another host.
+    pub async fn image_disks(&self) -> Vec<ImageDisk> {
         match &self.shared.docker {
-            Some(docker) => docker.registry_access(image, namespace).await,
-            None => Access::default(),
+            Some(docker) => docker.image_disks().await,
+            None => Vec::new(),
         }
     }
 
@@ -88,7 +98,7 @@ impl RuntimesHandle {
         }
     }
 
-    /// Fetches a copy of a slot's image from another node. Returns whether the image was missing here.
+    /// Fetches a copy of a slot's image. Returns whether the image was missing here.
     pub async fn keep_image(&self, image: &str, slot: &SlotId) -> Result<bool, String> {
         match &self.shared.docker {
             Some(docker) => docker.keep_image(image, slot).await,

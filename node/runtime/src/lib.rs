@@ -64,6 +64,7 @@ mod prepare;
 mod probe;
 mod process;
 mod rate;
+pub mod registry;
 pub mod secrets;
 mod select;
 mod signal;
@@ -79,14 +80,14 @@ pub use config::{ImageSettings, Names, Resolver, RuntimesConfig};
 pub use dunlin_files::durable;
 pub use exec::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
 pub use images::{
-    Access as RegistryAccess, Borrowed as BorrowedImage, Description as ImageDescription,
-    Found as FoundImage, ImagePeers, Lent as LentImage, Look as LookAtImage, Meaning as TagMeaning,
-    NotLent as ImageNotLent, Piles as ImagePiles, Shared as SharedImage, StoredImage,
-    Verdict as LoginVerdict,
+    Borrowed as BorrowedImage, Description as ImageDescription, Found as FoundImage, ImageDisk,
+    ImagePeers, Lent as LentImage, Look as LookAtImage, NotLent as ImageNotLent,
+    Piles as ImagePiles, Shared as SharedImage, StoredImage, Verdict as LoginVerdict,
 };
 pub use kept_logs::{KEEP_LOGS, KeptLine, forget_logs};
 pub use logs::{LogChunk, LogError, LogFilter, LogLine, LogQuery, LogStream};
 pub use rate::Rate;
+pub use registry::Access as RegistryAccess;
 
 pub use usage::Usage;
 

@@ -19,14 +19,15 @@ use dunlin_state::model::{PanelSite, ServiceKey};
 use futures::TryStreamExt as _;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::Deserialize;
-use serde_json::Value;
 use sha2::Sha256;
+
+use self::fields::Fields;
+
+mod events;
+mod fields;
 
 /// Maximum body size. Forges describe every commit of a push.
 const MAX_BODY: usize = 4 * 1024 * 1024;
-
-/// Bytes of a body that are kept to recognise a registry, once the caller has shown the secret.
-const MAX_KEPT: usize = 256 * 1024;
 
 /// Time for the body to arrive. Forges give up sooner.
 const TRANSFER: Duration = Duration::from_secs(30);
@@ -69,15 +70,14 @@ async fn call(
         return refusal.into_response();
     }
     let hash = verifier.hash.finalize();
+    let is_trigger = events::is_trigger(&headers, &verifier.fields);
     let Some((caller, service)) = verifier.caller().zip(service) else {
         let text = "no webhook matches this secret\n";
         return (StatusCode::UNAUTHORIZED, text).into_response();
     };
-    if headers
-        .get("x-github-event")
-        .is_some_and(|event| event == "ping")
-    {
-        return format!("{service} has this webhook\n").into_response();
+    if !is_trigger {
+        return format!("{service} has this webhook; the event is no push or successful build\n")
+            .into_response();
     }
     match look_now(&context, &service, &author(caller, hash)).await {
         Ok(Looked::Updated) => {
@@ -87,6 +87,10 @@ async fn call(
         Ok(Looked::Newest) => {
             format!("{service} has the newest image of its tag\n").into_response()
         }
+        Ok(Looked::Skipped) => format!(
+            "{service} keeps its image: the newest was rolled back, or is for other architectures\n"
+        )
+        .into_response(),
         Ok(Looked::Repeated) => format!("{service} has run for this call\n").into_response(),
         Err(reason) => {
             tracing::warn!(%service, caller, reason, "a webhook did not update its service");
@@ -95,18 +99,18 @@ async fn call(
     }
 }
 
-/// Authenticates a call while its body passes. It keeps no byte of a caller that has not shown the secret.
+/// Authenticates a call while its body passes. It keeps only the few words that name the event.
 struct Verifier {
     proof: Option<Proof>,
     hash: blake3::Hasher,
+    fields: Fields,
 }
 
 enum Proof {
     /// A forge's signature, still to be checked.
     Signature(&'static str, Vec<u8>, Box<Hmac<Sha256>>),
     GitLab,
-    /// The right token, and the beginning of the body.
-    Token(Vec<u8>),
+    Token,
 }
 
 impl Verifier {
@@ -114,6 +118,7 @@ impl Verifier {
         Self {
             proof: secret.and_then(|secret| proof(request, secret)),
             hash: blake3::Hasher::new(),
+            fields: Fields::new(events::FIELDS),
         }
     }
 
@@ -135,10 +140,9 @@ impl Verifier {
 
     fn update(&mut self, piece: &[u8]) {
         self.hash.update(piece);
-        match &mut self.proof {
-            Some(Proof::Signature(_, _, mac)) => mac.update(piece),
-            Some(Proof::Token(kept)) => kept.extend(piece.iter().take(MAX_KEPT - kept.len())),
-            Some(Proof::GitLab) | None => {}
+        self.fields.read(piece);
+        if let Some(Proof::Signature(_, _, mac)) = &mut self.proof {
+            mac.update(piece);
         }
     }
 
@@ -149,7 +153,7 @@ impl Verifier {
                 mac.verify_slice(&signature).is_ok().then_some(forge)
             }
             Proof::GitLab => Some("GitLab"),
-            Proof::Token(kept) => Some(registry(&kept).unwrap_or(SCRIPT)),
+            Proof::Token => Some(events::registry(&self.fields).unwrap_or(SCRIPT)),
         }
     }
 }
@@ -176,18 +180,7 @@ fn proof((headers, given): (&HeaderMap, &str), secret: &[u8]) -> Option<Proof> {
     let token = token.map_or(given, |token| {
         token.strip_prefix("Bearer ").unwrap_or(token)
     });
-    is_same(token, secret).then(|| Proof::Token(Vec::new()))
-}
-
-/// Recognises a registry by the shape of the body.
-fn registry(body: &[u8]) -> Option<&'static str> {
-    let body: Value = serde_json::from_slice(body).ok()?;
-    let is_harbor = |kind: &str| kind.starts_with("harbor.");
-    match &body["type"] {
-        _ if body["push_data"].is_object() => Some("Docker Hub"),
-        Value::String(kind) if is_harbor(kind) || body["event_data"].is_object() => Some("Harbor"),
-        _ => None,
-    }
+    is_same(token, secret).then_some(Proof::Token)
 }
 
 /// The author that is recorded for a call. Forges and registries timestamp each event and may redeliver it, so the same

@@ -1,120 +1,73 @@
 //! Updates services that follow their image's tag, when the tag is pushed again or a newer version appears.
 //!
-//! [`dunlin_core::images::tags`] decides. The update is an ordinary rollout.
+//! [`dunlin_core::images`] decides. The update is an ordinary rollout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame};
 use dunlin_base::Caller;
-use dunlin_base::clock::{Clock, wall_millis};
-use dunlin_base::handle::{Assumed, EngineHandle};
+use dunlin_base::clock::wall_millis;
+use dunlin_base::handle::Assumed;
 use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{Destination, Stream, StreamRequest};
 use dunlin_core::engine::Engine;
-use dunlin_core::images::tags::{self, PollSchedule, TagQuery, is_steady, poller};
-use dunlin_images::registry;
-use dunlin_runtime::{RuntimesHandle, TagMeaning};
-use dunlin_state::desired::{AuditRecord, Command, Service};
-use dunlin_state::model::{ImageRef, RunId, ServiceKey, ServiceSpec, TagRange};
+use dunlin_core::images::choice::Choice;
+use dunlin_core::images::tags::{TagQuery, hindrance, poller};
+use dunlin_images::updates::{Newest, decide, resolve};
+use dunlin_state::desired::{AuditRecord, Command, RolloutChange, Service};
+use dunlin_state::model::{ImageRef, RunId, ServiceKey, ServiceSpec};
 use tokio::io::AsyncWriteExt as _;
-use tokio::time::{MissedTickBehavior, interval, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio::time::timeout;
 
 use crate::Services;
 
-const LOOK: Duration = Duration::from_secs(5);
+mod poller;
+
+pub use poller::follow;
 
 /// Timeout for a node to query a registry and update a service.
 const ANSWER: Duration = Duration::from_secs(15);
 
-/// A tagged image and its current digest.
-#[derive(Debug)]
-pub struct Newest {
-    image: String,
-    meaning: TagMeaning,
-}
-
-/// Polls registries until `stop` is cancelled.
-pub async fn follow(context: Services, stop: CancellationToken) {
-    let mut ticks = interval(LOOK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (clock, mut schedule) = (Clock::start(), PollSchedule::default());
-    let following = async {
-        loop {
-            ticks.tick().await;
-            look(&context, &mut schedule, clock).await;
-        }
-    };
-    stop.run_until_cancelled(following).await;
-}
-
-async fn look(context: &Services, schedule: &mut PollSchedule, clock: Clock) {
-    let Ok(followers) = context.engine.ask(tags::followers).await else {
-        return;
-    };
-    for (query, followers) in schedule.due(followers, clock.now().mono) {
-        let newest = resolve(&context.runtimes, &query).await;
-        let error = newest.as_ref().err().map(String::as_str);
-        if let Some(reason) = error {
-            let image = &query.image;
-            tracing::debug!(image, reason, "a registry did not resolve a tag");
-        }
-        schedule.finish(query, error, clock.now().mono);
-        let Ok(newest) = newest else { continue };
-        for (service, follower) in &followers {
-            let author = format!("push of {}", newest.image);
-            // If the service has changed in the meantime, the next poll handles it.
-            let _updated = update(&context.engine, service, follower, &newest, author).await;
-        }
-    }
-}
-
-async fn resolve(runtimes: &RuntimesHandle, query: &TagQuery) -> Result<Newest, String> {
-    let mut image = query.image.clone();
-    if let Some(content) = &query.pushed {
-        let (digest, archs) = (format!("{}{content}", ImageRef::LOCAL), Vec::new());
-        let meaning = TagMeaning { digest, archs };
-        return Ok(Newest { image, meaning });
-    }
-    if let Some(range) = &query.range {
-        let range = TagRange::new(range)?;
-        let tags = registry::tags(runtimes, &image, &query.namespace).await?;
-        let parts = ImageRef::new(&image);
-        if let Some(tag) = range.newest(parts.tag, tags.iter().map(String::as_str)) {
-            image = format!("{}:{tag}", parts.name);
-        }
-    }
-    let meaning = runtimes.newest_image(&image, &query.namespace).await?;
-    Ok(Newest { image, meaning })
-}
-
-/// Deploys the newest image of a tag. Returns whether it differs from the service's current image.
+/// Deploys the newest image of a tag, if the service should have it.
 async fn update(
-    engine: &EngineHandle,
-    service: &ServiceKey,
-    follower: &Service,
+    context: &Services,
+    (service, follower): (&ServiceKey, &Service),
     newest: &Newest,
     author: String,
-) -> Result<bool, String> {
-    let TagMeaning { digest, archs } = &newest.meaning;
-    let Some(spec) = tags::update(follower, &newest.image, digest, archs) else {
-        return Ok(false);
+) -> Result<Choice, String> {
+    let choice = decide(context, service, follower, newest).await?;
+    let steer = |change| Command::Rollout {
+        service: service.clone(),
+        revision: None,
+        change,
     };
-    let tag = ImageRef::shown(&spec.image).to_owned();
+    let commands = match &choice {
+        Choice::Update(spec) => {
+            let deploy = Command::Deploy {
+                service: service.clone(),
+                spec: spec.clone(),
+                replicas: None,
+            };
+            vec![deploy, steer(RolloutChange::Unattended)]
+        }
+        Choice::Current if follower.rollout.unattended && follower.rollout.is_rollback => {
+            vec![steer(RolloutChange::Withdrawn)]
+        }
+        Choice::Current | Choice::Skip(_) => return Ok(choice),
+    };
     let decided_on = Assumed {
         revisions: BTreeMap::from([(service.clone(), Some(follower.revision.clone()))]),
         project: None,
     };
-    let deploy = Command::Deploy {
-        service: service.clone(),
-        spec: Box::new(spec),
-        replicas: None,
-    };
     let trigger = Caller::image_trigger(service.clone(), author);
-    let proposed = engine.propose_on(&trigger, vec![deploy], decided_on).await;
-    tracing::info!(%service, tag, is_updated = proposed.is_ok(), "a tag was pushed again");
-    proposed.map_err(|error| error.to_string())
+    let proposed = context
+        .engine
+        .propose_on(&trigger, commands, decided_on)
+        .await;
+    proposed
+        .map(|_changed| choice)
+        .map_err(|error| error.to_string())
 }
 
 /// The separator between the caller's name and the call's id in the author of a change.
@@ -130,10 +83,18 @@ pub enum Looked {
     Runs,
     /// The service is a job that has already run for this call.
     Repeated,
+    /// The newest image was rolled back, or is for other architectures.
+    Skipped,
 }
 
 impl Looked {
-    const ALL: [Self; 4] = [Self::Newest, Self::Updated, Self::Runs, Self::Repeated];
+    const ALL: [Self; 5] = [
+        Self::Newest,
+        Self::Updated,
+        Self::Runs,
+        Self::Repeated,
+        Self::Skipped,
+    ];
 
     /// The result's code in messages between nodes.
     pub fn code(self) -> i32 {
@@ -175,37 +136,49 @@ pub async fn look_now(
 }
 
 /// Checks a service's tag on behalf of another node. For a job, also starts a run.
-pub(crate) async fn look_here(
-    (engine, runtimes): (&EngineHandle, &RuntimesHandle),
+async fn look_here(
+    context: &Services,
     service: ServiceKey,
     author: String,
 ) -> Result<Looked, String> {
+    let engine = &context.engine;
     let (asked, by) = (service.clone(), author.clone());
     let known = engine.ask(move |engine| {
         let found = engine.desired().services.get(&asked)?;
-        let follower = is_steady(found).then(|| found.clone())?;
+        let follower = found.clone();
         let query = TagQuery::of(engine, &asked, &found.spec);
         let is_repeated = found.is_job() && has_run_for(engine, &asked, &found.spec, &by);
         Some((follower, query, found.is_job(), is_repeated))
     });
     let known = known.await.map_err(|error| error.to_string())?;
-    let (follower, query, is_job, is_repeated) =
-        known.ok_or("the service does not run, or its rollout is paused")?;
+    let (follower, query, is_job, is_repeated) = known.ok_or("the service does not exist")?;
+    if let Some(reason) = hindrance(&follower) {
+        return Err(reason.to_owned());
+    }
     if is_repeated {
         return Ok(Looked::Repeated);
     }
     let renewal = async {
-        let Some(query) = query else { return Ok(false) };
-        let newest = resolve(runtimes, &query).await?;
-        update(engine, &service, &follower, &newest, author.clone()).await
+        let Some(query) = query else {
+            return Ok(Looked::Newest);
+        };
+        let newest = resolve(context, &query)
+            .await
+            .map_err(|error| error.reason)?;
+        let choice = update(context, (&service, &follower), &newest, author.clone()).await;
+        choice.map(|choice| match choice {
+            Choice::Current => Looked::Newest,
+            Choice::Skip(_) => Looked::Skipped,
+            Choice::Update(_) => Looked::Updated,
+        })
     };
-    let is_updated = renewal.await;
-    match is_updated {
-        _ if !is_job => is_updated.map(|is| if is { Looked::Updated } else { Looked::Newest }),
+    let looked = renewal.await;
+    match looked {
+        _ if !is_job => looked,
         // A job that has no schedule and is not manual runs once for each new image.
-        Ok(true) if runs_by_itself(&follower.spec) => Ok(Looked::Runs),
+        Ok(Looked::Updated) if runs_by_itself(&follower.spec) => Ok(Looked::Runs),
         Ok(_) | Err(_) => {
-            if let Err(reason) = is_updated {
+            if let Err(reason) = looked {
                 tracing::warn!(%service, reason, "a job runs with the image that it has");
             }
             let trigger = Caller::image_trigger(service.clone(), author);
@@ -239,7 +212,7 @@ pub async fn look_at_tag(
     service: ServiceKey,
     author: String,
 ) {
-    let looked = look_here((&server.engine, &server.runtimes), service, author);
+    let looked = look_here(server, service, author);
     let answer = match looked.await {
         Ok(looked) => ExecFrame::Exit(looked.code()),
         Err(reason) => ExecFrame::Failed(ErrorBody::new(ErrorCode::Refused, reason)),

@@ -1,7 +1,6 @@
 //! Deploys that derive a specification from the present one: a restart, another image, an earlier revision.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use dunlin_api::{
     DeployReport, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageLook, ImageQuestion,
@@ -12,6 +11,7 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::pin;
 use dunlin_images::operations::look_up_all;
+use dunlin_state::desired::{Command, RolloutChange, Service};
 use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
 use crate::{Services, changes, replace, rollouts, scaling};
@@ -44,19 +44,37 @@ async fn attempt(
     };
     let (mut notes, mut read) = (Vec::new(), Vec::new());
     for key in request.services.iter().collect::<BTreeSet<_>>() {
-        let (revision, before) = present(context, key).await?;
+        let Service {
+            revision,
+            spec: before,
+            ..
+        } = present(context, key).await?;
         let mut spec = ServiceSpec::clone(&before);
         notes.extend(derive(context, key, &mut spec, &request.change).await?);
         deploy = deploy.replacing(key.clone(), revision, spec);
         read.push((key, before));
     }
     // A registry may have taken seconds, and a revision does not cover policies.
-    for (key, before) in read {
-        if present(context, key).await?.1 != before {
-            return Err(Unanswered::Outdated(key.clone()).into());
+    for (key, before) in &read {
+        if present(context, key).await?.spec != *before {
+            return Err(Unanswered::Outdated((*key).clone()).into());
         }
     }
-    let units = changes::units(&deploy, caller)?;
+    let mut units = changes::units(&deploy, caller)?;
+    if matches!(request.change, ServiceChange::Revision(_)) {
+        // Otherwise a followed tag or a restart would bring the image back.
+        for (unit, (key, before)) in units.iter_mut().zip(read) {
+            unit.extend(
+                ImageRef::new(&before.image)
+                    .digest
+                    .map(|digest| Command::Rollout {
+                        service: key.clone(),
+                        revision: None,
+                        change: RolloutChange::Reject(digest.to_owned()),
+                    }),
+            );
+        }
+    }
     let request = ReplaceRequest {
         deploy,
         ..ReplaceRequest::default()
@@ -65,11 +83,8 @@ async fn attempt(
     Ok(DeployReport { notes, ..report })
 }
 
-async fn present(context: &Services, key: &ServiceKey) -> Answer<(String, Arc<ServiceSpec>)> {
-    let find = |engine: &Engine, key: &ServiceKey| {
-        let service = engine.desired().services.get(key)?;
-        Some((service.revision.clone(), Arc::clone(&service.spec)))
-    };
+async fn present(context: &Services, key: &ServiceKey) -> Answer<Service> {
+    let find = |engine: &Engine, key: &ServiceKey| engine.desired().services.get(key).cloned();
     context.about(key.clone(), find).await
 }
 
@@ -104,13 +119,19 @@ async fn derive(
             spec.placement.constraints.retain(|c| *c != travels);
             spec.placement.for_image = None;
             image.clone_into(&mut spec.image);
-            if ImageRef::new(image).digest.is_none() {
-                let found = look_up(context, key, spec, ImageLook::RegistryFirst).await?;
-                if let Some(digest) = &found.digest {
-                    pin(spec, digest, &found.archs);
-                }
+            if ImageRef::new(image).digest.is_some() {
+                return Ok(None);
             }
-            Ok(None)
+            let mut found = look_up(context, key, spec, ImageLook::RegistryFirst).await?;
+            let reason = found.reason.take();
+            if found.digest.is_none() {
+                found = look_up(context, key, spec, ImageLook::Node).await?;
+            }
+            if let Some(digest) = &found.digest {
+                pin(spec, digest, &found.archs);
+            }
+            Ok(reason
+                .map(|reason| format!("warning: cannot check {image} in its registry: {reason}")))
         }
         ServiceChange::Revision(revision) => {
             let asked = key.clone();
@@ -149,16 +170,16 @@ async fn renew(
         return Ok(None);
     }
     let newest = look_up(context, key, spec, ImageLook::RegistryFirst).await?;
+    let keeps = |reason: String| {
+        let text = format!("{key} keeps its image, since {reason}");
+        match is_required {
+            true => Err(Failure::new(ErrorCode::Refused, text)),
+            false => Ok(Some(text)),
+        }
+    };
     let Some(digest) = newest.digest else {
         let reason = newest.reason.unwrap_or_default();
-        let text = format!(
-            "{key} keeps its image, since the present content of {tag} is unknown: {reason}"
-        );
-        return if is_required {
-            Err(Failure::new(ErrorCode::Refused, text))
-        } else {
-            Ok(Some(text))
-        };
+        return keeps(format!("the present content of {tag} is unknown: {reason}"));
     };
     // A service without a pinned digest runs the image that the node has.
     let runs = match ImageRef::new(&spec.image).digest {
@@ -167,6 +188,15 @@ async fn renew(
     };
     if runs.as_ref() == Some(&digest) {
         return Ok(None);
+    }
+    if present(context, key)
+        .await?
+        .rejected_images()
+        .any(|rejected| rejected == digest)
+    {
+        return keeps(format!(
+            "the newest image of {tag} was rolled back; `dunlin deploy --pull always` tries it again"
+        ));
     }
     pin(spec, &digest, &newest.archs);
     Ok(Some(format!("{key}: {tag} now points to another image")))
@@ -182,6 +212,7 @@ async fn look_up(
         image: ImageRef::shown(&spec.image).to_owned(),
         look,
         known: ImageRef::new(&spec.image).digest.map(str::to_owned),
+        updates_of: None,
     };
     let mut answers = look_up_all(&context.images, key.namespace(), vec![question]).await?;
     Ok(answers.pop().unwrap_or_default())

@@ -134,6 +134,7 @@ fn report(claims: u32) -> NodeReport {
         outputs: dunlin_state::model::Outputs::default(),
         health: None,
         failed_update: None,
+        updated_at_restart: None,
     };
     NodeReport {
         name: "n1".to_owned(),

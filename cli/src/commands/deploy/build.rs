@@ -160,6 +160,7 @@ async fn give(
             image,
             look: ImageLook::Node,
             known: None,
+            updates_of: None,
         };
         let answers = images::ask(namespace, vec![question], context).await?;
         Ok::<_, Failure>(answers.into_iter().next())

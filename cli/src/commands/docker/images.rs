@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use dunlin_api::{Exit, ImageLook, ImageQuestion, ServiceQuery, ServiceSummary};
+use dunlin_state::model::ImageRef;
 use serde::Serialize;
 
 use crate::commands::deploy;
@@ -17,7 +18,7 @@ pub struct ImagesArgs {
     /// Print images only
     #[arg(short, long)]
     pub quiet: bool,
-    /// Show only images that were pushed again under the same tag; this asks the registries and changes nothing
+    /// Show only images that were pushed again or have newer versions; exit code 1 if one could not be checked
     #[arg(long)]
     pub updates: bool,
 }
@@ -75,7 +76,7 @@ pub async fn run(args: &ImagesArgs, context: &mut Context) -> Result<Exit, Failu
     Ok(Exit::Ok)
 }
 
-/// A service with an image tag that now resolves to another digest.
+/// A service with an image tag that now resolves to another digest, has newer versions, or could not be checked.
 #[derive(Debug, Serialize)]
 struct Update<'a> {
     service: String,
@@ -84,9 +85,44 @@ struct Update<'a> {
     digest: Option<&'a str>,
     /// The tag's current digest, if the registry gave one.
     newest: Option<String>,
-    /// Why the registry gave no digest.
+    /// Why the registry gave no digest, or no list of versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    versions: Vec<String>,
+    /// Why no automatic update takes the newest image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<String>,
+}
+
+impl Update<'_> {
+    fn is_newer(&self) -> bool {
+        (self.newest.is_some() && self.newest.as_deref() != self.digest)
+            || !self.versions.is_empty()
+    }
+
+    fn cells(&self) -> [String; 5] {
+        let unknown = self
+            .reason
+            .as_ref()
+            .map(|reason| format!("unknown: {reason}"));
+        let versions = self.versions.join(", ");
+        let (newest, versions) = match self.newest.as_deref() {
+            Some(newest) => (short(newest), unknown.unwrap_or(versions)),
+            None => (unknown.unwrap_or_default(), versions),
+        };
+        let skipped = self
+            .skipped
+            .as_ref()
+            .map(|reason| format!(" (skipped: {reason})"));
+        [
+            self.service.clone(),
+            self.image.to_owned(),
+            self.digest.map(short).unwrap_or_default(),
+            newest + &skipped.unwrap_or_default(),
+            versions,
+        ]
+    }
 }
 
 async fn updates(
@@ -103,6 +139,7 @@ async fn updates(
             image: service.image.clone(),
             look: ImageLook::RegistryFirst,
             known: service.digest.clone(),
+            updates_of: Some(service.service.name().to_owned()),
         });
         let namespace = of_one[0].service.namespace();
         let answers = deploy::images::ask(namespace, questions.collect(), context).await?;
@@ -112,38 +149,41 @@ async fn updates(
             digest: service.digest.as_deref(),
             newest: answer.digest,
             reason: answer.reason,
+            versions: answer.versions,
+            skipped: answer.skipped,
         });
-        updates.extend(found.filter(|one| one.newest.as_deref() != one.digest));
+        updates.extend(found.filter(|one| one.is_newer() || one.reason.is_some()));
     }
     if context.json {
         context.out.json(&updates)?;
-        return Ok(Exit::Ok);
-    }
-    if args.quiet {
-        let newer = updates.iter().filter(|one| one.newest.is_some());
-        for update in newer {
+    } else if args.quiet {
+        for update in updates.iter().filter(|one| one.is_newer()) {
             context.out.line(update.image)?;
         }
-        return Ok(Exit::Ok);
-    }
-    if updates.is_empty() {
+    } else if updates.is_empty() {
         context
             .out
             .note("every service has the newest image of its tag")?;
-        return Ok(Exit::Ok);
+    } else {
+        let mut table = Table::new(["SERVICE", "IMAGE", "RUNS", "NEWEST", "VERSIONS"])
+            .prose(&["NEWEST", "VERSIONS"]);
+        for update in &updates {
+            table.row(update.cells().map(Cell::from));
+        }
+        context.out.table(&table)?;
     }
-    let mut table = Table::new(["SERVICE", "IMAGE", "RUNS", "NEWEST"]).prose(&["NEWEST"]);
-    for update in &updates {
-        let unknown = || update.reason.clone().unwrap_or_default();
-        table.row([
-            Cell::from(&update.service),
-            Cell::from(update.image),
-            Cell::from(update.digest.map(short).unwrap_or_default()),
-            Cell::from(update.newest.as_deref().map_or_else(unknown, short)),
-        ]);
+    // No registry is expected to know an image that was built on a node.
+    let is_built = |one: &Update<'_>| {
+        one.digest
+            .is_some_and(|digest| digest.starts_with(ImageRef::LOCAL))
+    };
+    match updates
+        .iter()
+        .any(|one| one.reason.is_some() && !is_built(one))
+    {
+        true => Ok(Exit::Failed),
+        false => Ok(Exit::Ok),
     }
-    context.out.table(&table)?;
-    Ok(Exit::Ok)
 }
 
 fn short(digest: &str) -> String {

@@ -67,6 +67,34 @@ impl TagRange {
         tag.is_none_or(|tag| tag == "latest" || Tagged::read(tag).is_some())
     }
 
+    /// Whether a tag is a version, so that a registry may have later ones.
+    pub fn is_version(tag: &str) -> bool {
+        Tagged::read(tag).is_some()
+    }
+
+    /// The newest patch, minor and major release after `current` that are written like it, in this order.
+    pub fn successors<'t>(current: &str, tags: impl IntoIterator<Item = &'t str>) -> Vec<&'t str> {
+        let Some(current) = Tagged::read(current) else {
+            return Vec::new();
+        };
+        let Version { major, minor, .. } = current.version;
+        let mut newest = [None, None, None];
+        let tags = tags.into_iter().filter(|tag| tag.len() <= MAX);
+        for (other, tag) in tags.filter_map(|tag| Some((Tagged::read(tag)?, tag))) {
+            let is_alike = (other.variant, other.numbers) == (current.variant, current.numbers);
+            // Dates and build numbers often stand beside versions.
+            let is_near = other.version.major / 100 <= major;
+            if is_alike && is_near && other.version > current.version {
+                let step = match other.version.major == major {
+                    true => usize::from(other.version.minor != minor),
+                    false => 2,
+                };
+                newest[step] = newest[step].take().max(Some((other.version, tag)));
+            }
+        }
+        newest.into_iter().flatten().map(|(_, tag)| tag).collect()
+    }
+
     /// The newest of `tags` that the range allows for a service with the tag `current`. Never older than `current`.
     pub fn newest<'t>(
         &self,
@@ -151,6 +179,21 @@ mod tests {
             ("web:alpine", false),
         ] {
             assert_eq!(TagRange::fits(image), fits, "{image}");
+        }
+    }
+
+    #[test]
+    fn a_fixed_tag_has_successors_of_its_own_form() {
+        for (current, expected) in [
+            ("1.4.2", "v1.4.11 1.5.0"),
+            ("0.9.0", "1.5.0"),
+            ("1.3", "1.4"),
+            ("1.4.1-alpine", "1.4.12-alpine"),
+            ("1", ""),
+            ("1.5.0", ""),
+            ("latest", ""),
+        ] {
+            assert_eq!(TagRange::successors(current, TAGS).join(" "), expected);
         }
     }
 }

@@ -116,6 +116,13 @@ impl ServiceSpec {
         spec
     }
 
+    /// Whether a new version can change data that outlives it: in a mount, or by a hook that migrates a database.
+    pub fn may_migrate_data(&self) -> bool {
+        let mut written = self.volumes.iter().filter(|mount| !mount.read_only);
+        written.any(|mount| !mount.is_bind() || !mount.is_of_every_host())
+            || self.hooks.iter().any(|hooks| hooks.pre_deploy.is_some())
+    }
+
     /// The bind mounts of files that only one host may have.
     pub fn host_files(&self) -> impl Iterator<Item = &VolumeMount> {
         let binds = self.volumes.iter().filter(|mount| mount.is_bind());

@@ -40,6 +40,7 @@ impl Draft {
             // rollback target.
             rollout = Rollout {
                 hooks: rollout.hooks,
+                rejected: service.rejected_images().map(str::to_owned).collect(),
                 round: rollout.round.saturating_add(1),
                 ..Rollout::default()
             };
@@ -61,6 +62,7 @@ impl Draft {
         // A job has no replicas of its own that could prove a revision.
         let proven = proven || service.rollout.done || service.is_job();
         let had_runs = service.has_runs();
+        let rejected = service.rejected_images().map(str::to_owned).collect();
         let old = Previous {
             spec: Arc::clone(&service.spec),
             revision: std::mem::replace(&mut service.revision, revision),
@@ -73,6 +75,7 @@ impl Draft {
         service.spec = Arc::new(spec.clone());
         service.rollout = Arc::new(Rollout {
             previous: Some(earlier.unwrap_or(old)),
+            rejected,
             ..Rollout::default()
         });
         if !had_runs && service.has_runs() {
@@ -130,6 +133,16 @@ impl Draft {
                 rollout.canary = None;
                 unheld(&mut rollout);
             }
+            RolloutChange::Unattended => rollout.unattended |= is_new,
+            RolloutChange::Reject(digest) if is_new => {
+                rollout.rejected.insert(0, digest.clone());
+                rollout.rejected.truncate(Rollout::MAX_REJECTED);
+            }
+            RolloutChange::Withdrawn if rollout.is_rollback && !rollout.paused => {
+                rollout.unattended = false;
+                rollout.reason = Some(format!("{}a push of the running image", Rollout::BY));
+            }
+            RolloutChange::Reject(_) | RolloutChange::Withdrawn => {}
             RolloutChange::Finish => return self.finish(key),
             RolloutChange::Rollback { reason } => return self.roll_back(key, reason.as_deref()),
         }
@@ -157,6 +170,7 @@ impl Draft {
             return Err(Rejection::NothingBefore(key.clone()));
         };
         let undone = service.revision.clone();
+        let was_unattended = service.rollout.unattended;
         // Rolling back a rollback counts as deploying the undone revision again.
         let is_rollback = !service.rollout.is_rollback;
         let mut spec = voters::keep(ServiceSpec::clone(&previous.spec), service);
@@ -170,6 +184,7 @@ impl Draft {
         let mut rollout = Rollout::clone(&service.rollout);
         rollout.is_rollback = is_rollback;
         rollout.reason = reason.map(str::to_owned);
+        rollout.unattended = was_unattended && rollout.failure().is_some();
         service.rollout = Arc::new(rollout);
         self.write_rollout(key);
         Ok(())
@@ -194,6 +209,7 @@ impl Draft {
             hooks: rollout.hooks,
             reason: rollout.reason.clone(),
             unattended: rollout.unattended,
+            rejected: rollout.rejected.clone(),
         };
         let done = rollout.done.then(|| json(&service.revision));
         let aspect = |aspect| Key::Service(key.clone(), aspect);

@@ -49,6 +49,7 @@ fn report(claims: u32, ready: bool) -> Box<NodeReport> {
         history: Vec::new(),
         health: None,
         failed_update: None,
+        updated_at_restart: None,
         outputs: dunlin_state::model::Outputs::default(),
     };
     Box::new(NodeReport {

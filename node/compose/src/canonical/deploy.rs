@@ -42,7 +42,14 @@ pub(super) fn deploy(one: &ProjectService) -> Map<String, Value> {
         placement(&spec.placement, &one.written.roles),
     );
     put(&mut out, "restart_policy", restart_policy(one));
-    let update = one.written.has_update.then(|| policy(&spec.update));
+    let mut update = one.written.has_update.then(|| policy(&spec.update));
+    // Written out, the default would keep a failed unattended update from rolling back.
+    if spec.update.failure_action == FailureAction::Pause
+        && !spec.policy.pauses_on_failure
+        && let Some(Value::Object(update)) = &mut update
+    {
+        update.remove("failure_action");
+    }
     put(&mut out, "update_config", update.unwrap_or_default());
     let rollback = spec.rollback.as_ref().map(policy);
     put(&mut out, "rollback_config", rollback.unwrap_or_default());

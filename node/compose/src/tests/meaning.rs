@@ -422,6 +422,10 @@ fn updates_and_rollbacks_have_policies() {
     assert_eq!(spec.update.failure_action, FailureAction::Rollback);
     assert_eq!(spec.rollback.map(|p| p.parallelism), Some(2));
     assert_eq!(spec.drain_ms, Some(4_000));
+    for (keys, expected) in [("failure_action: pause", true), ("delay: 1s", false)] {
+        let spec = service(&format!("deploy:\n  update_config: {{{keys}}}")).spec;
+        assert_eq!(spec.policy.pauses_on_failure, expected);
+    }
 }
 
 #[test]

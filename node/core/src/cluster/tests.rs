@@ -40,6 +40,7 @@ fn claim(service: u8, slot: u32, epoch: u64, leaving: bool) -> Claim {
         outputs: dunlin_state::model::Outputs::default(),
         health: None,
         failed_update: None,
+        updated_at_restart: None,
     }
 }
 

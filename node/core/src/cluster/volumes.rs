@@ -173,7 +173,7 @@ impl Atlas {
         self.unnamed.get(slot).into_iter().flatten()
     }
 
-    fn has_unnamed(&self, service: &ServiceKey) -> bool {
+    pub(crate) fn has_unnamed(&self, service: &ServiceKey) -> bool {
         let first = slot_id(service, Slot::Replica(0));
         let next = self.unnamed.range(first..).next();
         next.is_some_and(|(slot, _)| slot.service == *service)

@@ -7,7 +7,7 @@ use dunlin_gossip::membership::{self, MemberEvent};
 use dunlin_gossip::{overlay, replication};
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Rules};
-use dunlin_state::model::{ClosedPort, Load, NodeId, ServiceKey, StandbyCopy};
+use dunlin_state::model::{ClosedPort, Load, NodeId, ServiceKey, StandbyCopy, UncheckedTag};
 
 use super::{Engine, FORGET_GONE_MS, FORGET_LEFT_MS, OWN_PERSIST, STALL_MS, note};
 use crate::cluster::liveness::NodeHealth;
@@ -71,6 +71,7 @@ impl Engine {
             | Input::Host { .. }
             | Input::Devices(_)
             | Input::Measured(_)
+            | Input::UncheckedTags(_)
             | Input::InUse(_)
             | Input::ClosedPorts(_)
             | Input::Problems(_)
@@ -133,6 +134,7 @@ impl Engine {
                 let requests = self.controller.host_changed(runtimes, disk_ok, engine, now);
                 self.carry_out(requests, out);
             }
+            Input::UncheckedTags(tags) => self.on_unchecked_tags(tags, out),
             Input::Devices(devices) => self.on_devices(devices, out),
             Input::Measured(samples) => self.on_measured(samples, out),
             Input::InUse(slots) => self.controller.set_in_use(slots),
@@ -144,6 +146,11 @@ impl Engine {
             Input::Notified { id, delivered } => self.on_notified(id, delivered, out),
             Input::Timeout => self.on_timeout(out),
         }
+    }
+
+    fn on_unchecked_tags(&mut self, tags: Vec<UncheckedTag>, out: &mut Vec<Effect>) {
+        let requests = self.controller.tags_unchecked(tags, self.now);
+        self.carry_out(requests, out);
     }
 
     fn on_connected(&mut self, node: NodeId, out: &mut Vec<Effect>) {

@@ -221,7 +221,7 @@ impl LocalReplica {
         let claim = Claim::won(slot, epoch, revision, spec, wall);
         let stage = Stage::Waiting { at: mono };
         Self {
-            monitor_ms: service.update().monitor_ms,
+            monitor_ms: service.monitor_ms(),
             round: service.rollout.round,
             ..Self::of(claim, Some(Arc::clone(spec)), stage)
         }
@@ -330,13 +330,14 @@ impl LocalReplica {
         let (revision, spec) = service.target(self.claim.slot.slot);
         if self.claim.revision != revision {
             self.in_place = true;
+            self.claim.updated_at_restart = Some(self.attempt);
             self.claim.trial = Trial::Pending;
             self.trial_since = None;
             self.round = service.rollout.round;
         }
         self.forget_successor();
         self.spec = Some(Arc::clone(spec));
-        self.monitor_ms = service.update().monitor_ms;
+        self.monitor_ms = service.monitor_ms();
         revision.clone_into(&mut self.claim.revision);
         self.claim.resources = spec.reservation;
         self.claim.host_ports = spec.host_ports().collect();

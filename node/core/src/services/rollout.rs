@@ -311,8 +311,19 @@ impl<'a> Rollout<'a> {
             // Pause if a rollback is impossible: the rollback itself has failed, or the previous specification is
             // unknown.
             FailureAction::Rollback if can_go_back => Some(RolloutChange::Rollback { reason }),
+            FailureAction::Pause if can_go_back && self.goes_back_by_default() => {
+                Some(RolloutChange::Rollback { reason })
+            }
             FailureAction::Rollback | FailureAction::Pause => Some(RolloutChange::Pause { reason }),
         }
+    }
+
+    /// No user watches an unattended update, so a pause would leave the service down. But the old version could damage
+    /// data that the new one has migrated.
+    fn goes_back_by_default(&self) -> bool {
+        let Service { spec, rollout, .. } = self.service;
+        let has_data = spec.may_migrate_data() || self.cluster.atlas().has_unnamed(self.key);
+        rollout.unattended && !spec.policy.pauses_on_failure && !has_data
     }
 }
 

@@ -7,9 +7,7 @@ fn answer(digest: Option<&str>, local: bool) -> ImageContent {
         image: "nginx:1".to_owned(),
         digest: digest.map(str::to_owned),
         local,
-        absent: false,
-        archs: Vec::new(),
-        reason: None,
+        ..ImageContent::default()
     }
 }
 
@@ -73,4 +71,18 @@ fn policies_that_ask_now_and_then_say_how_often() {
     ] {
         assert_eq!(period_ms(policy), expected, "{policy}");
     }
+}
+
+#[test]
+fn a_tag_that_could_not_be_checked_never_passes_for_the_newest() {
+    let want = Wanted {
+        newest: true,
+        known: Some("old".to_owned()),
+    };
+    let (failed, always) = (answer(None, false), Some(Pull::Always));
+    assert!(unchecked(&want, &failed, always).is_err());
+    let warning = unchecked(&want, &failed, None).unwrap().unwrap();
+    assert!(warning.contains("cannot check nginx:1"), "{warning}");
+    let found = answer(Some("old"), false);
+    assert_eq!(unchecked(&want, &found, always).unwrap(), None);
 }

@@ -167,10 +167,11 @@ pub(super) fn body(address: &AlertAddress, letter: &Letter) -> Value {
             "content": cut(&without_markup(&inert(&letter.text()))),
             "allowed_mentions": { "parse": [] },
         }),
-        AlertService::Telegram => json!({
-            "chat_id": address.url.query("chat_id"),
-            "text": inert(&letter.text()),
-            "link_preview_options": { "is_disabled": true },
+        AlertService::Telegram => telegram(address, letter),
+        AlertService::Matrix => json!({
+            "msgtype": "m.text",
+            "body": inert(&letter.text()),
+            "m.mentions": {},
         }),
         AlertService::Gotify => json!({
             "title": letter.title,
@@ -183,10 +184,28 @@ pub(super) fn body(address: &AlertAddress, letter: &Letter) -> Value {
 /// The URL path to which the body is posted.
 pub(super) fn path(address: &AlertAddress) -> String {
     match address.service {
-        AlertService::Ntfy => topic(address).0.to_owned(),
+        AlertService::Ntfy => {
+            let query = &address.url.path[address.url.plain_path().len()..];
+            format!("{}{query}", topic(address).0)
+        }
         AlertService::Telegram => address.url.plain_path().to_owned(),
         _ => address.url.path.clone(),
     }
+}
+
+/// Passes the parameters of the address on, except those that would turn the text into markup.
+fn telegram(address: &AlertAddress, letter: &Letter) -> Value {
+    let mut body = json!({
+        "chat_id": address.url.query("chat_id"),
+        "text": inert(&letter.text()),
+        "link_preview_options": { "is_disabled": true },
+    });
+    for (name, value) in address.url.parameters() {
+        if body.get(name).is_none() && !matches!(name, "parse_mode" | "entities") {
+            body[name] = value.parse().unwrap_or(Value::String(value));
+        }
+    }
+    body
 }
 
 /// Splits an ntfy URL into the server's path and the topic. JSON is posted to the server's path.

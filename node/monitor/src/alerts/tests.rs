@@ -132,6 +132,36 @@ async fn a_webhook_gets_json_and_its_refusal_differs_from_a_transient_fault() {
     }
 }
 
+#[test]
+fn the_parameters_of_an_address_reach_its_service() {
+    assert_eq!(
+        formats::path(&address("ntfy://a.b/mine?auth=x")),
+        "/?auth=x"
+    );
+    let url = "telegram://a.b/bot1:x/sendMessage?chat_id=-5&message_thread_id=7&parse_mode=HTML";
+    let body = formats::body(&address(url), &letter(&["x"]));
+    assert_eq!(body["message_thread_id"], 7);
+    assert_eq!(body.get("parse_mode"), None);
+}
+
+#[tokio::test]
+async fn matrix_gets_a_message_for_its_room_with_the_token() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = listener.local_addr().unwrap();
+    let address = address(&format!("matrix+http://:t1@{server}/?rooms=!a:b"));
+    let letter = letter(&["x"]);
+    let sending = send(&Reach::Loopback, &address, &letter);
+    let (sent, (head, body)) = tokio::join!(sending, serve(listener, "200 OK"));
+    assert_eq!(sent, Ok(()));
+    let line = "PUT /_matrix/client/v3/rooms/%21a%3Ab/send/m.room.message/";
+    assert!(head.starts_with(line), "{head}");
+    assert!(
+        head.contains("Bearer t1") && !head.contains("Basic"),
+        "{head}"
+    );
+    assert_eq!(body["body"], letter.text());
+}
+
 /// A mail server that accepts one mail. Returns the lines that it received.
 async fn take_mail(listener: TcpListener, refuses: bool) -> Vec<String> {
     let (stream, _) = listener.accept().await.unwrap();

@@ -87,6 +87,7 @@ async fn used(runtimes: &RuntimesHandle, id: Option<&WorkloadId>) -> Option<Usag
 }
 
 fn replicas(engine: &Engine, chosen: &[String], sizes: &BTreeMap<SlotId, u64>) -> Vec<Replica> {
+    let chosen = distinct_labels(chosen);
     let report = engine.report();
     let claims = report
         .claims
@@ -101,14 +102,14 @@ fn replicas(engine: &Engine, chosen: &[String], sizes: &BTreeMap<SlotId, u64>) -
         ];
         let known = engine.desired().services.get(service);
         let own = known.map(|known| &known.spec.labels);
-        labels.extend(chosen.iter().filter_map(|name| {
-            let value = own?.get(name)?;
-            Some((label(name), value.clone()))
+        labels.extend(chosen.iter().filter_map(|(label, name)| {
+            let value = own?.get(*name)?;
+            Some((label.clone(), value.clone()))
         }));
         let runs = claim.phase == Phase::Running;
         Replica {
             labels,
-            restarts: claim.restarts,
+            restarts: claim.restarts_since_update(),
             ready: claim.ready,
             limit: known.map_or(0, |known| known.spec.limit.memory),
             id: runs.then(|| engine.running(&claim.slot)).flatten(),
@@ -117,6 +118,19 @@ fn replicas(engine: &Engine, chosen: &[String], sizes: &BTreeMap<SlotId, u64>) -
         }
     });
     replicas.collect()
+}
+
+/// The chosen labels by their names in metrics. Prometheus refuses a page on which a name repeats.
+fn distinct_labels(chosen: &[String]) -> BTreeMap<String, &String> {
+    let mut labels = BTreeMap::new();
+    for name in chosen {
+        let mut free = label(name);
+        while labels.get(&free).is_some_and(|other| *other != name) {
+            free.push('_');
+        }
+        labels.insert(free, name);
+    }
+    labels
 }
 
 /// Converts a container label to a valid Prometheus label name. The prefix avoids collisions with Dunlin's own labels.
@@ -166,7 +180,7 @@ pub(super) fn of_replicas(text: &mut Text, replicas: &[Replica]) {
     text.family(
         "dunlin_replica_restarts_total",
         Kind::Counter,
-        "Starts of a replica on this node beyond the first.",
+        "Restarts of a replica on this node since its last update.",
     );
     for (one, labels) in labelled() {
         text.value(&labels, one.restarts);
@@ -215,5 +229,12 @@ mod tests {
             text.contains("dunlin_replica_restarts_total{service=\"w\\\"eb\"} 3\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn labels_that_differ_only_in_punctuation_get_names_of_their_own() {
+        let chosen = ["a.b", "a-b", "a.b"].map(str::to_owned);
+        let names = Vec::from_iter(distinct_labels(&chosen).into_keys());
+        assert_eq!(names, ["label_a_b", "label_a_b_"]);
     }
 }

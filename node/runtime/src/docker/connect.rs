@@ -120,12 +120,14 @@ async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
     let client = client.negotiate_version().await?;
     let version = format!("/v{}", client.client_version());
     let client = client.with_request_modifier(move |request| mend(request, &version));
-    let version = client.version().await?.version.unwrap_or_default();
+    let about = client.version().await?;
+    let mut components = about.components.iter().flatten();
     let security = client.info().await?.security_options.unwrap_or_default();
     Ok(Engine {
         client,
         place: place.to_owned(),
-        version,
+        is_podman: components.any(|one| one.name.contains("Podman")),
+        version: about.version.unwrap_or_default(),
         rootless: security.iter().any(|option| option.contains("rootless")),
         remote,
     })

@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 
 use bollard::query_parameters::ListImagesOptions;
 use bytes::Bytes;
+use dunlin_core::images::choice::Manifest;
+use dunlin_core::images::tags::TagError;
 use dunlin_core::io::{RuntimeEvent, Workload};
 use dunlin_state::model::{ContentId, ImageRef, PullPolicy, RegistryLogin, SlotId};
 use futures::stream::BoxStream;
@@ -23,6 +25,7 @@ use tokio::sync::Notify;
 use super::super::{ImageSettings, RuntimesConfig, StartContext, StartError};
 use super::start::refused;
 use super::{DockerRuntime, Engine, Inner, options};
+use crate::registry::Manifests;
 use crate::secrets::SecretVault;
 use find::Contents;
 pub(super) use find::{Image, config};
@@ -35,8 +38,11 @@ use sweep::Brought;
 use transfers::{Transfer, Transfers};
 
 mod access;
+mod ask;
 mod borrow;
 mod check;
+mod complete;
+mod disks;
 mod elsewhere;
 mod find;
 mod layers;
@@ -48,13 +54,12 @@ mod registry;
 mod sweep;
 mod transfers;
 
-pub use access::Access;
 pub use check::Verdict;
+pub use disks::ImageDisk;
 pub use dunlin_files::image::Piles;
 pub use elsewhere::Description;
 pub use look::{Found, Look};
 pub use peers::{Borrowed, ImagePeers, Lent, NotLent, Shared};
-pub use registry::Meaning;
 pub use sweep::StoredImage;
 
 /// Timeouts for a registry to start responding: `QUICK` while other nodes may have the image, `PATIENT` when none has
@@ -74,6 +79,7 @@ pub(super) struct Images {
     peers: OnceLock<Arc<dyn ImagePeers>>,
     contents: Contents,
     names: Names,
+    manifests: Manifests,
     files: LayerFiles,
     brought: Brought,
     lending: Lending,
@@ -91,6 +97,7 @@ impl Images {
             peers: OnceLock::new(),
             contents: Contents::default(),
             names: Names::read(&config.data_dir),
+            manifests: Manifests::default(),
             files: LayerFiles::default(),
             brought: Brought::read(&config.data_dir),
             lending: Lending::new(config.images.rate),
@@ -132,11 +139,10 @@ impl DockerRuntime {
     }
 
     /// Resolves an image's tag in its registry.
-    pub(crate) async fn newest(&self, image: &str, namespace: &str) -> Result<Meaning, String> {
+    pub(crate) async fn newest(&self, image: &str, namespace: &str) -> Result<Manifest, TagError> {
         let engine = self.inner.client().ok_or(NO_ENGINE)?;
         let images = &self.inner.images;
-        let asked = images.ask(&engine, &with_tag(image), namespace).await;
-        asked.map_err(|refusal| refusal.reason)
+        images.poll(&engine, &with_tag(image), namespace).await
     }
 
     pub(crate) async fn archs(&self, image: &str, namespace: &str) -> Vec<String> {
@@ -146,7 +152,8 @@ impl DockerRuntime {
         }
     }
 
-    /// Fetches a copy of a slot's image from another node, unless it is already here or the disk is too full.
+    /// Fetches a copy of a slot's image from another node or else its registry, unless it is already here or the disk
+    /// is too full.
     pub(crate) async fn keep_image(&self, image: &str, slot: &SlotId) -> Result<bool, String> {
         let engine = self.inner.client().ok_or(NO_ENGINE)?;
         let images = &self.inner.images;
@@ -156,13 +163,20 @@ impl DockerRuntime {
         if here.map_err(|error| error.to_string())?.is_some() {
             return Ok(false);
         }
-        if sweep::is_full(&engine, ROOM).await {
+        if disks::is_full(&engine, ROOM).await {
             return Err("the disk is too full".to_owned());
         }
         let before = sweep::ids(&engine).await;
         let got = match ImageRef::new(image).local_id() {
             Some(_) => self.inner.borrow(&engine, (image, image), slot).await,
-            None => self.inner.borrow_pulled(&engine, image, slot).await,
+            None => match self.inner.borrow_pulled(&engine, image, slot).await {
+                Err(_not_lent) => {
+                    self.inner
+                        .fetch(&engine, image, slot.service.namespace(), PATIENT)
+                        .await
+                }
+                borrowed => borrowed,
+            },
         };
         let got = got.map_err(|refusal| refusal.reason)?;
         images.note(before.as_ref(), &got, image).await;
@@ -258,7 +272,7 @@ impl Inner {
     ) -> Result<(), StartError> {
         let image = with_tag(&workload.spec.image);
         let is_missing = matches!(self.images.find(engine, &image).await, Ok(None));
-        if is_missing && !sweep::is_full(engine, ROOM).await {
+        if is_missing && !disks::is_full(engine, ROOM).await {
             self.image(engine, workload, context).await?;
         }
         Ok(())
@@ -361,6 +375,7 @@ impl Inner {
         }
         let shared = peers.share(image, slot, access).await?;
         let transfer = images.transfer(image);
+        let engine = &registry::for_loopback(engine, &shared.reference);
         match registry::pull(engine, &shared.reference, None, QUICK, &transfer).await {
             Ok(()) => Some(shared),
             Err(Refusal { reason, .. }) => {
@@ -401,15 +416,22 @@ impl Inner {
         })?;
         let found = self.images.find(engine, image).await;
         let found = found.map_err(|error| Refusal::from(&error))?;
-        let image = found.ok_or_else(|| Refusal::transient("it has gone again"))?;
+        let found = found.ok_or_else(|| Refusal::transient("it has gone again"))?;
         let permits = &self.images.permits;
         if opened_by.is_none() {
-            permits.open(image.id()).await;
-            return Ok(image);
+            permits.open(found.id()).await;
+        } else {
+            permits.close(found.id(), namespace, opened_by).await;
+            self.forget_gone(engine).await;
         }
-        permits.close(image.id(), namespace, opened_by).await;
-        self.forget_gone(engine).await;
-        Ok(image)
+        if let Err(error) = self.images.complete(engine, &found, image, namespace).await {
+            tracing::warn!(
+                image,
+                reason = error.reason,
+                "an image runs here, but cannot go to other nodes"
+            );
+        }
+        Ok(found)
     }
 
     /// Drops the records of images that the engine no longer has, once there are many records.

@@ -129,7 +129,7 @@ impl Lab {
             cluster: "test".into(),
             data_dir: directory.path().to_owned(),
             advertise: "127.0.0.1".parse().unwrap(),
-            supervisor_command: vec![env!("CARGO_BIN_EXE_dunlin-test-supervisor").into()],
+            supervisor_command: vec![env!("CARGO_BIN_EXE_dunlin_test_supervisor").into()],
             allowed,
             resolver: None,
             names: None,

@@ -121,11 +121,12 @@ async fn update(api: &Api, key: &ServiceKey, change: ServiceChange) -> Done {
     updated.map(drop)
 }
 
-fn question(tag: &str, known: Option<String>) -> ImageQuestion {
+fn question(service: &ServiceKey, tag: &str, known: Option<String>) -> ImageQuestion {
     ImageQuestion {
         image: tag.to_owned(),
         look: ImageLook::RegistryFirst,
         known,
+        updates_of: Some(service.name().to_owned()),
     }
 }
 
@@ -164,7 +165,7 @@ async fn look(api: &Api) -> Result<Found, ErrorBody> {
         let questions = namespaces.entry(service.service.namespace()).or_default();
         questions.insert(
             &service.image,
-            question(&service.image, service.digest.clone()),
+            question(&service.service, &service.image, service.digest.clone()),
         );
     }
     let mut found = Found {

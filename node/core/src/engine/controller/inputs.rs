@@ -11,7 +11,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::{Desired, PublishedPorts, Rules, Service};
 use dunlin_state::model::{
     BackupMark, ClosedPort, HostPort, KeptData, Lineage, Load, MAX_KEPT, NodeId, NodeRegister,
-    NodeReport, ServiceKey, ServiceSpec, SlotId, StandbyCopy, VolumeId,
+    NodeReport, ServiceKey, ServiceSpec, SlotId, StandbyCopy, UncheckedTag, VolumeId,
 };
 use dunlin_state::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
 
@@ -290,6 +290,15 @@ impl Controller {
             labels.insert(ZONE_LABEL.to_owned(), zone);
             labels.insert(ZONE_DETECTED_LABEL.to_owned(), "true".to_owned());
         }
+        self.publish_own(now);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn tags_unchecked(&mut self, mut tags: Vec<UncheckedTag>, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        tags.truncate(UncheckedTag::MAX);
+        self.view.host.unchecked_tags = tags;
         self.publish_own(now);
         self.settle(now, &mut out);
         out

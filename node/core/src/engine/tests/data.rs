@@ -1,8 +1,8 @@
-//! The decisions about volumes and images, on the views of whole engines.
+//! The decisions about volumes, on the views of whole engines.
 
 use std::collections::BTreeSet;
 
-use dunlin_state::desired::{Command, RolloutChange};
+use dunlin_state::desired::Command;
 use dunlin_state::model::{
     Availability, BackupPolicy, Cause, CopyKind, Failover, KeptData, Lineage, NodeId, Policy,
     Standby, StandbyCopy, VolumeId, VolumeMount,
@@ -14,7 +14,6 @@ use crate::data::drain::Drain;
 use crate::data::promote::{self, Pick};
 use crate::data::{VolumeError, history, moves, protection, refresh, rollback};
 use crate::engine::Engine;
-use crate::images::tags;
 use crate::io::{Input, VolumeEvent};
 
 fn volume(name: &str) -> VolumeId {
@@ -139,33 +138,6 @@ fn an_empty_volume_supersedes_data_only_by_force() {
         plan(&net, None, true),
         Ok(Creation::Empty { on, superseded })
     );
-}
-
-#[test]
-fn a_tag_does_not_bring_back_an_image_that_was_rolled_back() {
-    let digest = |n: u8| format!("sha256:{n:064}");
-    let mut net = Net::new(1);
-    for n in [1, 2] {
-        let mut command = deploy(1, "1");
-        if let Command::Deploy { spec, .. } = &mut command {
-            spec.image = format!("web:1@{}", digest(n));
-        }
-        net.propose(0, command);
-        net.run(30_000);
-    }
-    let change = RolloutChange::Rollback { reason: None };
-    net.propose(
-        0,
-        Command::Rollout {
-            service: key(),
-            revision: None,
-            change,
-        },
-    );
-    net.run(1_000);
-    let service = &engine(&net, 0).desired().services[&key()];
-    let updates = [1, 2, 3].map(|n| tags::update(service, "web:1", &digest(n), &[]).is_some());
-    assert_eq!(updates, [false, false, true]);
 }
 
 fn auto(policy: &mut Policy) {

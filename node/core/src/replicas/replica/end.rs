@@ -171,10 +171,14 @@ impl LocalReplica {
             revision == self.claim.revision || self.is_ready_for(revision)
         };
         let may_change = |s: &&Service| self.spec.is_none() || (is_there(s) && bars(s).is_none());
+        let revision = self.claim.revision.clone();
         if let Some(service) = service.filter(may_change) {
             self.adopt_spec(service);
         }
         self.attempt = self.attempt.saturating_add(1);
+        if self.claim.revision != revision {
+            self.claim.updated_at_restart = Some(self.attempt);
+        }
         self.stage = Stage::Waiting {
             at: around.now.mono,
         };

@@ -26,7 +26,7 @@ impl LocalReplica {
             && service.jobs.run.is_none()
             && runs_again(&self.claim, &known.restart, &spec.restart);
         self.spec = Some(Arc::clone(spec));
-        self.monitor_ms = service.update().monitor_ms;
+        self.monitor_ms = service.monitor_ms();
         if !runs_again {
             return Next::Nothing;
         }

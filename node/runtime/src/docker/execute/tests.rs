@@ -25,6 +25,7 @@ async fn a_process_that_is_not_of_the_container_is_spared() {
         place,
         version: String::new(),
         rootless: false,
+        is_podman: false,
         remote: false,
     };
     kill(&engine, "check").await;

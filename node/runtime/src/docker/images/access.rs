@@ -3,19 +3,11 @@
 use std::net::IpAddr;
 
 use bollard::models::RegistryServiceConfig;
-use dunlin_state::model::{Cidr, DEFAULT_REGISTRY, ImageRef, RegistryLogin};
+use dunlin_state::model::{Cidr, DEFAULT_REGISTRY, ImageRef};
 
 use super::super::{DockerRuntime, Engine};
 use super::Images;
-
-#[derive(Debug, Clone, Default)]
-pub struct Access {
-    pub login: Option<RegistryLogin>,
-    /// Whether the engine would contact the registry without TLS.
-    pub is_plain: bool,
-    /// Whether the engine reaches it through a proxy or a mirror, which the daemon must not bypass.
-    pub is_indirect: bool,
-}
+use crate::registry::Access;
 
 impl DockerRuntime {
     pub(crate) async fn registry_access(&self, image: &str, namespace: &str) -> Access {
@@ -36,11 +28,23 @@ impl Images {
         let has_mirror = config.mirrors.iter().flatten().next().is_some();
         Access {
             login: login.map(|(_, login)| login),
-            is_plain: is_insecure(&config, &registry),
+            is_insecure: is_insecure(&config, &registry)
+                || (engine.is_podman && has_insecure_prefix(&config, image)),
             is_indirect: proxies.any(|proxy| !proxy.is_empty())
                 || (has_mirror && registry == DEFAULT_REGISTRY),
         }
     }
+}
+
+/// Podman's settings name a prefix of the repository, and the longest one counts.
+fn has_insecure_prefix(config: &RegistryServiceConfig, image: &str) -> bool {
+    let repository = ImageRef::new(image).repository();
+    let matching = config.index_configs.iter().flatten().filter(|(prefix, _)| {
+        let rest = repository.strip_prefix(prefix.as_str());
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '/']))
+    });
+    let longest = matching.max_by_key(|(prefix, _)| prefix.len());
+    longest.is_some_and(|(_, one)| one.secure == Some(false))
 }
 
 /// Whether the engine's settings mark a registry as insecure (no TLS), by name or by address.

@@ -61,6 +61,11 @@ struct Content {
 }
 
 impl Contents {
+    pub(super) fn of(&self, id: &str) -> Option<String> {
+        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.get(id).map(|content| content.hash.clone())
+    }
+
     fn id_of(&self, content: &str) -> Option<String> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut known = known.iter();
@@ -145,12 +150,15 @@ impl Images {
         Ok(self.contents.piles(may))
     }
 
-    /// The ids of images for which the engine does not report the content.
+    /// The ids of images for which the engine does not report the content, except those pulled by digest.
     pub(super) async fn unknown(&self, engine: &Engine) -> Result<BTreeSet<String>, Error> {
         self.look_at_all(engine).await?;
         let listed = engine.client.list_images(None::<ListImagesOptions>).await?;
-        let listed = listed.into_iter().map(|image| image.id).collect();
-        Ok(self.contents.missing(listed))
+        let unknown = listed.into_iter().filter(|image| {
+            self.contents.of(&image.id).is_none()
+                && !image.repo_tags.iter().any(|tag| tag.contains('@'))
+        });
+        Ok(unknown.map(|image| image.id).collect())
     }
 
     async fn look_at_all(&self, engine: &Engine) -> Result<(), Error> {

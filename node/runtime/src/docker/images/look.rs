@@ -3,7 +3,7 @@
 use dunlin_state::model::ImageRef;
 
 use super::super::Engine;
-use super::registry::{self, Meaning, Refusal};
+use super::registry::Refusal;
 use super::{Image, Images, with_tag};
 
 /// The content that an image tag refers to.
@@ -38,7 +38,7 @@ pub enum Look {
     Here,
     /// On this node, and in the registry if the image is missing here, as Docker Compose does.
     HereFirst,
-    /// In the registry; on this node if the registry does not answer.
+    /// In the registry; if that fails, only an image that was built or loaded on this node counts.
     RegistryFirst,
 }
 
@@ -60,8 +60,25 @@ impl Images {
             return Found::Registry(meaning.digest);
         }
         let here = self.find(engine, &image).await.ok().flatten();
+        let origin = |here: &Image| match digest(here, &image, known) {
+            // Podman gives built images a digest too.
+            Digest::Pulled(digest) if engine.is_podman && known != Some(&digest) => {
+                Digest::Perhaps(digest)
+            }
+            origin => origin,
+        };
         match (here, look, asked) {
-            (Some(here), ..) => match digest(&here, &image, known) {
+            // An image from an earlier pull says nothing about the tag's present content.
+            (Some(here), _, Some(Err(refusal))) => match origin(&here) {
+                Digest::None => own(&here),
+                Digest::Perhaps(_)
+                    if !is_pulled(known) && (known.is_some() || refusal.is_final) =>
+                {
+                    own(&here)
+                }
+                Digest::Pulled(_) | Digest::Perhaps(_) => Found::Unknown(refusal.reason),
+            },
+            (Some(here), ..) => match origin(&here) {
                 Digest::Pulled(digest) => Found::Registry(digest),
                 // A service that has its image from a registry keeps it, unless the one here was built here.
                 Digest::Perhaps(digest) if look == Look::HereFirst || is_pulled(known) => {
@@ -89,29 +106,14 @@ impl Images {
     pub(super) async fn archs(&self, engine: &Engine, image: &str, namespace: &str) -> Vec<String> {
         if ImageRef::new(image).local_id().is_none() {
             let asked = self.ask(engine, image, namespace).await;
-            return asked.map_or_else(|_unknown| Vec::new(), |meaning| meaning.archs);
+            return asked.map_or_else(
+                |_unknown| Vec::new(),
+                |found| found.archs.into_keys().collect(),
+            );
         }
         let here = self.find(engine, image).await.ok().flatten();
         let arch = here.and_then(|here| here.found.architecture);
         arch.into_iter().filter(|arch| !arch.is_empty()).collect()
-    }
-
-    pub(super) async fn ask(
-        &self,
-        engine: &Engine,
-        image: &str,
-        namespace: &str,
-    ) -> Result<Meaning, Refusal> {
-        let login = self.login(image, namespace);
-        let login = login.as_ref().map(|(_, login)| login);
-        match (registry::ask(engine, image, login).await, login) {
-            // Retry without the login, as a pull does.
-            (Err(refusal), Some(_)) if refusal.is_final => {
-                let without = registry::ask(engine, image, None).await;
-                without.map_err(|_same| refusal)
-            }
-            (asked, _) => asked,
-        }
     }
 }
 

@@ -21,17 +21,17 @@ use tokio::sync::{Semaphore, oneshot};
 use super::super::super::Rate;
 use super::super::{DockerRuntime, Engine, Inner};
 use super::Piles;
-use super::access::Access;
 use super::elsewhere::Description;
 use super::permits::Permission;
 use super::registry::Refusal;
 use super::{Image, Images, borrow, find, sweep, with_tag};
+use crate::registry::Access;
 
 /// Maximum number of concurrent outgoing transfers. Packing an image keeps a CPU and the disk busy.
 const LENT_AT_ONCE: usize = 2;
 
 /// Timeout for the engine to pack or unpack an image. The engine responds only when it is done.
-const TRANSFER: Duration = Duration::from_secs(3_600);
+pub(super) const TRANSFER: Duration = Duration::from_secs(3_600);
 
 /// The error for an image that was sent without layers that wrongly seemed to be present.
 const LACKS: &str = "the engine lacks layers of it";
@@ -268,7 +268,11 @@ async fn load(
         ..ImportImageOptions::default()
     };
     let (sender, seen) = oneshot::channel();
-    let cleaned = rewritten(pieces, Omitted::nothing(), here, sender);
+    let omitted = match engine.is_podman {
+        true => Omitted::AsEmpty,
+        false => Omitted::nothing(),
+    };
+    let cleaned = rewritten(pieces, omitted, here, sender);
     let client = engine.client.clone().with_timeout(TRANSFER);
     let loading = client.import_image_stream(options, cleaned, None);
     let loaded = loading.try_for_each(|_step| std::future::ready(Ok(())));

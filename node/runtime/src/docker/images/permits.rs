@@ -12,7 +12,7 @@ use dunlin_state::model::{ContentId, ImageRef, SlotId};
 use super::super::super::StartError;
 use super::super::kept::Kept;
 use super::super::{Engine, Inner};
-use super::{Image, registry};
+use super::Image;
 
 /// The table's file in the data directory. Without it, private images would be open to all after a restart.
 const FILE: &str = "private-images.json";
@@ -106,7 +106,7 @@ impl Inner {
             return Ok(());
         }
         let login = login.as_ref().map(|(_, login)| login);
-        let Err(refusal) = registry::ask(engine, named, login).await else {
+        let Err(refusal) = self.images.ask_as(engine, named, login).await else {
             permits.close(image.id(), namespace, opener).await;
             return Ok(());
         };

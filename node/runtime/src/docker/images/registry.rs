@@ -1,13 +1,13 @@
 //! Registry requests that the engine makes on Dunlin's behalf.
 
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
 use bollard::errors::Error;
-use bollard::models::OciPlatform;
 use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
+use dunlin_core::images::choice::Manifest;
+use dunlin_core::images::tags::TagError;
 use dunlin_state::model::{DEFAULT_REGISTRY, ImageRef, RegistryLogin};
 use futures::StreamExt as _;
 
@@ -15,12 +15,13 @@ use super::super::super::StartError;
 use super::super::Engine;
 use super::super::start::{cut, message, status};
 use super::transfers::Transfer;
+use crate::registry::of_platforms;
 
 /// The server address for Docker Hub logins, as Docker's files and engine write it.
 const DEFAULT_SERVER: &str = "https://index.docker.io/v1/";
 
 /// Timeout for a registry to resolve a tag. Some need two round trips for a token first.
-const ASK: Duration = Duration::from_secs(6);
+pub(super) const ASK: Duration = Duration::from_secs(6);
 
 /// The reason why a registry request failed.
 #[derive(Debug, Clone)]
@@ -86,6 +87,34 @@ impl From<&Error> for Refusal {
     }
 }
 
+impl From<TagError> for Refusal {
+    fn from(error: TagError) -> Self {
+        Self {
+            is_final: error.is_final,
+            ..Self::transient(&error.reason)
+        }
+    }
+}
+
+/// The engine, for pulls from a loopback registry. Podman takes one without TLS only through its own API.
+pub(super) fn for_loopback(engine: &Engine, reference: &str) -> Engine {
+    let mut engine = engine.clone();
+    if engine.is_podman {
+        let path = format!(
+            "/v4.0.0/libpod/images/pull?tlsVerify=false&compatMode=true&reference={reference}"
+        );
+        engine.client = engine.client.with_request_modifier(move |mut request| {
+            let mut parts = request.uri().clone().into_parts();
+            parts.path_and_query = path.parse().ok();
+            if let Ok(uri) = hyper::Uri::from_parts(parts) {
+                *request.uri_mut() = uri;
+            }
+            request
+        });
+    }
+    engine
+}
+
 /// Makes the engine pull an image. The registry must start responding within `patience`.
 pub(super) async fn pull(
     engine: &Engine,
@@ -126,20 +155,12 @@ pub(super) async fn forget(engine: &Engine, image: &str) {
     }
 }
 
-/// The result of resolving a tag.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Meaning {
-    pub digest: String,
-    /// The image's architectures, as Docker names them.
-    pub archs: Vec<String>,
-}
-
 /// Resolves a tag in its registry. A reference with a digest resolves to that digest, if the registry has it.
 pub(super) async fn ask(
     engine: &Engine,
     image: &str,
     login: Option<&RegistryLogin>,
-) -> Result<Meaning, Refusal> {
+) -> Result<Manifest, Refusal> {
     let login = login.map(|login| credentials(image, login));
     let name = plain(image);
     let asked = engine.client.inspect_registry_image(&name, login);
@@ -149,23 +170,9 @@ pub(super) async fn ask(
     let digest = found.descriptor.digest;
     let digest =
         digest.ok_or_else(|| Refusal::transient("its registry does not say what the tag means"))?;
-    let archs = archs(&found.platforms);
-    Ok(Meaning { digest, archs })
-}
-
-/// The architectures of nodes that can run an image for these platforms.
-fn archs(platforms: &[OciPlatform]) -> Vec<String> {
-    let is_linux = |one: &&OciPlatform| one.os.as_deref().is_none_or(|os| os == "linux");
-    let named = platforms.iter().filter(is_linux);
-    let named = named.filter_map(|one| one.architecture.as_deref());
-    let mut archs: BTreeSet<&str> = named.filter(|arch| !arch.is_empty()).collect();
-    for (narrow, wide) in [("386", "amd64"), ("arm", "arm64")] {
-        // Engines use an image for the 32-bit architecture if there is no other.
-        if archs.contains(narrow) {
-            archs.insert(wide);
-        }
-    }
-    archs.into_iter().map(str::to_owned).collect()
+    let platforms = Vec::from_iter(found.platforms.iter().flat_map(serde_json::to_value));
+    let archs = of_platforms(platforms.iter().map(|platform| (platform, None)));
+    Ok(Manifest { digest, archs })
 }
 
 /// A reference in the form that all engines and registries accept. Some reject a tag together with a digest.
@@ -273,23 +280,6 @@ mod tests {
         );
         let absent = message("manifest for site:1 not found: manifest unknown", true);
         assert_eq!(absent, "the registry has no host:5000/site:1");
-    }
-
-    #[test]
-    fn an_image_names_the_architectures_that_can_run_it() {
-        let of = |platforms: &[(&str, &str)]| {
-            let platforms = platforms.iter().map(|(os, arch)| OciPlatform {
-                os: Some((*os).to_owned()),
-                architecture: Some((*arch).to_owned()),
-                ..OciPlatform::default()
-            });
-            archs(&platforms.collect::<Vec<_>>()).join(" ")
-        };
-        let all = [("linux", "arm64"), ("linux", "amd64"), ("linux", "arm64")];
-        assert_eq!(of(&all), "amd64 arm64");
-        // Provenance attestations have a platform too.
-        assert_eq!(of(&[("linux", "arm"), ("unknown", "unknown")]), "arm arm64");
-        assert_eq!(of(&[("windows", "amd64")]), "");
     }
 
     #[test]

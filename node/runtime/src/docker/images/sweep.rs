@@ -10,12 +10,13 @@ use std::time::Duration;
 use bollard::models::ImageSummary;
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions};
 use dunlin_state::model::ImageRef;
-use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
 
 use super::super::super::ImageSettings;
 use super::super::kept::Kept;
+use super::super::start::status;
 use super::super::{DockerRuntime, Engine};
+use super::disks::is_full;
 use super::{Images, with_tag};
 
 /// The table's file in the data directory. Without it, images would never be removed.
@@ -82,6 +83,24 @@ fn is_built(tag: &str) -> bool {
     })
 }
 
+/// Records images that have lost their tags to a rebuild with the same content. In containerd's store, every build
+/// has a new id.
+fn adopt_rebuilt(
+    notes: &mut Notes,
+    images: &[ImageSummary],
+    content: impl Fn(&str) -> Option<String>,
+) {
+    let built = images
+        .iter()
+        .filter(|image| image.repo_tags.iter().any(|tag| is_built(tag)));
+    let built: BTreeSet<String> = built.filter_map(|image| content(&image.id)).collect();
+    for image in images.iter().filter(|image| names(image).is_empty()) {
+        if content(&image.id).is_some_and(|content| built.contains(&content)) {
+            notes.entry(image.id.clone()).or_default();
+        }
+    }
+}
+
 /// Records which images are unneeded, and returns those that Dunlin may remove, longest unneeded first.
 fn review(
     notes: &mut Notes,
@@ -100,7 +119,11 @@ fn review(
         let Some(mut note) = note.or_else(|| is_built.then(Note::default)) else {
             continue;
         };
-        let is_own = |tag: &String| self::is_built(tag) || note.tag.as_ref() == Some(tag);
+        // Podman and containerd's store list digests among the tags, and Podman spells names out.
+        let is_own = |tag: &String| {
+            let is_fetched = note.tag.iter().any(|own| ImageRef::is_same_tag(own, tag));
+            self::is_built(tag) || tag.contains('@') || is_fetched
+        };
         let is_free = !needed.contains(&image.id) && tags.iter().all(is_own);
         note.unneeded = is_free.then(|| note.unneeded.unwrap_or(now));
         if let Some(unneeded) = note.unneeded {
@@ -163,6 +186,7 @@ impl DockerRuntime {
         let needed = images.ids_of(&engine, needed).await?;
         let listed = list(&engine).await?;
         let mut notes = images.brought.0.get().clone();
+        adopt_rebuilt(&mut notes, &listed, |id| images.contents.of(id));
         let removable = review(&mut notes, &listed, &needed, now);
         let removable: BTreeMap<&str, u64> = removable
             .iter()
@@ -197,7 +221,10 @@ impl DockerRuntime {
         let listed = list(&engine).await?;
         let needed = images.ids_of(&engine, needed).await?;
         let mut removable = Vec::new();
-        let change = |notes: &mut Notes| removable = review(notes, &listed, &needed, now);
+        let change = |notes: &mut Notes| {
+            adopt_rebuilt(notes, &listed, |id| images.contents.of(id));
+            removable = review(notes, &listed, &needed, now);
+        };
         images.brought.0.change(change).await;
         let mut removed = Vec::new();
         for image in removable {
@@ -276,30 +303,15 @@ async fn remove(engine: &Engine, image: &Removable) -> bool {
         let removed = engine
             .client
             .remove_image(name, None::<RemoveImageOptions>, None);
-        if let Err(error) = removed.await {
+        // The last tag takes the digests of its repository with it.
+        if let Err(error) = removed.await
+            && status(&error) != Some(404)
+        {
             tracing::debug!(image = name, %error, "an unused image could not be removed");
             return false;
         }
     }
     true
-}
-
-/// Whether more than this percentage of the engine's disk is used.
-pub(super) async fn is_full(engine: &Engine, percent: u8) -> bool {
-    if engine.remote {
-        return false;
-    }
-    let info = engine.client.info().await.ok();
-    let Some(folder) = info.and_then(|info| info.docker_root_dir) else {
-        return false;
-    };
-    let room = tokio::task::spawn_blocking(move || statvfs(folder.as_str())).await;
-    let Ok(Ok(room)) = room else {
-        return false;
-    };
-    let used = room.f_blocks.saturating_sub(room.f_bfree);
-    // Count as `df` does: space reserved for root is not free.
-    used * 100 > (used + room.f_bavail) * u64::from(percent)
 }
 
 #[cfg(test)]
@@ -369,5 +381,21 @@ mod tests {
             ("needed", 3 * DAY),
         ];
         assert_eq!(ids(&last), expected, "the longest unneeded goes first");
+    }
+
+    #[test]
+    fn a_digest_is_no_tag_and_a_rebuild_leaves_nothing_behind() {
+        let images = [
+            image("pulled", &["host/web@sha256:1"]),
+            image("tagged", &["host/web@sha256:2", "mine:1"]),
+            image("b1", &[]),
+            image("b2", &["web:latest", "web:dunlin-0123456789ab"]),
+            image("other", &[]),
+        ];
+        let mut notes =
+            Notes::from(["pulled", "tagged"].map(|id| (id.to_owned(), Note::default())));
+        adopt_rebuilt(&mut notes, &images, |id| Some(id[..1].to_owned()));
+        let removable = review(&mut notes, &images, &BTreeSet::new(), DAY);
+        assert_eq!(ids(&removable), [("b1", DAY), ("pulled", DAY)]);
     }
 }

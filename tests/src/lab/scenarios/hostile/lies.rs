@@ -184,6 +184,7 @@ fn claim(service: ServiceKey, index: u32, message: Option<String>) -> Claim {
         outputs: dunlin_state::model::Outputs::default(),
         health: None,
         failed_update: None,
+        updated_at_restart: None,
     }
 }
 

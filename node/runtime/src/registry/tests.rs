@@ -1,14 +1,18 @@
-use std::net::SocketAddr;
-
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use super::*;
 
-/// A registry that requires a token for `ann`, and lists the tags in two pages.
+const INDEX: &str = r#"{"manifests":[
+    {"digest":"a","platform":{"os":"linux","architecture":"arm"}},
+    {"digest":"b","platform":{"os":"windows","architecture":"amd64"}},
+    {"digest":"c","platform":{"os":"unknown","architecture":"unknown"}}]}"#;
+
+/// A registry that requires a token for `ann`, and lists the tags in two pages. It sends its manifest only once.
 async fn serve(listener: TcpListener) {
     let address = listener.local_addr().unwrap();
+    let mut is_pulled = false;
     loop {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut asked = Vec::new();
@@ -32,6 +36,17 @@ async fn serve(listener: TcpListener) {
             "/v2/team/web/tags/list?last=1.4&n=1000" => {
                 ("200 OK", String::new(), r#"{"tags":["1.5"]}"#)
             }
+            "/v2/team/web/manifests/1" if asked.starts_with("head") => (
+                "200 OK",
+                format!(
+                    "Docker-Content-Digest: {}\r\n",
+                    resolve::digest_of(INDEX.as_bytes())
+                ),
+                "",
+            ),
+            "/v2/team/web/manifests/1" if !std::mem::replace(&mut is_pulled, true) => {
+                ("200 OK", String::new(), INDEX)
+            }
             "/v2/limited/tags/list?n=1000" => ("429 Too Many Requests", String::new(), ""),
             "/v2/none/tags/list?n=1000" => {
                 ("200 OK", String::new(), r#"{"name":"none","tags":null}"#)
@@ -48,19 +63,6 @@ async fn serve(listener: TcpListener) {
         let answer =
             format!("HTTP/1.1 {status}\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
         stream.write_all(answer.as_bytes()).await.unwrap();
-    }
-}
-
-impl Registry {
-    /// A registry without TLS on this host.
-    pub(crate) fn at(address: SocketAddr, path: &str) -> Self {
-        Self {
-            origin: format!("http://{address}"),
-            path: path.to_owned(),
-            client: Client::default(),
-            login: None,
-            authorization: Mutex::default(),
-        }
     }
 }
 
@@ -84,7 +86,7 @@ async fn all_tags_are_listed_with_a_token_for_the_login() {
     registry.path = "none".to_owned();
     assert_eq!(registry.tags().await.unwrap(), Vec::<String>::new());
     registry.path = "limited".to_owned();
-    let limited = registry.tags().await.unwrap_err();
+    let limited = registry.tags().await.unwrap_err().reason;
     assert!(limited.contains("Too Many Requests"), "{limited}");
     server.abort();
 }
@@ -93,7 +95,7 @@ async fn all_tags_are_listed_with_a_token_for_the_login() {
 async fn who_has_no_login_gets_no_tags_of_what_is_private() {
     for login in [None, Some("eve")] {
         let (registry, server) = registry(login).await;
-        let refused = registry.tags().await.unwrap_err();
+        let refused = registry.tags().await.unwrap_err().reason;
         assert!(refused.contains("401"), "{refused}");
         server.abort();
     }
@@ -104,7 +106,7 @@ async fn a_login_is_sent_nowhere_without_tls_for_a_registry_that_has_it() {
     let (mut registry, server) = registry(Some("ann")).await;
     registry.origin = "https://lab".to_owned();
     let wanted = "Bearer realm=\"http://127.0.0.1:1/\"";
-    let error = registry.authorize(wanted).await.unwrap_err();
+    let error = registry.authorize(wanted).await.unwrap_err().reason;
     assert!(error.contains("not secure"), "{error}");
     server.abort();
 }
@@ -119,4 +121,23 @@ fn a_challenge_has_quoted_values_with_commas() {
     assert_eq!(parameter(challenge, "Realm"), Some("https://a/t"));
     assert_eq!(parameter(challenge, "error"), None);
     assert_eq!(parameter("Basic", "realm"), None);
+}
+
+#[tokio::test]
+async fn an_unchanged_tag_is_resolved_without_a_pull() {
+    let (registry, server) = registry(None).await;
+    let known = Manifests::default();
+    for _ in 0..2 {
+        let found = registry.resolve("1", &known).await.unwrap();
+        assert_eq!(
+            format!("{:?}", found.archs),
+            r#"{"arm": {"a"}, "arm64": {"a"}}"#
+        );
+    }
+    for bad in ["../../x", "1?x", "1#"] {
+        let error = registry.resolve(bad, &known).await.unwrap_err();
+        assert_eq!(error.reason, "invalid reference format");
+    }
+    assert!(registry.resolve("2", &known).await.unwrap_err().is_final);
+    server.abort();
 }

@@ -3,29 +3,37 @@
 //! A registry that requires a login first responds with the URL of its token service, as in the distribution
 //! specification.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use dunlin_api::routes::escape;
+use dunlin_core::images::tags::TagError;
 use dunlin_outbound::{Body, Client};
-use dunlin_runtime::{RegistryAccess, RuntimesHandle};
 use dunlin_state::model::{DEFAULT_REGISTRY, ImageRef, RegistryLogin};
 use http_body_util::{BodyDataStream, BodyExt as _};
 use hyper::header::{
     ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderName, LINK, LOCATION, RANGE, WWW_AUTHENTICATE,
 };
-use hyper::{Request, Response, StatusCode, Uri};
+use hyper::{Method, Request, Response, StatusCode, Uri};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use tokio::time::timeout;
+
+mod resolve;
+
+pub(crate) use resolve::{Manifests, of_platforms};
 
 /// The real host of Docker Hub's registry.
 const DEFAULT_HOST: &str = "registry-1.docker.io";
 
-/// The directory in which container engines keep the CA certificates of individual registries.
-const AUTHORITIES: &str = "/etc/docker/certs.d";
+/// The directories in which container engines keep the CA certificates of individual registries.
+const AUTHORITIES: [&str; 2] = ["/etc/docker/certs.d", "/etc/containers/certs.d"];
+
+/// Time for an insecure registry to show that it speaks TLS.
+const HANDSHAKE: Duration = Duration::from_secs(2);
 
 /// Tags per page, maximum bytes per page, and maximum pages read.
 const PAGE: usize = 1_000;
@@ -59,7 +67,17 @@ struct Token {
     access_token: Option<String>,
 }
 
-pub(crate) struct Registry {
+/// How the engine would contact a registry.
+#[derive(Debug, Clone, Default)]
+pub struct Access {
+    pub login: Option<RegistryLogin>,
+    /// Whether the engine accepts any certificate, and plain HTTP.
+    pub is_insecure: bool,
+    /// Whether the engine reaches it through a proxy or a mirror, which the daemon must not bypass.
+    pub is_indirect: bool,
+}
+
+pub struct Registry {
     /// Such as `https://ghcr.io`.
     origin: String,
     /// The repository's path there.
@@ -70,48 +88,64 @@ pub(crate) struct Registry {
     authorization: Mutex<Option<String>>,
 }
 
-/// The tags of an image's repository. Uses the namespace's registry credentials if it has any.
-pub async fn tags(
-    runtimes: &RuntimesHandle,
-    image: &str,
-    namespace: &str,
-) -> Result<Vec<String>, String> {
-    let access = runtimes.registry_access(image, namespace).await;
-    let registry = Registry::of(image, access).await;
-    let listed = timeout(DEADLINE, registry.tags()).await;
-    let listed = listed.unwrap_or_else(|_elapsed| Err("it does not answer in time".to_owned()));
-    let (origin, path) = (&registry.origin, &registry.path);
-    listed.map_err(|reason| format!("{origin} does not list the tags of {path}: {reason}"))
-}
-
 impl Registry {
-    pub(crate) async fn of(image: &str, access: RegistryAccess) -> Self {
+    pub async fn of(image: &str, access: Access) -> Self {
         let repository = ImageRef::new(image).repository();
         let (host, path) = repository.split_once('/').unwrap_or_default();
-        let authority = PathBuf::from(AUTHORITIES).join(host).join("ca.crt");
-        let has_own = tokio::fs::metadata(&authority).await.is_ok();
-        let scheme = if access.is_plain { "http" } else { "https" };
         let server = match host {
             DEFAULT_REGISTRY => DEFAULT_HOST,
             other => other,
         };
-        Self {
-            origin: format!("{scheme}://{server}"),
+        let mut registry = Self {
+            origin: format!("https://{server}"),
             path: path.to_owned(),
-            client: Client::trusting(has_own.then_some(authority)),
+            client: Client::trusting(authority(host).await),
             login: access.login,
+            authorization: Mutex::default(),
+        };
+        // As the engines do: TLS with any certificate first, then plain HTTP.
+        if access.is_insecure {
+            registry.client = Client::unverified();
+            let probe = Request::get(format!("{}/v2/", registry.origin)).body(Body::default());
+            if !matches!(timeout(HANDSHAKE, registry.send(probe)).await, Ok(Ok(_))) {
+                registry.origin = format!("http://{server}");
+            }
+        }
+        registry
+    }
+
+    /// A registry without TLS or login.
+    pub fn at(address: SocketAddr, path: &str) -> Self {
+        Self {
+            origin: format!("http://{address}"),
+            path: path.to_owned(),
+            client: Client::default(),
+            login: None,
             authorization: Mutex::default(),
         }
     }
 
-    async fn tags(&self) -> Result<Vec<String>, String> {
+    pub(crate) async fn tags(&self) -> Result<Vec<String>, TagError> {
+        let listed = timeout(DEADLINE, self.pages_of_tags()).await;
+        let listed = listed.unwrap_or_else(|_elapsed| Err("it does not answer in time".into()));
+        let Self { origin, path, .. } = self;
+        listed.map_err(|error| TagError {
+            reason: format!(
+                "{origin} does not list the tags of {path}: {}",
+                error.reason
+            ),
+            ..error
+        })
+    }
+
+    async fn pages_of_tags(&self) -> Result<Vec<String>, TagError> {
         let mut next = Some(format!("/v2/{}/tags/list?n={PAGE}", self.path));
         let mut found = Vec::new();
         for _ in 0..MAX_PAGES {
             let Some(page) = next else {
                 break;
             };
-            let answer = whole(self.get(&page, &[]).await?).await?;
+            let answer = whole(self.request(Method::GET, &page, &[]).await?).await?;
             let Tags { tags } = read(&answer)?;
             found.extend(tags.into_iter().flatten());
             next = next_page(&answer);
@@ -120,12 +154,16 @@ impl Registry {
     }
 
     /// The media type and the bytes of a manifest or an index.
-    pub(crate) async fn manifest(&self, digest: &str) -> Result<(String, Bytes), String> {
+    pub async fn manifest(&self, digest: &str) -> Result<(String, Bytes), TagError> {
         let path = format!("/v2/{}/manifests/{digest}", self.path);
         let accepted = MANIFESTS.join(", ");
-        let answer = whole(self.get(&path, &[(ACCEPT, accepted)]).await?).await?;
+        let answer = whole(
+            self.request(Method::GET, &path, &[(ACCEPT, accepted)])
+                .await?,
+        )
+        .await?;
         if answer.status() != StatusCode::OK {
-            return Err(format!("it answers {}", answer.status()));
+            return Err(refusal(answer.status()));
         }
         let kind = answer.headers().get(CONTENT_TYPE);
         let kind = kind.and_then(|kind| kind.to_str().ok()).unwrap_or_default();
@@ -133,15 +171,14 @@ impl Registry {
     }
 
     /// A blob, from an offset on.
-    pub(crate) async fn blob(
-        &self,
-        digest: &str,
-        from: u64,
-    ) -> Result<BodyDataStream<Body>, String> {
+    pub async fn blob(&self, digest: &str, from: u64) -> Result<BodyDataStream<Body>, String> {
         let path = format!("/v2/{}/blobs/{digest}", self.path);
         let range = (RANGE, format!("bytes={from}-"));
         let headers = if from > 0 { &[range][..] } else { &[] };
-        let answer = self.get(&path, headers).await?;
+        let answer = self
+            .request(Method::GET, &path, headers)
+            .await
+            .map_err(|error| error.reason)?;
         match (answer.status(), from) {
             (StatusCode::OK, 0) | (StatusCode::PARTIAL_CONTENT, 1..) => {
                 Ok(answer.into_body().into_data_stream())
@@ -150,15 +187,24 @@ impl Registry {
         }
     }
 
-    async fn get(
+    async fn request(
         &self,
+        method: Method,
         path: &str,
         headers: &[(HeaderName, String)],
-    ) -> Result<Response<Body>, String> {
+    ) -> Result<Response<Body>, TagError> {
+        // Users name the repository and the tag, and must not reach other paths of a server with them.
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:".contains(&byte);
+        let plain = path
+            .split_once("/tags/list?")
+            .map_or(path, |(before, _)| before);
+        if !plain.bytes().all(is_valid) || plain.contains("/.") {
+            return Err("invalid reference format".into());
+        }
         let mut url = format!("{}{path}", self.origin);
         let mut is_asked = false;
         for _ in 0..MAX_STEPS {
-            let mut request = Request::get(&url);
+            let mut request = Request::builder().method(&method).uri(&url);
             for (name, value) in headers {
                 request = request.header(name, value);
             }
@@ -186,7 +232,7 @@ impl Registry {
                 _ => return Ok(answer),
             }
         }
-        Err("it redirects too often".to_owned())
+        Err("it redirects too often".into())
     }
 
     fn known(&self) -> Option<String> {
@@ -216,7 +262,7 @@ impl Registry {
     }
 
     /// The `Authorization` header that answers a `WWW-Authenticate` challenge.
-    async fn authorize(&self, wanted: &str) -> Result<String, String> {
+    async fn authorize(&self, wanted: &str) -> Result<String, TagError> {
         let login = self.login.as_ref();
         let basic = login
             .filter(|login| !login.username.is_empty())
@@ -225,11 +271,11 @@ impl Registry {
                 format!("Basic {}", BASE64.encode(pair.as_bytes()))
             });
         let Some(realm) = parameter(wanted, "realm").filter(|_| is_bearer(wanted)) else {
-            return basic.ok_or_else(|| "it wants a login".to_owned());
+            return basic.ok_or_else(|| refusal(StatusCode::UNAUTHORIZED));
         };
         // If the registry uses TLS, do not send the credentials to a token server without it.
         if self.origin.starts_with("https:") && !realm.starts_with("https:") {
-            return Err(format!("it gives tokens at {realm}, which is not secure"));
+            return Err(format!("it gives tokens at {realm}, which is not secure").into());
         }
         let named = |name| escape(parameter(wanted, name).unwrap_or_default());
         let query = format!("service={}&scope={}", named("service"), named("scope"));
@@ -272,16 +318,39 @@ impl Registry {
     }
 }
 
+async fn authority(host: &str) -> Option<PathBuf> {
+    for folder in AUTHORITIES {
+        let file = PathBuf::from(folder).join(host).join("ca.crt");
+        if tokio::fs::metadata(&file).await.is_ok() {
+            return Some(file);
+        }
+    }
+    None
+}
+
+fn refusal(status: StatusCode) -> TagError {
+    TagError {
+        reason: format!("it answers {status}"),
+        is_final: matches!(status.as_u16(), 401 | 403 | 404),
+    }
+}
+
+fn escape(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
 /// Reads a short body to its end.
 async fn whole(answer: Response<Body>) -> Result<Response<Bytes>, String> {
     let answer = dunlin_outbound::read(answer, MAX_ANSWER).await;
     answer.map_err(|error| error.to_string())
 }
 
-fn read<'a, T: Deserialize<'a>>(answer: &'a Response<Bytes>) -> Result<T, String> {
+fn read<'a, T: Deserialize<'a>>(answer: &'a Response<Bytes>) -> Result<T, TagError> {
     match answer.status() {
-        StatusCode::OK => serde_json::from_slice(answer.body()).map_err(|error| error.to_string()),
-        status => Err(format!("it answers {status}")),
+        StatusCode::OK => {
+            serde_json::from_slice(answer.body()).map_err(|error| error.to_string().into())
+        }
+        status => Err(refusal(status)),
     }
 }
 

@@ -1,0 +1,62 @@
+use dunlin_state::model::VolumeMount;
+
+use super::*;
+
+fn goes_back(unattended: bool, adjust: impl Fn(&mut ServiceSpec)) -> bool {
+    let mut cluster = proven(1, 1);
+    let mut spec = broken(&mut cluster);
+    adjust(&mut spec);
+    roll(&mut cluster, spec, |rollout| {
+        rollout.unattended = unattended
+    });
+    assert!(
+        cluster
+            .run_until(20_000, |f| !f.proposed.is_empty())
+            .is_some()
+    );
+    match &cluster.proposed[0] {
+        Command::Rollout {
+            change: RolloutChange::Rollback { .. },
+            ..
+        } => true,
+        Command::Rollout {
+            change: RolloutChange::Pause { .. },
+            ..
+        } => false,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_failed_unattended_update_goes_back_unless_the_file_or_data_forbid_it() {
+    let mount = |source: &'static str, read_only| {
+        move |spec: &mut ServiceSpec| {
+            spec.volumes.push(VolumeMount {
+                source: source.to_owned(),
+                target: "/data".to_owned(),
+                read_only,
+                ..VolumeMount::default()
+            });
+        }
+    };
+    assert!(goes_back(true, |_| {}));
+    assert!(!goes_back(false, |_| {}));
+    assert!(!goes_back(true, |spec| spec.policy.pauses_on_failure = true));
+    assert!(!goes_back(true, mount("data", false)));
+    assert!(goes_back(true, mount("data", true)));
+    assert!(goes_back(true, mount("/etc/localtime", false)));
+    assert!(goes_back(true, |spec| {
+        mount("data", false)(spec);
+        spec.update.failure_action = FailureAction::Rollback;
+    }));
+}
+
+#[test]
+fn an_update_does_not_count_as_a_restart() {
+    let mut cluster = proven(1, 1);
+    roll(&mut cluster, version(2), |_| {});
+    let done = |f: &TestCluster| updated(f).len() == 1 && trials(f) == [Trial::Proven];
+    assert!(cluster.run_until(20_000, done).is_some());
+    let (_, claim) = cluster.claims().next().unwrap();
+    assert_eq!((claim.restarts, claim.restarts_since_update()), (1, 0));
+}

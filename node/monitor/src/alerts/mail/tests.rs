@@ -1,0 +1,98 @@
+use std::sync::Arc;
+
+use dunlin_outbound::Connection;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
+
+use super::*;
+
+async fn self_signed(stream: Box<dyn Connection>) -> Option<Box<dyn Connection>> {
+    let own = rcgen::generate_simple_self_signed(["relay".to_owned()]).unwrap();
+    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let key = own.signing_key.serialize_der().try_into().unwrap();
+    let config = config
+        .with_no_client_auth()
+        .with_single_cert(vec![own.cert.der().clone()], key);
+    let accepted = TlsAcceptor::from(Arc::new(config.unwrap())).accept(stream);
+    Some(Box::new(accepted.await.ok()?))
+}
+
+/// Returns the lines that a relay has received, or `None` if the client refused its certificate.
+async fn relay(listener: TcpListener, mut is_encrypted: bool) -> Option<String> {
+    let mut stream: Box<dyn Connection> = Box::new(listener.accept().await.unwrap().0);
+    if is_encrypted {
+        stream = self_signed(stream).await?;
+    }
+    stream.write_all(b"220 relay\r\n").await.unwrap();
+    let (mut stream, mut heard) = (BufReader::new(stream), String::new());
+    loop {
+        let mut line = String::new();
+        assert_ne!(stream.read_line(&mut line).await.unwrap(), 0, "{heard}");
+        heard.push_str(&line);
+        let answer = match line.split_whitespace().next().unwrap_or_default() {
+            "EHLO" if is_encrypted => "250-relay\r\n250 AUTH PLAIN\r\n",
+            "EHLO" => "250-relay\r\n250 STARTTLS\r\n",
+            "STARTTLS" => "220 go on\r\n554 injected\r\n",
+            "AUTH" => "235 fine\r\n",
+            "RCPT" if line.contains("gone@") => "550 no such mailbox\r\n",
+            "MAIL" | "RCPT" | "." => "250 fine\r\n",
+            "DATA" => "354 go on\r\n",
+            "QUIT" => return Some(heard),
+            _ => "",
+        };
+        stream.write_all(answer.as_bytes()).await.unwrap();
+        if line == "STARTTLS\r\n" {
+            stream = BufReader::new(self_signed(stream.into_inner()).await?);
+            is_encrypted = true;
+        }
+    }
+}
+
+async fn deliver(server: &str, query: &str) -> (Result<(), Undelivered>, Option<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let address = format!("{server}:{port}/?{query}").parse().unwrap();
+    let letter = Letter::test("c", 0);
+    let relay = relay(listener, server.starts_with("smtps"));
+    tokio::join!(send(&Reach::Loopback, &address, &letter), relay)
+}
+
+#[tokio::test]
+async fn a_relay_may_have_its_own_certificate_only_on_this_host_or_if_the_address_says_so() {
+    // The resolver takes `0x7f000001` for loopback, but it counts as a name.
+    for (server, option, arrives) in [
+        ("smtp://u:p@127.0.0.1", "", true),
+        ("smtps://u:p@127.0.0.1", "", true),
+        ("smtp://u:p@0x7f000001", "", false),
+        ("smtp://u:p@0x7f000001", "&tls=unverified", true),
+    ] {
+        let (sent, heard) = deliver(server, &format!("to=a@b.test&helo=c.test{option}")).await;
+        assert_eq!(
+            (sent.is_ok(), heard.is_some()),
+            (arrives, arrives),
+            "{server}: {sent:?}"
+        );
+        assert!(heard.is_none_or(|heard| heard.contains("EHLO c.test\r\nAUTH PLAIN")));
+    }
+}
+
+#[tokio::test]
+async fn a_closed_mailbox_is_reported_and_the_others_get_the_mail_once() {
+    for (to, arrives) in [("gone@b.test,a@b.test", true), ("gone@b.test", false)] {
+        let (sent, heard) = deliver("smtp://127.0.0.1", &format!("to={to}")).await;
+        let (fault, heard) = (sent.unwrap_err(), heard.unwrap());
+        assert!(
+            fault.permanent && fault.reason.contains("gone@b.test"),
+            "{fault:?}"
+        );
+        assert_eq!(
+            (fault.partial, heard.contains("Subject: Dunlin")),
+            (arrives, arrives)
+        );
+        assert!(!heard.contains(".invalid"), "{heard}");
+    }
+}

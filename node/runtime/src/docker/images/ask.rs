@@ -1,0 +1,99 @@
+//! Chooses whether the engine or the daemon asks a registry for a manifest.
+//!
+//! Docker knows its proxies, mirrors and client certificates, but it always downloads the manifest and does not name the
+//! image of each architecture. Podman cannot ask at all.
+
+use dunlin_core::images::choice::Manifest;
+use dunlin_core::images::tags::TagError;
+use dunlin_state::model::{ImageRef, RegistryLogin};
+use tokio::time::timeout;
+
+use super::super::Engine;
+use super::Images;
+use super::registry::{self, ASK, Refusal};
+use crate::registry::{Access, Registry};
+
+impl Images {
+    /// For repeated questions: the daemon asks, and the engine only if that fails.
+    pub(super) async fn poll(
+        &self,
+        engine: &Engine,
+        image: &str,
+        namespace: &str,
+    ) -> Result<Manifest, TagError> {
+        if let Some(known) = ImageRef::new(image)
+            .digest
+            .and_then(|digest| self.manifests.get(digest))
+        {
+            return Ok(known);
+        }
+        let mut refused = None;
+        if !engine.is_podman
+            && let access = self.access(engine, image, namespace).await
+            && !access.is_indirect
+        {
+            match self.ask_directly(image, access).await {
+                Err(error) if !error.is_rate_limit() => refused = error.is_final.then_some(error),
+                answer => return answer,
+            }
+        }
+        let asked = self.ask(engine, image, namespace).await;
+        asked.map_err(
+            |Refusal {
+                 reason, is_final, ..
+             }| refused.unwrap_or(TagError { reason, is_final }),
+        )
+    }
+
+    pub(super) async fn ask(
+        &self,
+        engine: &Engine,
+        image: &str,
+        namespace: &str,
+    ) -> Result<Manifest, Refusal> {
+        let login = self.login(image, namespace);
+        let login = login.as_ref().map(|(_, login)| login);
+        match (self.ask_as(engine, image, login).await, login) {
+            // Retry without the login, as a pull does.
+            (Err(refusal), Some(_)) if refusal.is_final => {
+                let without = self.ask_as(engine, image, None).await;
+                without.map_err(|_same| refusal)
+            }
+            (asked, _) => asked,
+        }
+    }
+
+    pub(super) async fn ask_as(
+        &self,
+        engine: &Engine,
+        image: &str,
+        login: Option<&RegistryLogin>,
+    ) -> Result<Manifest, Refusal> {
+        if !engine.is_podman {
+            return registry::ask(engine, image, login).await;
+        }
+        let access = Access {
+            login: login.cloned(),
+            ..self.access(engine, image, RegistryLogin::EVERYWHERE).await
+        };
+        Ok(self.ask_directly(image, access).await?)
+    }
+
+    async fn ask_directly(&self, image: &str, access: Access) -> Result<Manifest, TagError> {
+        let parts = ImageRef::new(image);
+        let reference = parts.digest.or(parts.tag).unwrap_or("latest");
+        let asked = async {
+            let registry = Registry::of(image, access).await;
+            registry.resolve(reference, &self.manifests).await
+        };
+        let answer = timeout(ASK, Box::pin(asked)).await;
+        let answer = answer.unwrap_or_else(|_elapsed| Err("it does not answer".into()));
+        answer.map_err(|error| TagError {
+            reason: match error.reason.strip_prefix("it ") {
+                Some(deed) => format!("{} {deed}", parts.registry()),
+                None => format!("{}: {}", parts.registry(), error.reason),
+            },
+            ..error
+        })
+    }
+}
