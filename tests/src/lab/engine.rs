@@ -142,16 +142,21 @@ impl Engine {
             }
             None => command.args(["unshare", "--mount", "sh", "-c", &prepare, "sh"]),
         };
+        // `scripts/engines` names a program that starts another engine.
+        match std::env::var_os("DUNLIN_LAB_ENGINE") {
+            Some(other) => command.arg(other).arg(&self.folder),
+            None => command
+                .arg("dockerd")
+                .arg("--data-root")
+                .arg(self.data())
+                .arg("--exec-root")
+                .arg(self.folder.join("exec"))
+                .arg("--pidfile")
+                .arg(self.folder.join("pid"))
+                .args(["--host", &self.address(), "--insecure-registry"]),
+        };
         command
-            .arg("dockerd")
-            .arg("--data-root")
-            .arg(self.data())
-            .arg("--exec-root")
-            .arg(self.folder.join("exec"))
-            .arg("--pidfile")
-            .arg(self.folder.join("pid"))
-            .args(["--host", &self.address()])
-            .args(["--insecure-registry", super::registry::ADDRESS])
+            .arg(super::registry::ADDRESS)
             .args(self.keeps.then_some("--live-restore"))
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(trouble)?)
