@@ -26,6 +26,8 @@ fn daemon(registry: Registry) -> FakeDaemon {
                 local: false,
                 absent: registry == Registry::HasNot,
                 archs: Vec::new(),
+                versions: Vec::new(),
+                skipped: None,
                 reason: Some("it does not answer".to_owned()),
             });
             return Answer::json(&ImageList {
