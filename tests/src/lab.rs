@@ -62,6 +62,14 @@ impl Lab {
             host.start_engine().await?;
         }
         lab.found().await?;
+        // A daemon starts without an engine that is slow to answer, and would get no containers.
+        let engines = lab.hosts.iter().filter(|host| host.has_engine()).count();
+        eventually("every node has found its engine", 60, async || {
+            let nodes = lab.hosts[0].client().nodes().await.unwrap_or_default();
+            let found = nodes.iter().filter(|node| node.facts.engine.is_some());
+            Ok(found.count() >= engines)
+        })
+        .await?;
         Ok(lab)
     }
 
