@@ -78,6 +78,7 @@ mod tests {
                     health: None,
                     failed_update: None,
                     addresses: Vec::new(),
+                    updated_at_restart: None,
                     outputs: crate::Outputs::default(),
                 };
                 (NodeId::from_bytes([node; 32]), claim)

@@ -77,6 +77,9 @@ pub struct NodeReport {
     /// Complete standby copies of volumes that are active on other nodes, sorted: at most [`super::MAX_VOLUMES`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<StandbyCopy>,
+    /// Followed tags that this node polls without success: at most [`super::UncheckedTag::MAX`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unchecked_tags: Vec<super::UncheckedTag>,
     /// Data that was removed or replaced here: at most [`super::MAX_KEPT`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<super::KeptData>,
@@ -162,8 +165,11 @@ pub struct Claim {
     pub resources: Resources,
     pub host_ports: Vec<HostPort>,
     pub endpoints: Vec<Endpoint>,
-    /// Number of restarts after the first start.
+    /// Number of starts after the first one, including those for updates.
     pub restarts: u32,
+    /// The value of `restarts` at the first start of this revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub updated_at_restart: Option<u32>,
     pub last_exit: Option<ExitReport>,
     /// The reason why the replica is not running, cut to 300 characters.
     pub message: Option<String>,
@@ -208,6 +214,12 @@ pub struct FailedUpdate {
 }
 
 impl Claim {
+    /// The restarts that users see. As in Docker, an update begins the count anew.
+    pub fn restarts_since_update(&self) -> u32 {
+        self.restarts
+            .saturating_sub(self.updated_at_restart.unwrap_or(0))
+    }
+
     /// The claim of a slot that was just won, before anything was started.
     pub fn won(slot: SlotId, epoch: u64, revision: &str, spec: &ServiceSpec, since: u64) -> Self {
         Self {
@@ -233,6 +245,7 @@ impl Claim {
             health: None,
             failed_update: None,
             addresses: Vec::new(),
+            updated_at_restart: None,
         }
     }
 }

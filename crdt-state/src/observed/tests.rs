@@ -70,5 +70,6 @@ fn claim_of(name: &str, slot: Slot) -> Claim {
         health: None,
         failed_update: None,
         addresses: Vec::new(),
+        updated_at_restart: None,
     }
 }

@@ -76,6 +76,7 @@ fn claim(name: &str, index: u32, phase: Phase, ready: bool) -> Claim {
         health: None,
         failed_update: None,
         addresses: Vec::new(),
+        updated_at_restart: None,
     }
 }
 

@@ -1,7 +1,9 @@
 //! Decisions about images that the daemon carries out. They read an engine and have no effects.
 
+pub mod choice;
 pub mod spares;
 pub mod tags;
+pub mod updates;
 
 use dunlin_state::model::NodeId;
 

@@ -135,6 +135,7 @@ fn report(claims: u32) -> NodeReport {
         health: None,
         failed_update: None,
         addresses: Vec::new(),
+        updated_at_restart: None,
     };
     NodeReport {
         name: "n1".to_owned(),

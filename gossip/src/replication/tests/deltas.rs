@@ -50,6 +50,7 @@ fn report(claims: u32, ready: bool) -> Box<NodeReport> {
         health: None,
         failed_update: None,
         addresses: Vec::new(),
+        updated_at_restart: None,
         outputs: dunlin_state::model::Outputs::default(),
     };
     Box::new(NodeReport {

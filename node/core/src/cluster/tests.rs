@@ -41,6 +41,7 @@ fn claim(service: u8, slot: u32, epoch: u64, leaving: bool) -> Claim {
         health: None,
         failed_update: None,
         addresses: Vec::new(),
+        updated_at_restart: None,
     }
 }
 

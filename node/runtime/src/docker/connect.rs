@@ -120,15 +120,17 @@ async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
     let client = client.negotiate_version().await?;
     let version = format!("/v{}", client.client_version());
     let client = client.with_request_modifier(move |request| mend(request, &version));
-    let version = client.version().await?.version.unwrap_or_default();
     let info = client.info().await?;
     let security = info.security_options.unwrap_or_default();
     let pools = info.default_address_pools.into_iter().flatten();
+    let about = client.version().await?;
+    let mut components = about.components.iter().flatten();
     Ok(Engine {
         pools: pools.filter_map(|pool| pool.base?.parse().ok()).collect(),
         client,
         place: place.to_owned(),
-        version,
+        is_podman: components.any(|one| one.name.contains("Podman")),
+        version: about.version.unwrap_or_default(),
         rootless: security.iter().any(|option| option.contains("rootless")),
         remote,
     })

@@ -185,6 +185,7 @@ fn claim(service: ServiceKey, index: u32, message: Option<String>) -> Claim {
         health: None,
         failed_update: None,
         addresses: Vec::new(),
+        updated_at_restart: None,
     }
 }
 
