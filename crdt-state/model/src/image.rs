@@ -13,8 +13,10 @@ use super::spec::ServiceSpec;
 
 mod content;
 mod range;
+mod unchecked;
 
 pub use range::TagRange;
+pub use unchecked::UncheckedTag;
 
 pub const DEFAULT_REGISTRY: &str = "docker.io";
 

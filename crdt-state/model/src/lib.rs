@@ -63,7 +63,7 @@ pub use http::{
     MAX_HTTP_ROUTES, http_regex, http_statuses, is_costly_password, is_host,
 };
 pub use ids::{BadName, BadNodeId, NodeId, ServiceKey, Slot, SlotId, check_label};
-pub use image::{DEFAULT_REGISTRY, ImageRef, RegistryLogin, TagRange, pin, registry};
+pub use image::{DEFAULT_REGISTRY, ImageRef, RegistryLogin, TagRange, UncheckedTag, pin, registry};
 pub use item::{
     BadItemName, ContentId, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES, is_file_name,
 };

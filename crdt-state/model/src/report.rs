@@ -75,6 +75,9 @@ pub struct NodeReport {
     /// Complete standby copies of volumes that are active on other nodes, sorted: at most [`super::MAX_VOLUMES`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<StandbyCopy>,
+    /// Followed tags that this node polls without success: at most [`super::UncheckedTag::MAX`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unchecked_tags: Vec<super::UncheckedTag>,
     /// Data that was removed or replaced here: at most [`super::MAX_KEPT`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<super::KeptData>,

@@ -56,6 +56,19 @@ pub struct Rollout {
     pub round: u32,
     pub hooks: Tries,
     pub reason: Option<String>,
+    /// Whether a followed tag or a webhook began this rollout, or the one that it rolls back.
+    pub unattended: bool,
+}
+
+impl Rollout {
+    /// The prefix of the reason if a user paused or rolled back. Other reasons describe a failure.
+    pub const BY: &str = "by ";
+
+    /// The failure that paused this rollout or caused this rollback.
+    pub fn failure(&self) -> Option<&str> {
+        let reason = self.reason.as_deref();
+        reason.filter(|reason| !reason.starts_with(Self::BY))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -177,6 +177,8 @@ pub(super) struct StoredRollout {
     pub(super) hooks: Tries,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) unattended: bool,
 }
 
 impl Value for RolloutValue {
@@ -200,6 +202,7 @@ impl Value for RolloutValue {
                 round: stored.round,
                 hooks: stored.hooks,
                 reason: stored.reason.map(|r| r.chars().take(MAX_REASON).collect()),
+                unattended: stored.unattended,
             }),
         })
     }

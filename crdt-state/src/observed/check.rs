@@ -8,7 +8,7 @@ use crate::model::{
     Claim, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS, MAX_FAILED_STARTS,
     MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS, MAX_LAST_WORDS_BYTES, MAX_NOTICES,
     MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS, MAX_SCALED, MAX_VOLUMES,
-    NodeRegister, NodeReport, ScaleDecision, ScaleStamp, Season, VolumeId,
+    NodeRegister, NodeReport, ScaleDecision, ScaleStamp, Season, UncheckedTag, VolumeId,
 };
 
 /// Maximum number of claims in one register: ten times as many as a host can sensibly run.
@@ -88,6 +88,7 @@ pub fn check(register: &NodeRegister) -> Result<(), BadRegister> {
         text("a revision", &start.revision, MAX_TEXT)?;
         text("a reason", &start.reason, MAX_FAILURE_BYTES)?;
     }
+    check_tags(&report.unchecked_tags)?;
     check_alerts(report)?;
     list("the list of labels", report.labels.len(), MAX_LIST)?;
     list("the list of runtimes", report.runtimes.len(), MAX_LIST)?;
@@ -184,6 +185,12 @@ fn check_claim(claim: &Claim) -> Result<(), BadRegister> {
     text("a workload id", workload, MAX_TEXT)
 }
 
+fn check_tags(tags: &[UncheckedTag]) -> Result<(), BadRegister> {
+    list("the list of unchecked tags", tags.len(), UncheckedTag::MAX)?;
+    let mut tags = tags.iter();
+    tags.try_for_each(|tag| text("a reason", &tag.reason, MAX_ALERT_TEXT))
+}
+
 fn check_scale(scale: &ScaleDecision) -> Result<(), BadRegister> {
     text("a revision", &scale.revision, MAX_TEXT)?;
     let reason = &scale.reason;
@@ -231,6 +238,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         problems: report.problems.clone(),
         notices: report.notices.clone(),
         copies: report.copies.clone(),
+        unchecked_tags: report.unchecked_tags.clone(),
         kept: report.kept.clone(),
         nominees: report.nominees.clone(),
         started_at: report.started_at,
@@ -335,6 +343,7 @@ pub fn size(register: &NodeRegister) -> usize {
         + failed.sum::<usize>()
         + alerts.sum::<usize>()
         + size_of_volumes(report)
+        + (CLOSED_PORT + MAX_ALERT_TEXT) * report.unchecked_tags.len()
         + runtimes.sum::<usize>()
         + claims.sum::<usize>()
 }

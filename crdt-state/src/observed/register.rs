@@ -418,6 +418,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         problems,
         notices,
         copies,
+        unchecked_tags,
         kept,
         nominees,
         started_at,
@@ -432,6 +433,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *disk_ok == b.disk_ok
         && *preempted == b.preempted
         && *volumes == b.volumes
+        && *unchecked_tags == b.unchecked_tags
         && *kept == b.kept
         && *nominees == b.nominees
         && *closed_ports == b.closed_ports

@@ -2,6 +2,7 @@
 
 pub mod spares;
 pub mod tags;
+pub mod updates;
 
 use dunlin_state::model::NodeId;
 

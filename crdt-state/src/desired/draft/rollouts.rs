@@ -193,6 +193,7 @@ impl Draft {
             round: rollout.round,
             hooks: rollout.hooks,
             reason: rollout.reason.clone(),
+            unattended: rollout.unattended,
         };
         let done = rollout.done.then(|| json(&service.revision));
         let aspect = |aspect| Key::Service(key.clone(), aspect);

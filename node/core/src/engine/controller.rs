@@ -477,6 +477,7 @@ impl Controller {
 fn host(config: &NodeConfig, now: Now) -> NodeReport {
     NodeReport {
         kept: Vec::new(),
+        unchecked_tags: Vec::new(),
         nominees: BTreeMap::new(),
         name: config.name.clone(),
         dunlin_version: config.dunlin_version.clone(),

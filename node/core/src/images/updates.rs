@@ -1,0 +1,115 @@
+//! The state of a service's unattended updates, which every node derives from shared state.
+
+use dunlin_state::desired::Service;
+use dunlin_state::model::{ImageRef, NodeReport, Outcome, ServiceKey};
+
+/// Why a service may lack the newest image of its tag.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UpdateFault {
+    pub kind: UpdateFaultKind,
+    /// What happened and why, without the service's name.
+    pub text: String,
+    /// The user's next step.
+    pub hint: String,
+    /// The first failed poll, in milliseconds since the Unix epoch. `None` for a failed update.
+    pub since: Option<u64>,
+}
+
+/// Worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UpdateFaultKind {
+    /// An update failed and waits for a newer image or a user. The service may be down.
+    Failed,
+    /// An update failed, and the service has its previous image again.
+    RolledBack,
+    /// The registry refuses the login, limits the rate, or no longer has the tag.
+    Refused,
+    /// The registry could not be asked, so it is unknown whether there is a newer image.
+    Unchecked,
+}
+
+/// The worst fault of a service's unattended updates. `reports` are those of the living nodes, including this one.
+pub fn fault<'a>(
+    key: &ServiceKey,
+    service: &Service,
+    reports: impl IntoIterator<Item = &'a NodeReport>,
+) -> Option<UpdateFault> {
+    if !service.running {
+        return None;
+    }
+    failed(key, service).or_else(|| unchecked(key, service, reports))
+}
+
+/// The fault that desired state alone shows.
+pub fn failed(key: &ServiceKey, service: &Service) -> Option<UpdateFault> {
+    let rollout = Some(&service.rollout).filter(|rollout| rollout.unattended)?;
+    let reason = rollout.failure().or_else(|| failed_hook(service))?;
+    let undone = rollout.previous.as_ref().filter(|_| rollout.is_rollback);
+    let tried = undone.map_or(&service.spec, |undone| &undone.spec);
+    let image = ImageRef::shown(&tried.image);
+    let (kind, end, or) = match (rollout.is_rollback, rollout.paused) {
+        (true, false) => (
+            UpdateFaultKind::RolledBack,
+            " and was rolled back",
+            format!("stay with the running one: `dunlin restart {key}`"),
+        ),
+        (true, true) => (
+            UpdateFaultKind::Failed,
+            ", and so did its rollback",
+            format!("read `dunlin logs {key}`"),
+        ),
+        (false, _) => (
+            UpdateFaultKind::Failed,
+            "",
+            format!("run `dunlin rollback {key}` if the old version can still read its data"),
+        ),
+    };
+    Some(UpdateFault {
+        kind,
+        text: format!("the automatic update to {image} failed{end}: {reason}"),
+        hint: format!("push a fixed image, or {or}"),
+        since: None,
+    })
+}
+
+/// A failed hook holds a rollout without pausing it.
+fn failed_hook(service: &Service) -> Option<&'static str> {
+    let result = service
+        .jobs
+        .runs
+        .get(&service.pre_hook()?)?
+        .result
+        .as_ref()?;
+    (result.outcome != Outcome::Succeeded).then_some("its pre_deploy hook did not succeed")
+}
+
+fn unchecked<'a>(
+    key: &ServiceKey,
+    service: &Service,
+    reports: impl IntoIterator<Item = &'a NodeReport>,
+) -> Option<UpdateFault> {
+    service.spec.policy.follow_ms?;
+    let tags = reports.into_iter().flat_map(|one| &one.unchecked_tags);
+    let tags = tags.filter(|tag| tag.service == *key);
+    let tag = tags.min_by_key(|tag| (!tag.refused, tag.since))?;
+    let (image, namespace) = (ImageRef::shown(&service.spec.image), key.namespace());
+    let registry = ImageRef::new(image).registry();
+    let (kind, text, hint) = match tag.refused {
+        true => (
+            UpdateFaultKind::Refused,
+            format!("updates have stopped, because the registry refuses {image}"),
+            format!("check the tag, or renew the login: `dunlin -n {namespace} login {registry}`"),
+        ),
+        false => (
+            UpdateFaultKind::Unchecked,
+            format!("{image} could not be checked for updates"),
+            format!("`dunlin -n {namespace} images --updates` asks {registry} now"),
+        ),
+    };
+    Some(UpdateFault {
+        kind,
+        text: format!("{text}: {}", tag.reason),
+        hint,
+        since: Some(tag.since),
+    })
+}
