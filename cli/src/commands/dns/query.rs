@@ -17,7 +17,7 @@ use crate::output::{Cell, Table};
 /// Arguments of `dunlin dns query`.
 #[derive(Debug, Args)]
 pub struct QueryArgs {
-    /// A name, such as web, tasks.web, web.shop, example.com or web.default.dunlin.internal
+    /// A name, such as web, shop/web, tasks.web, web.shop, example.com or web.default.dunlin.internal
     pub name: String,
     /// The record type: A, AAAA, SRV, PTR, ANY, …
     #[arg(default_value = "A", value_name = "TYPE")]
@@ -62,8 +62,22 @@ pub(super) async fn run(args: &QueryArgs, context: &mut Context) -> Result<Exit,
         .first()
         .and_then(|text| text.parse().ok())
         .ok_or_else(|| Failure::usage("this node reports no address for its DNS server"))?;
-    let namespace = namespace(&args.name, context).await?;
-    for name in candidates(&args.name, &namespace, &server.suffix) {
+    let names = if args.name.contains('/') {
+        let key = context.service(&args.name).await?;
+        vec![format!(
+            "{}.{}.{}",
+            key.name(),
+            key.namespace(),
+            server.suffix
+        )]
+    } else {
+        candidates(
+            &args.name,
+            &namespace(&args.name, context).await?,
+            &server.suffix,
+        )
+    };
+    for name in names {
         let answer = match ask(address, &name, kind).await {
             Ok(answer) => answer,
             Err(ResolveError::Refused {
