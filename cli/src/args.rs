@@ -5,10 +5,10 @@ use clap::{Args, Parser, Subcommand};
 use crate::commands::docker::{compose, images, port, service, stack, swarm};
 use crate::commands::{
     add, alert, audit, backup, completions, context, cordon, cp, deploy, diff, doctor, down, drain,
-    events, exec, explain, history, image, inspect, item, job, join, label, leave, login, logout,
-    logs, ls, maintenance, man, metrics, namespace, nodes, panel, plan, ps, rebalance, remove,
-    restart, rm, rollout, routes, run, scale, ship, start, state, stats, stop, ticket, token, user,
-    version, volume, webhook,
+    events, exec, explain, history, https, image, inspect, item, job, join, label, leave, login,
+    logout, logs, ls, maintenance, man, metrics, namespace, nodes, panel, plan, ps, rebalance,
+    remove, restart, rm, rollout, routes, run, scale, ship, start, state, stats, status, stop,
+    ticket, token, user, version, volume, webhook,
 };
 #[cfg(feature = "daemon")]
 use crate::{
@@ -238,6 +238,10 @@ pub enum Command {
     /// Query a node's DNS server, or configure this host to use it
     #[cfg(feature = "daemon")]
     Dns(dns::DnsArgs),
+    /// Show what is wrong in the cluster, worst first; exit code 1 if anything is
+    Status(status::StatusArgs),
+    /// Get certificates that browsers trust, from Let's Encrypt or another ACME authority
+    Https(https::HttpsArgs),
     /// Check this node's setup for problems
     Doctor(doctor::DoctorArgs),
     /// Run a demo cluster on this host, show it recover from a crash, and clean up

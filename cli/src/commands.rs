@@ -24,6 +24,7 @@ pub mod exec;
 pub mod explain;
 pub mod history;
 pub mod http_proxy;
+pub mod https;
 pub mod image;
 pub mod inspect;
 #[cfg(feature = "daemon")]
@@ -64,6 +65,7 @@ mod show;
 pub mod start;
 pub mod state;
 pub mod stats;
+pub mod status;
 pub mod stop;
 #[cfg(feature = "daemon")]
 pub mod systemd;
@@ -165,6 +167,8 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Leave(args) => leave::run(&args, context).await,
         #[cfg(feature = "daemon")]
         Command::Dns(args) => dns::run(&args, context).await,
+        Command::Status(args) => status::run(&args, context).await,
+        Command::Https(args) => https::run(&args, context).await,
         Command::Doctor(args) => doctor::run(&args, context).await,
         Command::Version(args) => version::run(&args, context).await,
         #[cfg(feature = "daemon")]

@@ -8,7 +8,7 @@ use crate::args::ABSENT;
 const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Commands to start with",
-        &["deploy", "ps", "logs", "explain", "panel", "add"],
+        &["deploy", "status", "ps", "logs", "explain", "panel", "add"],
     ),
     (
         "Services",
@@ -46,6 +46,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "alert",
             "ship",
             "routes",
+            "https",
             "metrics",
             "dns",
             "audit",

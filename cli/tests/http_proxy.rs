@@ -336,3 +336,62 @@ read -r _ status _ <&3
         route.is_some_and(|r| r.certificate.is_some_and(|c| c.by == "acme"))
     });
 }
+
+/// The authority requires an account binding, so the second node needs the setting's secret too.
+#[test]
+fn public_https_is_a_setting_that_outlasts_the_node_that_made_it() {
+    let mut one = start("one", &[]);
+    let two = start("two", &["--join", &one.ticket_for("admin")]);
+    let Some((pebble, _names)) = Pebble::start(&two.address) else {
+        eprintln!("skipped: needs pebble");
+        return;
+    };
+    let home = pebble.home.path();
+    let [root, binding, key] =
+        ["cert.pem", "binding", "key.pem"].map(|name| home.join(name).display().to_string());
+    let enable = [
+        "https",
+        "enable",
+        "ops@example.org",
+        "--directory",
+        &pebble.directory,
+    ];
+    one.ask(&["https", "retry"]).expect(6, &["not enabled"]);
+    one.ask(&[&enable[..], &["--root", &key]].concat())
+        .expect(2, &["private key"]);
+    one.ask(&[&enable[..], &["--root", &root, "--binding", &binding]].concat())
+        .expect(0, &["is on"]);
+    until("the other node has the setting", || {
+        let secret = two.ask(&["--json", "-n", "dunlin-https", "secret", "inspect", "acme"]);
+        secret.text.contains("\"opens_here\": true") && two.ask(&["https"]).text.contains("is on")
+    });
+    one.end();
+    deploy(&two, home, "shop.example.org:80");
+    until("a public certificate", || {
+        host(&two, "shop.example.org")
+            .is_some_and(|route| route.certificate.is_some_and(|c| c.by == "acme"))
+    });
+}
+
+#[test]
+fn a_site_for_https_only_is_down_without_a_certificate_and_serves_no_plain_http() {
+    let (home, one) = (tempfile::tempdir().expect("a directory"), start("one", &[]));
+    deploy(
+        &one,
+        home.path(),
+        "{host: shop.example.org, port: 80, plain: false}",
+    );
+    let answer = ask(&one, "shop.example.org", "/").expect("an answer");
+    assert!(answer.contains(" 307 "), "{answer}");
+    until("the verdict", || {
+        one.ask(&["status"]).text.contains("1 down")
+    });
+    for (words, code) in [
+        (&["status"][..], 1),
+        (&["doctor"], 1),
+        (&["explain", "web"], 0),
+    ] {
+        one.ask(words)
+            .expect(code, &["not trusted by browsers", "dunlin https enable"]);
+    }
+}

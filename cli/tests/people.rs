@@ -152,7 +152,9 @@ fn a_user_has_one_name_and_role_on_all_devices_until_the_removal() {
     let host = up(&laptop.home.path().join("d"), "c", &address());
     refused(&host, &["--join", &ticket]).expect(2, &["admits no host"]);
     let third = Computer::new(Vec::new());
-    third.adds(&tcp(&a), &ticket).expect(7, &["used 2 times"]);
+    third
+        .adds(&tcp(&a), &ticket)
+        .expect(7, &["used as often as it was made for (2)"]);
     laptop.says("deploy -d").expect(0, &[]);
     for line in ["history shop/db", "audit", "events"] {
         a.ask(&words(line)).expect(0, &["ann (operator:shop)"]);
@@ -255,7 +257,7 @@ fn a_session_opens_only_the_panel_and_ends_on_all_nodes() {
         a.ticket_for("viewer"),
     );
     let (phone, laptop, guest) = (cookie(&ticket), cookie(&ticket), cookie(&unnamed));
-    assert!(enter(&unnamed).contains("used 1 times"));
+    assert!(enter(&unnamed).contains("used as often as it was made for (1)"));
     assert!(enter(&a.ticket_for("node")).contains("for a host"));
     assert!(enter(&"x".repeat(5_000)).contains("4 KiB"));
     assert!(web(&a, "/", &["-b", &phone]).contains("ann (admin)"));

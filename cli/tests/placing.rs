@@ -113,7 +113,7 @@ fn works_on_a_node(daemon: &Daemon) {
     });
     daemon.ask(&["nodes"]).expect(0, &["maintenance until"]);
     daemon
-        .ask(&["explain", "web"])
+        .ask(&["explain", "--nodes", "web"])
         .expect(0, &["is in maintenance until"]);
     let listed = nodes(daemon);
     let windows = listed.iter().flat_map(|n| &n.maintenance.windows);

@@ -86,6 +86,11 @@ pub trait Tls: fmt::Debug + Send + Sync {
     /// The port at which clients reach this host by HTTPS, if there is a certificate for it.
     fn port(&self, host: &str) -> Option<u16>;
 
+    /// The port of HTTPS, whatever certificate a host has.
+    fn any_port(&self) -> Option<u16> {
+        None
+    }
+
     /// The answer to a certificate authority's challenge with this token for this host.
     fn challenge(&self, host: &str, token: &str) -> Proof<'_>;
 }

@@ -27,7 +27,7 @@ use dunlin_deploy::{Deployment, Options, services_of};
 use dunlin_state::model::ServiceKey;
 
 use super::sharing::{self, ShareArgs};
-use super::{end, http_proxy, operation};
+use super::{end, operation, status};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::{self, Target, WaitArgs};
@@ -186,11 +186,12 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
             removed = end::report(&end::listed(&deployment.orphans, &client).await?, context)?;
         }
     }
-    http_proxy::report(&deployment.request, context).await?;
-    if !args.wait.detach && matches!(exit, Ok(Exit::Ok)) {
+    let waited = Some(exit?).filter(|_| !args.wait.detach);
+    let exit = status::report(&deployment.request, waited, context).await?;
+    if !args.wait.detach && exit == Exit::Ok {
         super::volume::standby::report(&deployment.request, args.wait.timeout, context).await?;
     }
-    Ok(match exit? {
+    Ok(match exit {
         Exit::Ok => removed,
         exit => exit,
     })
@@ -268,8 +269,7 @@ pub(super) async fn send(
 ) -> Result<Exit, Failure> {
     let deployed = send_all(request, context).await?;
     let ended = progress::wait(&targets(deployed), wait, context).await?;
-    http_proxy::report(request, context).await?;
-    Ok(ended)
+    status::report(request, (!wait.detach).then_some(ended), context).await
 }
 
 fn targets(deployed: impl IntoIterator<Item = DeployedService>) -> Vec<Target> {

@@ -1,9 +1,9 @@
 //! `dunlin explain`
 
 use clap::Args;
-use dunlin_api::{Exit, Explanation, Verdict};
+use dunlin_api::{Exit, Explanation, Level, Verdict};
 
-use super::{http_proxy, show};
+use super::{http_proxy, show, status};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Output, Table, Tone};
@@ -13,19 +13,40 @@ use crate::output::{Cell, Output, Table, Tone};
 pub struct ExplainArgs {
     /// The service
     pub service: String,
+    /// Say for each node whether it could run another replica, even if no replica lacks a node
+    #[arg(long)]
+    pub nodes: bool,
 }
 
 pub async fn run(args: &ExplainArgs, context: &mut Context) -> Result<Exit, Failure> {
     let key = context.service(&args.service).await?;
-    let explanation = context.client.explain(&key).await?;
+    let mut explanation = context.client.explain(&key).await?;
     if context.json {
         context.out.json(&explanation)?;
     } else {
+        let placed = explanation
+            .slots
+            .iter()
+            .filter(|slot| slot.node.is_some())
+            .count();
+        let lacks_node =
+            placed == 0 || placed < explanation.slots.len().max(explanation.wanted as usize);
+        let is_leaving = explanation
+            .slots
+            .iter()
+            .any(|slot| slot.ready && slot.message.is_some());
+        if !args.nodes && !lacks_node && !is_leaving {
+            explanation.nodes.clear();
+        }
+        let is_down = explanation
+            .verdict
+            .as_ref()
+            .is_some_and(|verdict| verdict.level == Level::Down);
         // The extra details are optional: failing to get them must not fail the explanation.
         let detail = context.client.inspect(&key).await.ok();
         let beside = Beside {
             files: detail.and_then(|detail| dunlin_deploy::files_of(&detail)),
-            http: http_proxy::explain(&key, context).await,
+            http: http_proxy::explain(&key, is_down, context).await,
         };
         let name = context.display(&key);
         print(&explanation, &name, &beside, &mut context.out)?;
@@ -46,6 +67,15 @@ fn print(
     out: &mut Output,
 ) -> Result<(), Failure> {
     out.line(format!("{name}: {}", explanation.summary))?;
+    if let Some(verdict) = &explanation.verdict {
+        out.line(format!("verdict: {}", verdict.level.word()))?;
+        for finding in verdict.distinct() {
+            if !explanation.summary.contains(finding.summary()) {
+                out.line(format!("  {}", finding.summary()))?;
+            }
+            status::details(finding).try_for_each(|line| out.line(line))?;
+        }
+    }
     let networks: Vec<&str> = explanation.networks.iter().map(String::as_str).collect();
     out.line(format!("networks: {}", networks.join(", ")))?;
     if let Some(placement) = &explanation.placement {

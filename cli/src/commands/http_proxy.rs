@@ -1,5 +1,6 @@
 //! Reports where the HTTP proxy serves deployed services.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_api::{
@@ -17,7 +18,11 @@ const LOOKS: u32 = 10;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 
 /// Reports the URLs of the deployed services, and any problem that keeps the HTTP proxy from serving them.
-pub(super) async fn report(request: &DeployRequest, context: &mut Context) -> Result<(), Failure> {
+pub(super) async fn report(
+    request: &DeployRequest,
+    failing: &[&ServiceKey],
+    context: &mut Context,
+) -> Result<(), Failure> {
     let named = request
         .services
         .iter()
@@ -32,6 +37,7 @@ pub(super) async fn report(request: &DeployRequest, context: &mut Context) -> Re
         return Ok(());
     };
     let shown = list.http_proxy.clone().unwrap_or_default();
+    let mut warned = BTreeSet::new();
     for service in named {
         let name = context.display(&service.service);
         for route in &service.spec.traffic.http {
@@ -43,10 +49,20 @@ pub(super) async fn report(request: &DeployRequest, context: &mut Context) -> Re
                 Some(known) => {
                     if let Some(url) = url(&shown, known) {
                         let text = match silence(&list, known) {
+                            None if failing.contains(&&known.service) => {
+                                format!("{name} fails at {url}")
+                            }
                             None => format!("{name} answers at {url}"),
                             Some(why) => format!("{name} does not answer at {url} yet: {why}"),
                         };
                         context.out.note(text)?;
+                    }
+                    if let Some(warning) = known
+                        .warning
+                        .as_ref()
+                        .filter(|_| warned.insert(&known.host))
+                    {
+                        context.out.note(warning)?;
                     }
                 }
                 None if route.yields => {
@@ -106,7 +122,11 @@ pub(super) fn silence(list: &RouteList, route: &HttpProxyRoute) -> Option<&'stat
 }
 
 /// One line per route: how the service is reached by host name, and any problem with that.
-pub(super) async fn explain(service: &ServiceKey, context: &mut Context) -> Vec<String> {
+pub(super) async fn explain(
+    service: &ServiceKey,
+    is_down: bool,
+    context: &mut Context,
+) -> Vec<String> {
     // These details are optional: failing to get them must not fail the explanation.
     let query = RouteQuery {
         service: Some(service.clone()),
@@ -134,6 +154,7 @@ pub(super) async fn explain(service: &ServiceKey, context: &mut Context) -> Vec<
             (Some(problem), _) => format!("{name}: no certificate yet: {problem}"),
             (None, _) => match url(&shown, route) {
                 Some(url) => match list.as_ref().and_then(|list| silence(list, route)) {
+                    None if is_down => format!("fails at {url}"),
                     None => format!("answers at {url}"),
                     Some(why) => format!("does not answer at {url} yet: {why}"),
                 },
@@ -156,7 +177,7 @@ fn url(shown: &HttpProxyStatus, route: &HttpProxyRoute) -> Option<String> {
         .as_ref()
         .is_some_and(|c| c.by != "internal");
     let https = port("https")
-        .filter(|_| trusted)
+        .filter(|_| trusted || route.https_only)
         .map(|port| ("https", port, 443));
     let (scheme, port, usual) = https.or_else(|| Some(("http", port("http")?, 80)))?;
     let host = if route.host.is_empty() {

@@ -150,10 +150,10 @@ fn requirements_that_no_node_meets_are_explained_node_by_node() {
     let text = service("big", "[/bin/sleep, '1000']", limits);
     let cause = "needs 8.7 TiB of memory";
     until("both offers", || {
-        let said = first
+        first
             .deploy(&text, &["--timeout", "3s"])
             .expect(4, &[cause]);
-        said.text.contains("2 of 2 nodes")
+        first.ask(&["explain", "big"]).text.contains("\nn2")
     });
     let lines = first.ask(&["explain", "big"]).expect(0, &[cause]).text;
     for name in ["n1", "n2"] {

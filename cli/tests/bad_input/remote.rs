@@ -267,8 +267,10 @@ fn tickets_and_servers_that_do_not_fit_are_refused_with_the_reason() {
         .expect(6, &["already"]);
     other
         .adds("prod", &host, &invitation)
-        .expect(7, &["used 1 times"]);
-    until("the log's word", || ours.log().contains("used 1 times"));
+        .expect(7, &["used as often as it was made for (1)"]);
+    until("the log's word", || {
+        ours.log().contains("used as often as it was made for (1)")
+    });
     let altered = invitation.replacen("dunlin2-", "dunlin2-a", 1);
     other.adds("prod", &host, &altered).expect(2, &["damaged"]);
     other

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::ItemKey;
+use super::{ItemKey, Level, ServiceKey};
 
 /// Maximum number of notices that a node keeps, for active alerts and for those resolved within the last day.
 pub const MAX_NOTICES: usize = 200;
@@ -68,6 +68,47 @@ pub struct Problem {
     pub namespace: Option<String>,
     /// A one-sentence description.
     pub text: String,
+    /// Without it, the problem is a warning about no particular service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impact: Option<Impact>,
+}
+
+impl Problem {
+    /// Adds the impact, cut to its limits.
+    #[must_use]
+    pub fn affecting(mut self, mut services: Vec<ServiceKey>, level: Level, next: &str) -> Self {
+        services.truncate(Impact::MAX_SERVICES);
+        self.impact = Some(Impact {
+            level,
+            services,
+            next: alert_text(next),
+            last_lines: Vec::new(),
+        });
+        self
+    }
+
+    pub fn level(&self) -> Level {
+        self.impact
+            .as_ref()
+            .map_or(Level::Warning, |impact| impact.level)
+    }
+}
+
+/// What a problem means for the verdicts on services. Each text has at most [`MAX_ALERT_TEXT`] bytes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Impact {
+    pub level: Level,
+    pub services: Vec<ServiceKey>,
+    /// The user's next step.
+    pub next: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub last_lines: Vec<String>,
+}
+
+impl Impact {
+    pub const MAX_SERVICES: usize = 32;
+    pub const MAX_LINES: usize = 3;
 }
 
 /// A notification that a node has sent or is sending to a receiver. It keeps other nodes from sending duplicates.

@@ -64,6 +64,9 @@ pub struct HttpRoute {
     /// Whether requests without TLS are answered too, and not redirected to HTTPS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub plain: bool,
+    /// Whether requests without TLS never reach the service, even while the host has no trusted certificate.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub https_only: bool,
     /// Whether the route was derived from labels for another proxy, which may be obsolete. If another namespace owns
     /// the host name, the route is dropped and the deploy continues.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -231,6 +234,16 @@ impl HttpRoute {
                 Some(secret) => HttpCertificate::Secret(secret),
                 None => HttpCertificate::Unknown,
             },
+        }
+    }
+
+    /// Whether the service must never get a request that came without TLS. A route that names its certificate asks for
+    /// that too.
+    pub fn needs_tls(&self) -> bool {
+        match self.certificate() {
+            HttpCertificate::Off => false,
+            HttpCertificate::Auto => self.https_only,
+            _ => !self.plain,
         }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! This crate holds only data and its rules. Deciding, merging and storing happen in the crates that depend on it.
 
+mod acme;
 mod alert;
 mod autoscale;
 mod backup;
@@ -26,6 +27,7 @@ mod order;
 mod outputs;
 mod panel;
 mod policy;
+mod port_problem;
 mod ports;
 mod preferences;
 mod project;
@@ -40,12 +42,14 @@ mod spec;
 mod standby;
 mod text;
 mod traffic;
+mod verdict;
 mod vip;
 mod volume;
 mod window;
 
+pub use acme::AcmeSetting;
 pub use alert::{
-    ALERT_RULE_PREFIX, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_NOTICES, MAX_PROBLEMS, Notice,
+    ALERT_RULE_PREFIX, Impact, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_NOTICES, MAX_PROBLEMS, Notice,
     NoticeStage, Problem, Receiver, alert_text,
 };
 pub use autoscale::{Aim, Autoscale, Load, MAX_SCALED, Metric, ScaleDecision, ScaleStamp, Season};
@@ -84,6 +88,7 @@ pub use outputs::{
 };
 pub use panel::{OpenIdAccount, PanelLogin, PanelSite};
 pub use policy::{MAX_PREEMPTED, Policy, Preempted};
+pub use port_problem::PortProblem;
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};
 pub use preferences::{Preference, Preferred, ScoreWeights, SpreadRule};
 pub use project::ProjectFiles;
@@ -108,6 +113,7 @@ pub use text::BadWord;
 pub use traffic::{
     BadCidr, Balance, Cidr, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy,
 };
+pub use verdict::{ClusterStatus, Finding, Level, ServiceVerdict};
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{
     BadVolumeName, Given, HeldVolume, MAX_VOLUME_NAME, MAX_VOLUMES, Succession, VolumeId,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 
 use crate::model::{
-    Claim, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS, MAX_FAILED_STARTS,
+    Claim, Impact, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS, MAX_FAILED_STARTS,
     MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS, MAX_LAST_WORDS_BYTES, MAX_NOTICES,
     MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS, MAX_SCALED, MAX_VOLUMES,
     NodeRegister, NodeReport, ScaleDecision, ScaleStamp, Season, UncheckedTag, VolumeId,
@@ -145,6 +145,16 @@ fn check_alerts(report: &NodeReport) -> Result<(), BadRegister> {
         text("the name of an alert", name, MAX_ALERT_NAME)?;
         text("the text of an alert", said, MAX_ALERT_TEXT)?;
     }
+    for impact in report.problems.iter().flat_map(|p| &p.impact) {
+        list(
+            "the services of a problem",
+            impact.services.len(),
+            Impact::MAX_SERVICES,
+        )?;
+        list("the last lines", impact.last_lines.len(), Impact::MAX_LINES)?;
+        let mut texts = impact.last_lines.iter().chain([&impact.next]);
+        texts.try_for_each(|said| text("the text of an alert", said, MAX_ALERT_TEXT))?;
+    }
     let mut namespaces = report.problems.iter().filter_map(|p| p.namespace.as_ref());
     namespaces.try_for_each(|namespace| text("a namespace", namespace, MAX_TEXT))
 }
@@ -245,6 +255,32 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
     }
 }
 
+fn size_of_alerts(report: &NodeReport) -> usize {
+    // Field names, numbers, and a receiver name of full length.
+    const ALERT: usize = 260;
+    let problems = report.problems.iter().map(|p| (&p.alert, &p.text));
+    let notices = report.notices.iter().map(|n| (&n.alert, &n.text));
+    let alerts = problems.chain(notices);
+    let alerts = alerts.map(|(name, said)| ALERT + name.len() + said.len());
+    let impacts = report
+        .problems
+        .iter()
+        .flat_map(|p| &p.impact)
+        .map(|impact| {
+            let services = impact
+                .services
+                .iter()
+                .map(|key| key.namespace().len() + key.name().len());
+            let texts = impact
+                .last_lines
+                .iter()
+                .chain([&impact.next])
+                .map(String::len);
+            services.chain(texts).map(|bytes| bytes + 4).sum()
+        });
+    alerts.chain(impacts).sum()
+}
+
 fn size_of_volumes(report: &NodeReport) -> usize {
     // Field names, three numbers, and part of the volume's id.
     const VOLUME: usize = 80;
@@ -293,12 +329,6 @@ pub fn size(register: &NodeRegister) -> usize {
     let report = &register.report;
     let failed = report.failed_starts.iter();
     let failed = failed.map(|f| CLOSED_PORT + f.revision.len() + f.reason.len());
-    // Field names, numbers, and a receiver name of full length.
-    const ALERT: usize = 260;
-    let problems = report.problems.iter().map(|p| (&p.alert, &p.text));
-    let notices = report.notices.iter().map(|n| (&n.alert, &n.text));
-    let alerts = problems.chain(notices);
-    let alerts = alerts.map(|(name, said)| ALERT + name.len() + said.len());
     let labels = report
         .labels
         .iter()
@@ -341,7 +371,7 @@ pub fn size(register: &NodeRegister) -> usize {
         + PREEMPTED * report.preempted.len()
         + CLOSED_PORT * report.closed_ports.len()
         + failed.sum::<usize>()
-        + alerts.sum::<usize>()
+        + size_of_alerts(report)
         + size_of_volumes(report)
         + (CLOSED_PORT + MAX_ALERT_TEXT) * report.unchecked_tags.len()
         + runtimes.sum::<usize>()

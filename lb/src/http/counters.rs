@@ -1,6 +1,6 @@
 //! Response counters per route since the daemon started.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
 use dunlin_model::ServiceKey;
@@ -12,6 +12,8 @@ pub const ANSWER_BUCKETS: [u64; 10] = [
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {
+    begun: AtomicU64,
+    last_failure: AtomicU16,
     /// Indexed by the status class, starting with 1xx.
     statuses: [AtomicU64; 5],
     times: [AtomicU64; ANSWER_BUCKETS.len() + 1],
@@ -24,6 +26,10 @@ pub struct RouteTally {
     pub host: String,
     /// The path prefix.
     pub path: String,
+    /// Requests, with those that have got no answer.
+    pub begun: u64,
+    /// The latest status from 500 on, or 0.
+    pub last_failure: u16,
     /// Answers by the first digit of their status, from 1xx to 5xx.
     pub statuses: [u64; 5],
     /// Histogram of the time to the response head, see [`ANSWER_BUCKETS`]. The last bucket counts slower responses.
@@ -33,10 +39,17 @@ pub struct RouteTally {
 }
 
 impl Counters {
+    pub(super) fn begin(&self) {
+        self.begun.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(super) fn answered(&self, status: u16, took: Duration) {
         let class = usize::from(status / 100).clamp(1, 5) - 1;
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = ANSWER_BUCKETS.partition_point(|bound| *bound < micros);
+        if status >= 500 {
+            self.last_failure.store(status, Ordering::Relaxed);
+        }
         self.statuses[class].fetch_add(1, Ordering::Relaxed);
         self.times[bucket].fetch_add(1, Ordering::Relaxed);
         self.time_sum.fetch_add(micros, Ordering::Relaxed);
@@ -48,6 +61,8 @@ impl Counters {
             service: service.clone(),
             host: host.to_owned(),
             path: path.to_owned(),
+            begun: read(&self.begun),
+            last_failure: self.last_failure.load(Ordering::Relaxed),
             statuses: std::array::from_fn(|class| read(&self.statuses[class])),
             times: self.times.iter().map(read).collect(),
             time_sum: read(&self.time_sum),

@@ -1,9 +1,10 @@
-//! The HTTP proxy's own requests to services in the cluster, for authorization and error pages.
+//! The HTTP proxy's own requests to services in the cluster, for authorization, error pages and probes.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use dunlin_model::{HttpAddress, HttpStep, Protocol, ServiceKey, share_network};
-use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::{Request, Response, StatusCode, Uri};
 use tracing::debug;
 
@@ -16,6 +17,40 @@ use super::{HttpProxy, headers, say};
 use crate::proxy::{Pool, PortKey};
 
 impl HttpProxy {
+    /// Sends `GET` for a route's own path to its service, past the middlewares and counters. Returns the status, or
+    /// `None` if no replica answers.
+    pub async fn probe(self: &Arc<Self>, service: &ServiceKey) -> Option<u16> {
+        let table = self.table();
+        let entry = table
+            .router
+            .entries()
+            .find(|entry| entry.service == *service)?;
+        let pool = self.views.pools().get(entry.port.as_ref()?)?.clone();
+        let host = match entry.route.host.trim_start_matches("*.") {
+            "" => "localhost",
+            host => host,
+        };
+        let request = Request::get(entry.route.path.parse::<Uri>().unwrap_or_default());
+        let request = request
+            .header(HOST, host)
+            .header(USER_AGENT, "dunlin-probe");
+        let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let call = Call {
+            pool: &pool,
+            ends: Ends {
+                from: local,
+                to: local,
+            },
+            speech: Speech::One,
+            secure: table.states.get(entry.number)?.steps.secure,
+            slot: None,
+            identity: None,
+        };
+        let mut request = request.body(Upload::Nothing).ok()?;
+        let (response, _) = self.upstreams.send(&call, &mut request).await.ok()?;
+        Some(response.status().as_u16())
+    }
+
     /// Sends a request to a service at an address that a route names.
     pub(super) async fn ask_service(
         self: &Arc<Self>,

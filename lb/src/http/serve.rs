@@ -158,13 +158,13 @@ impl HttpProxy {
         (entry, state): &Known,
         taken: &mut StepResults,
     ) -> Result<Response<Answer>, Box<Response<Answer>>> {
+        state.counters.begin();
         if !entry.known {
             let text = "this node's release is too old to serve this; ask another one";
             return Err(say(StatusCode::SERVICE_UNAVAILABLE, text));
         }
-        let redirects = !incoming.arrival.secure && !entry.route.plain;
-        if let Some(port) = redirects.then(|| self.tls.port(incoming.host)).flatten() {
-            return Err(steps::to_https(request.uri(), incoming, port));
+        if !incoming.arrival.secure && !entry.route.plain {
+            self.refuse_plain(request.uri(), entry, incoming)?;
         }
         if PanelSite::is(&entry.service) {
             return Box::pin(self.answer_itself(take(request), *incoming.arrival)).await;
@@ -227,6 +227,28 @@ impl HttpProxy {
             true => gzip::compressed(response),
             false => response,
         })
+    }
+
+    /// Redirects a request without TLS if its host has a trusted certificate, or if its route is for HTTPS only.
+    fn refuse_plain(
+        &self,
+        uri: &Uri,
+        entry: &Entry,
+        incoming: ClientRequest<'_>,
+    ) -> Result<(), Box<Response<Answer>>> {
+        let needs_tls = entry.route.needs_tls();
+        match self
+            .tls
+            .port(incoming.host)
+            .or_else(|| self.tls.any_port().filter(|_| needs_tls))
+        {
+            Some(port) => Err(steps::to_https(uri, incoming, port)),
+            None if needs_tls => Err(say(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this site needs HTTPS, which this node does not serve",
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Sends an upgrade request. If the service agrees, both ends switch to the new protocol.

@@ -51,6 +51,12 @@ pub struct HttpProxyRoute {
     pub problem: Option<String>,
     /// Response counts since the daemon started, by status class from 1xx to 5xx.
     pub answers: Vec<u64>,
+    /// Whether requests without TLS never reach the service.
+    #[serde(default)]
+    pub https_only: bool,
+    /// Why browsers refuse the certificate or soon will, and what to do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// A certificate of the HTTP proxy.

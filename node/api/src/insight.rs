@@ -3,7 +3,7 @@
 use dunlin_model::{Networks, NodeId, Phase, ServiceKey, Slot};
 use serde::{Deserialize, Serialize};
 
-use crate::{AutoscaleStatus, PortProblem};
+use crate::{AutoscaleStatus, PortProblem, ServiceVerdict};
 
 /// Explains a service's state, slot by slot, and why each node can or cannot run it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -29,6 +29,9 @@ pub struct Explanation {
     pub slots: Vec<SlotState>,
     /// Every node. Nodes that fit come first, the best one first.
     pub nodes: Vec<NodeVerdict>,
+    /// How well the service is. Absent for the run of a job, and from earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<ServiceVerdict>,
 }
 
 /// A slot and the node that holds it.

@@ -40,7 +40,6 @@ mod namespace;
 mod openapi;
 mod operation;
 mod plan;
-mod port;
 mod project;
 mod rebalance;
 mod role;
@@ -79,6 +78,7 @@ pub use cluster::{
     RedeemRequest, RemovalResponse, RemoveQuery, Ticket, TicketRequest, VersionInfo,
 };
 pub use difference::{Difference, differences};
+pub use dunlin_model::{ClusterStatus, Finding, Level, PortProblem, ServiceVerdict};
 pub use error::{ErrorBody, ErrorCode, Exit};
 pub use exec::{
     BadFrame, EXEC_TYPE, ExecFrame, ExecStart, ExecStarted, FileAct, FrameReader, MAX_FRAME,
@@ -111,7 +111,6 @@ pub use plan::{
     DeployPlan, OustedReplica, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
     PlannedVolume,
 };
-pub use port::PortProblem;
 pub use project::{
     ARCHIVE_TYPE, AnswerChoice, DeployedItem, DeployedProject, FileFault, ProjectQuery, PullWhen,
 };

@@ -452,7 +452,7 @@ pub struct Replica {
     pub node_state: NodeState,
     /// The replica's lifecycle phase.
     pub phase: Phase,
-    /// Whether it should get traffic.
+    /// Whether it should get traffic. False if its node is down or has left.
     pub ready: bool,
     /// The result of the health check; absent if there is no check or the replica is not running.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -166,6 +166,11 @@ macro_rules! operations { ($consumer:ident) => { $consumer! {
         json(query ReplicaQuery) -> ReplicaList,
         by dunlin_services::services::replicas, client replicas;
 
+    /// Returns the verdict on each service, and one incident for each cause.
+    Status: GET "/v1/status" in "services" needs Read,
+        json(query ConvergenceQuery) -> ClusterStatus,
+        by dunlin_services::services::status, client status;
+
     /// Reports how far each service is from its desired state.
     Convergence: GET "/v1/convergence" in "services" needs Read,
         json(query ConvergenceQuery) -> Convergence,

@@ -3,16 +3,15 @@
 
 pub mod jobs;
 mod outlook;
-pub mod ports;
 pub mod rollouts;
 pub mod standbys;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{
-    AutoscaleStatus, Explanation, Maintenance, NamedWindow, Node, NodeState, NodeVerdict,
-    RefusalReason, Replica, ReplicaList, ServiceDetail, ServiceProgress, ServiceSummary, SlotState,
-    Verdict, WaitingService,
+    AutoscaleStatus, Explanation, Level, Maintenance, NamedWindow, Node, NodeState, NodeVerdict,
+    PortProblem, RefusalReason, Replica, ReplicaList, ServiceDetail, ServiceProgress,
+    ServiceSummary, SlotState, Verdict, WaitingService,
 };
 use dunlin_core::engine::Engine;
 use dunlin_core::placement::{Reason, Verdict as CoreVerdict};
@@ -211,8 +210,8 @@ fn notes(engine: &Engine, wanted: &Wanted) -> Vec<String> {
         let Some(service) = engine.desired().services.get(*key) else {
             continue;
         };
-        let problems = ports::problems(engine, key, service);
-        let of_ports = problems.iter().map(ports::line);
+        let problems = engine.closed_ports(key, service);
+        let of_ports = problems.iter().map(PortProblem::line);
         notes.extend(
             stuck(service)
                 .into_iter()
@@ -274,7 +273,7 @@ pub fn services(engine: &Engine, which: impl Fn(&ServiceKey) -> bool) -> Vec<Ser
                 command: service.spec.command.clone(),
                 runtime: service.spec.runtime,
                 ports: service.spec.ports.clone(),
-                closed_ports: ports::problems(engine, key, service),
+                closed_ports: engine.closed_ports(key, service),
                 revision: service.revision.clone(),
             }
         });
@@ -404,7 +403,7 @@ impl<'a> Claims<'a> {
                 .copied()
                 .unwrap_or(NodeState::Down),
             phase: claim.phase,
-            ready: claim.ready,
+            ready: claim.ready && holds(states, register.node),
             health: claim.health.filter(|_| claim.phase == Phase::Running),
             leaving: claim.leaving,
             superseded: winner.is_some_and(|(node, _)| *node != register.node),
@@ -470,18 +469,31 @@ fn count(n: usize) -> u32 {
 pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
     let mut explanation = engine.explain(key)?;
     if let Some(service) = engine.desired().services.get(key) {
-        let problems = ports::problems(engine, key, service);
+        let problems = engine.closed_ports(key, service);
         for why in stuck(service)
             .into_iter()
-            .chain(problems.iter().map(ports::line))
+            .chain(problems.iter().map(PortProblem::line))
         {
             explanation.summary.push_str(&format!("; {why}"));
         }
+    }
+    let scope = BTreeSet::from([key.namespace().to_owned()]);
+    let verdicts = engine
+        .status(Some(&scope), crate::clock::wall_millis())
+        .services;
+    let verdict = verdicts.into_iter().find(|verdict| verdict.service == *key);
+    let is_placed = explanation.slots.iter().all(|slot| slot.node.is_some());
+    if let Some(verdict) = verdict
+        .as_ref()
+        .filter(|v| is_placed && v.level <= Level::Degraded)
+    {
+        explanation.summary.clone_from(&verdict.summary);
     }
     if let Some(conflict) = conflict(engine, key) {
         explanation.summary.push_str(&format!("; {conflict}"));
     }
     Some(Explanation {
+        verdict,
         networks: explanation.networks,
         service: explanation.service,
         summary: explanation.summary,

@@ -130,7 +130,10 @@ fn route(report: &mut Report, view: &View<'_>) -> HttpRoute {
                     secret => format!("{}{secret}", HttpRoute::SECRET),
                 };
             }
-            "plain" => route.plain = report.flag(&field).unwrap_or_default(),
+            "plain" => {
+                route.plain = report.flag(&field).unwrap_or_default();
+                route.https_only = !route.plain;
+            }
             // Read together with `auth`, the address that these headers belong to.
             "auth_headers" => {}
             _ => route.steps.extend(step(report, key, (view, &field))),
@@ -222,6 +225,11 @@ pub(super) fn of_other_proxies(report: &mut Report, services: &mut [Read]) {
     let all = meaning(specs, &middlewares);
     for (read, said) in services.iter_mut().zip(all) {
         let Some((routes, notes)) = said else {
+            let spec = &read.service.spec;
+            if spec.traffic.http.is_empty() && !self::said(spec, &middlewares).routes.is_empty() {
+                let text = "VIRTUAL_HOST and Traefik's labels make no route for a process; name the host in `x-dunlin.http`";
+                report.warn(read.at, &read.path, text.to_owned());
+            }
             continue;
         };
         read.service.spec.traffic.http = routes;

@@ -1,6 +1,6 @@
 //! Decides which node sends an alert, so that people get it once even if a node dies.
 //!
-//! Every node derives the alert conditions from the same registers and desired state ([`conditions`]). The live nodes
+//! Every node derives the same faults ([`crate::verdict`]), and from them the alerts ([`incidents`]). The live nodes
 //! are ranked for each receiver. The first one sends the message, and records in its register first that it is sending
 //! and then that the message was delivered. The next one takes over after [`TURN_MS`] without such a notice, or when
 //! the sender is gone or has failed. So a message is duplicated only if its sender dies before other nodes learn of the
@@ -11,7 +11,7 @@
 //! Without receivers, this state machine is idle. Only the nodes that rank highest for a receiver scan all services,
 //! and only after a change.
 
-mod conditions;
+mod incidents;
 mod notices;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,8 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::io::{Effect, Event, Outbox};
-use conditions::{Condition, Conditions};
+use crate::verdict;
+use incidents::Incidents;
 use notices::{Next, before, id, last, topic};
 
 /// Milliseconds from a change until this node evaluates the conditions, so that related changes are batched.
@@ -80,15 +81,6 @@ pub struct Alert {
     pub solved: bool,
 }
 
-/// An active condition, tracked for as long as this node evaluates conditions.
-#[derive(Debug)]
-struct Firing {
-    condition: Condition,
-    since: u64,
-    /// When the condition stopped holding.
-    gone: Option<u64>,
-}
-
 #[derive(Debug)]
 struct Underway {
     receiver: ItemKey,
@@ -105,7 +97,7 @@ type Known = BTreeMap<String, Vec<(NodeId, Notice)>>;
 #[derive(Debug)]
 pub(crate) struct Alerts {
     me: NodeId,
-    firing: BTreeMap<String, Firing>,
+    incidents: Incidents,
     notices: BTreeMap<Topic, Notice>,
     /// When this node first saw that each topic needs a message.
     pending: BTreeMap<Topic, u64>,
@@ -137,7 +129,7 @@ impl Alerts {
         });
         Self {
             me,
-            firing: BTreeMap::new(),
+            incidents: Incidents::default(),
             notices: known.take(MAX_NOTICES).map(|n| (topic(&n), n)).collect(),
             pending: BTreeMap::new(),
             retries: BTreeMap::new(),
@@ -202,16 +194,21 @@ impl Alerts {
         self.give_up_old(now);
         let mine: Vec<(ItemKey, Vec<NodeId>)> = self.my_receivers(view, now);
         if mine.is_empty() {
-            self.firing.clear();
+            self.incidents = Incidents::default();
             self.pending.clear();
         } else {
-            self.observe(conditions::all(view, now), now.mono);
+            let receivers: Vec<&ItemKey> = mine.iter().map(|(receiver, _)| receiver).collect();
+            self.incidents
+                .observe(verdict::faults(view, None, now), &receivers, now.mono);
             let wanted: BTreeSet<Topic> = mine
                 .iter()
                 .flat_map(|(receiver, ahead)| self.notify(receiver, ahead, view, now, out))
                 .collect();
             self.pending.retain(|topic, _| wanted.contains(topic));
             self.retries.retain(|topic, _| wanted.contains(topic));
+            if let Some(at) = self.incidents.poll_timeout(now.mono) {
+                self.look_by(at);
+            }
         }
         self.forget(view, now);
         before != self.notices
@@ -286,35 +283,6 @@ impl Alerts {
         mine
     }
 
-    /// Updates the firing conditions.
-    fn observe(&mut self, found: Conditions, now: u64) {
-        let mut again = Vec::new();
-        for (name, firing) in &mut self.firing {
-            if !found.contains_key(name) {
-                again.push(*firing.gone.get_or_insert(now) + firing.condition.calm);
-            }
-        }
-        self.firing.retain(|_, firing| {
-            let calm = firing.condition.calm;
-            firing
-                .gone
-                .is_none_or(|gone| gone.saturating_add(calm) > now)
-        });
-        for (name, condition) in found {
-            let firing = self.firing.entry(name).or_insert_with(|| Firing {
-                condition: condition.clone(),
-                since: now,
-                gone: None,
-            });
-            firing.gone = None;
-            firing.condition = condition;
-            again.push(firing.since.saturating_add(firing.condition.after));
-        }
-        if let Some(at) = again.into_iter().filter(|at| *at > now).min() {
-            self.look_by(at);
-        }
-    }
-
     /// Sends a receiver the alerts that are this node's turn. Returns all topics that some node has to send.
     fn notify(
         &mut self,
@@ -335,10 +303,17 @@ impl Alerts {
             *order = (ahead.to_vec(), now.mono);
         }
         let turns_since = order.1;
+        let batching = batching_until(&known, ahead, now);
         let mut wanted = Vec::new();
         let mut open = Vec::new();
         let mut is_due = false;
-        for (name, next) in self.outstanding(receiver, &known, view, now.mono) {
+        let latest = known
+            .iter()
+            .filter_map(|(name, notes)| Some((name.as_str(), last(Some(notes), view)?)));
+        for (name, next) in self
+            .incidents
+            .outstanding(receiver, &latest.collect(), view, now.mono)
+        {
             let topic = (receiver.clone(), name);
             let since = *self.pending.entry(topic.clone()).or_insert(now.mono);
             let tried = known.get(topic.1.as_str());
@@ -350,6 +325,11 @@ impl Alerts {
             let waits_for = ahead.iter().filter(|node| !has_failed(node)).count() as u64;
             let again = self.retries.get(&topic).map_or(0, |(at, _)| *at);
             let since = since.max(turns_since);
+            let since = if waits_for > 0 {
+                batching.clamp(since, since + BETWEEN_MS)
+            } else {
+                since
+            };
             let at = since.saturating_add(waits_for * TURN_MS).max(again);
             if at > now.mono {
                 self.look_by(at);
@@ -373,7 +353,7 @@ impl Alerts {
     fn adopt(&mut self, known: &Known, view: &ClusterView, now: Now) {
         let lasting = known
             .iter()
-            .filter(|(name, _)| self.firing.contains_key(*name));
+            .filter(|(name, _)| self.incidents.is_firing(name));
         let lasting: Vec<_> = lasting.map(|(_, notes)| notes).collect();
         for notes in lasting {
             let Some(last) = last(Some(notes), view).filter(|last| !last.solved) else {
@@ -403,52 +383,6 @@ impl Alerts {
             notes.push((node, notice.clone()));
         }
         known
-    }
-
-    /// The alerts that a receiver needs and that no node is sending.
-    fn outstanding(
-        &self,
-        receiver: &ItemKey,
-        known: &Known,
-        view: &ClusterView,
-        now: u64,
-    ) -> Vec<(String, Next)> {
-        let mut outstanding = Vec::new();
-        let heard =
-            |firing: &Firing| Receiver::hears_of(receiver, firing.condition.namespace.as_deref());
-        for (name, firing) in self.firing.iter().filter(|(_, firing)| heard(firing)) {
-            if firing.gone.is_some() || firing.since + firing.condition.after > now {
-                continue;
-            }
-            let last = last(known.get(name), view);
-            if last.as_ref().is_none_or(|last| last.solved) {
-                let episode = last.map_or(0, |last| last.episode).saturating_add(1);
-                let text = firing.condition.text.clone();
-                let next = Next {
-                    episode,
-                    solved: false,
-                    text,
-                };
-                outstanding.push((name.clone(), next));
-            }
-        }
-        for (name, notes) in known {
-            let Some(last) = last(Some(notes), view) else {
-                continue;
-            };
-            if last.solved || last.stage != NoticeStage::Sent || self.firing.contains_key(name) {
-                continue;
-            }
-            let next = Next {
-                episode: last.episode,
-                solved: true,
-                text: last.text,
-            };
-            if conditions::is_solved(name, view) {
-                outstanding.push((name.clone(), next));
-            }
-        }
-        outstanding
     }
 
     fn send(&mut self, receiver: &ItemKey, open: &[(Topic, Next)], now: Now, out: &mut Outbox) {
@@ -515,21 +449,22 @@ impl Alerts {
         })));
     }
 
-    fn namespace_of(&self, alert: &str) -> Option<String> {
-        self.firing.get(alert)?.condition.namespace.clone()
-    }
-
     fn open_by_namespace(&self) -> BTreeMap<Option<String>, usize> {
         let mut taken = BTreeMap::new();
         for notice in self.notices.values().filter(|notice| !notice.solved) {
-            *taken.entry(self.namespace_of(&notice.alert)).or_default() += 1;
+            *taken
+                .entry(self.incidents.namespace_of(&notice.alert))
+                .or_default() += 1;
         }
         taken
     }
 
     /// Counts one more open alert, unless its namespace has used its share. Alerts about nodes have no namespace.
     fn take_share(&self, alert: &str, taken: &mut BTreeMap<Option<String>, usize>) -> bool {
-        let (namespace, total) = (self.namespace_of(alert), taken.values().sum::<usize>());
+        let (namespace, total) = (
+            self.incidents.namespace_of(alert),
+            taken.values().sum::<usize>(),
+        );
         let is_limited = namespace.is_some();
         let own = taken.entry(namespace).or_default();
         let fits = !is_limited || *own < share(MAX_NOTICES, total - *own);
@@ -565,32 +500,50 @@ impl Alerts {
         let others = others.flat_map(|r| &r.report.notices).filter(|n| n.solved);
         let solved: BTreeMap<Topic, u32> = others.map(|n| (topic(n), n.episode)).collect();
         let secrets = &view.desired.items.secrets;
-        let firing = &self.firing;
+        let incidents = &self.incidents;
         self.next
             .retain(|receiver, _| secrets.contains_key(receiver));
         self.ahead
             .retain(|receiver, _| secrets.contains_key(receiver));
         self.notices.retain(|topic, notice| {
             let is_over =
-                notice.at.saturating_add(KEEP_MS) < now.wall && !firing.contains_key(&topic.1);
+                notice.at.saturating_add(KEEP_MS) < now.wall && !incidents.is_firing(&topic.1);
             let by_others = solved
                 .get(topic)
                 .is_some_and(|episode| *episode >= notice.episode);
-            let is_pointless = !notice.solved && conditions::is_pointless(&topic.1, view);
             let is_settled = by_others && !notice.solved;
-            secrets.contains_key(&topic.0) && !is_over && !is_settled && !is_pointless
+            secrets.contains_key(&topic.0) && !is_over && !is_settled
         });
     }
+}
+
+/// When the higher-ranked nodes may send their next message. A takeover before that would race with it.
+fn batching_until(known: &Known, ahead: &[NodeId], now: Now) -> u64 {
+    let sent = known
+        .values()
+        .flatten()
+        .filter(|(node, _)| ahead.contains(node));
+    let age = sent
+        .map(|(_, notice)| now.wall.saturating_sub(notice.at))
+        .min();
+    age.map_or(0, |age| (now.mono + BETWEEN_MS).saturating_sub(age))
 }
 
 /// The problems that fit into a node's report. Namespaces take turns, so that none hides the problems of others.
 pub(crate) fn reported(mut problems: Vec<Problem>) -> Vec<Problem> {
     if problems.len() > MAX_PROBLEMS {
+        problems.sort_by_key(Problem::level);
         let mut turns: BTreeMap<Option<String>, usize> = BTreeMap::new();
         let ranked = problems.into_iter().map(|problem| {
             let turn = turns.entry(problem.namespace.clone()).or_default();
             *turn += 1;
-            (*turn, problem.namespace.is_some(), problem)
+            (
+                !problem.level().is_wrong(),
+                *turn,
+                problem.level(),
+                problem.namespace.is_some(),
+                problem,
+            )
         });
         let ranked = ranked.collect::<BTreeSet<_>>().into_iter();
         problems = ranked

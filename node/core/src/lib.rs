@@ -21,6 +21,7 @@ mod replicas;
 pub mod secrets;
 pub mod services;
 mod timers;
+pub mod verdict;
 pub mod wire;
 
 pub use cluster::liveness;

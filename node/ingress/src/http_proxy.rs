@@ -32,7 +32,7 @@ use self::listener::{Listener, Outcome};
 use crate::carriers::Carriers;
 use crate::handover::Handover;
 
-pub use self::certificates::{Certificates, Setup, forget, serve};
+pub use self::certificates::{CertificateFault, Certificates, Setup, forget, serve};
 pub use self::config::{AccountBinding, AcmeConfig, HttpProxyConfig, ListenOn};
 pub use self::listener::Succession;
 pub use self::view::HttpProxyView;
@@ -112,6 +112,7 @@ impl HttpProxyTask {
             proxy: Arc::clone(&proxy),
             certificates: Arc::clone(&certificates),
             ports,
+            is_behind_proxy: !config.trusted.is_empty(),
         };
         let http_proxy = Self {
             proxy,

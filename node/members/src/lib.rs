@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod cluster;
+mod incidents;
 pub mod join;
 pub mod maintenance;
 pub mod node;

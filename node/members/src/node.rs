@@ -9,7 +9,7 @@ use dunlin_api::{
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_base::context::NodeInfo;
-use dunlin_base::views::{self, ports};
+use dunlin_base::views;
 use dunlin_base::{Answer, Call, Failure, host};
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
@@ -115,6 +115,7 @@ pub async fn doctor(context: &Members, _call: Call<op::Doctor>) -> Answer<Doctor
             )
         })
         .await?;
+    checks.splice(0..0, context.engine.ask(crate::incidents::checks).await?);
     checks.insert(0, joined(&context.info, alone));
     checks.extend(crate::paths::checks(context).await?);
     checks.extend(host_checks(context, &node));
@@ -200,11 +201,10 @@ fn cluster_checks(engine: &Engine) -> Vec<Check> {
             "desired state is valid",
             CheckStatus::Warn,
             invalid.is_empty(),
-            "every register is understood",
+            "this node can read every record",
             &invalid.join("; "),
             "upgrade this node, or write these registers again",
         ),
-        ports::check(engine),
         roles::admins(&nodes),
         roles::root_key(&nodes),
         clock(

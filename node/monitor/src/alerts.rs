@@ -8,6 +8,7 @@ mod formats;
 mod mail;
 mod problems;
 mod rules;
+mod sites;
 #[cfg(test)]
 mod tests;
 

@@ -101,29 +101,30 @@ function keepLog(fresh) {
   if (!log || !fresh) return;
   if (!isWhole && fresh !== log && fresh.childElementCount) {
     const at = (line) => line?.querySelector("time")?.dateTime ?? "";
-    const newest = at(fresh.firstElementChild);
-    log.replaceChildren(...[...log.children].filter((line) => at(line) > newest), ...fresh.children);
+    const newest = at(fresh.lastElementChild);
+    log.replaceChildren(...fresh.children, ...[...log.children].filter((line) => at(line) > newest));
     isWhole = true;
   }
   if (!log.childElementCount) return;
   log.hidden = false;
+  if (isAtEnd) log.scrollTop = log.scrollHeight;
   for (const { previousElementSibling: before } of [log, fresh]) if (before?.matches(".empty")) before.remove();
 }
 
 const log = document.querySelector("[data-follow]");
 let isWhole = Boolean(log?.childElementCount);
+let isAtEnd = true;
 if (log) {
+  // The log follows new lines, unless the user is reading older ones.
+  log.addEventListener("scroll", () => (isAtEnd = log.scrollHeight - log.scrollTop - log.clientHeight < 20));
   const MOST = 1_000;
   stream(() => {
     const lines = new EventSource(log.dataset.follow + location.search);
     lines.onmessage = ({ data }) => {
       const line = new DOMParser().parseFromString(data, "text/html").querySelector("li");
       localize(line);
-      // Keep the scroll position if the user is reading older lines.
-      const height = log.scrollHeight;
-      log.prepend(line);
-      if (log.scrollTop > 0) log.scrollTop += log.scrollHeight - height;
-      while (log.childElementCount > MOST) log.lastElementChild.remove();
+      log.append(line);
+      while (log.childElementCount > MOST) log.firstElementChild.remove();
       keepLog(log);
     };
     return lines;
@@ -154,4 +155,5 @@ document.addEventListener("visibilitychange", () => {
   if (!document.hidden && main?.dataset.live !== undefined) refresh();
 });
 localize(document);
+keepLog(log);
 streams.forEach((check) => check());

@@ -1,33 +1,30 @@
 //! The list of problems that need attention, worst first. Each has a reason, a suggested action and the equivalent CLI
 //! command.
 
-use dunlin_api::{Node, NodeState, OpenAlert, Replica, Volume};
-use maud::{Markup, html};
+use dunlin_api::{Finding, Node, NodeState, Replica, Volume};
+use dunlin_model::PanelSite;
+use maud::{Markup, Render as _, html};
 
 use crate::frame::Frame;
 use crate::lost_data::{LostData, is_stranded};
-use crate::overview::{Glance, Overview};
-use crate::parts::{command, node_link, node_path, path, service_link, status};
-use crate::state::State;
+use crate::overview::Overview;
+use crate::parts::{command, node_link, node_path, path};
+use crate::state::{State, of_level};
 use crate::words::{self, sentence};
 
-/// Maximum number of items shown. The tables below list the rest.
+/// Maximum number of items shown.
 const MOST: usize = 8;
-
-/// Prefixes of the node and service alerts. This module detects those problems itself.
-const KNOWN_HERE: [&str; 3] = ["node-", "service-", "crash-"];
 
 pub(crate) struct Item {
     state: State,
     title: Markup,
-    reason: String,
+    reason: Markup,
     button: Markup,
     command: String,
 }
 
 /// Collects all problems, worst first.
-pub(crate) fn find(of: &Overview, glances: &[Glance<'_>], frame: &Frame) -> Vec<Item> {
-    let nodes = of.nodes.iter().filter_map(|node| lost(node, of, frame.at));
+pub(crate) fn find(of: &Overview, frame: &Frame) -> Vec<Item> {
     // A suspect node will soon either answer again or be marked down.
     let is_settled = |volume: &&Volume| {
         let mut silent = of.nodes.iter().filter(|n| n.state == NodeState::Suspect);
@@ -43,20 +40,30 @@ pub(crate) fn find(of: &Overview, glances: &[Glance<'_>], frame: &Frame) -> Vec<
     let volumes = away
         .iter()
         .filter_map(|volume| stranded(volume, &of.volumes, frame));
-    // The item of the data names the services that wait for it.
-    let waits = |glance: &Glance<'_>| {
+    // The item of the data stands for its node, and for the services that wait for it.
+    let has_data = |node: &&Node| {
         away.iter()
-            .any(|volume| volume.used_by.contains(&glance.service.service))
+            .flat_map(|volume| &volume.copies)
+            .any(|copy| copy.counts && copy.node == node.id)
     };
-    let services = glances
+    let nodes = of
+        .nodes
         .iter()
-        .filter(|glance| glance.state.is_trouble() && !waits(glance));
-    let alerts = of.alerts.iter().filter(|alert| !is_known_here(alert));
-    let mut items: Vec<Item> = services
-        .map(service)
+        .filter(|node| !has_data(node))
+        .filter_map(|node| lost(node, of, frame.at));
+    let has_item = |incident: &&Finding| match (incident.rule(), incident.services.first()) {
+        ("service-unready", Some(key)) => away.iter().any(|volume| volume.used_by.contains(key)),
+        (rule, _) => rule == "node-lost",
+    };
+    let incidents = of
+        .status
+        .incidents
+        .iter()
+        .filter(|incident| !has_item(incident));
+    let mut items: Vec<Item> = incidents
+        .map(incident)
         .chain(nodes)
         .chain(volumes)
-        .chain(alerts.map(alerted))
         .collect();
     items.sort_by_key(|item| item.state);
     items
@@ -76,73 +83,46 @@ pub(crate) fn section(items: &[Item]) -> Markup {
                 }
             }
             @if items.len() > MOST {
-                p.note.soft { (words::count(items.len() - MOST, "more thing")) " below." }
+                p.note.soft { (words::count(items.len() - MOST, "more thing")) ": " (command("dunlin status --all")) }
             }
         }
     }
 }
 
-fn is_known_here(alert: &OpenAlert) -> bool {
-    KNOWN_HERE.iter().any(|rule| alert.name.starts_with(rule))
-}
-
-fn service(glance: &Glance<'_>) -> Item {
-    let key = &glance.service.service;
-    let (ready, wanted) = (glance.service.ready, glance.service.wanted);
-    let failed = glance
-        .replicas
-        .iter()
-        .find(|replica| replica.last_exit.is_some() && !replica.ready);
-    let title = html! {
-        (service_link(key))
-        @if ready == 0 && wanted > 0 { " is down" }
-        @else if ready < wanted { " runs " (ready) " of " (words::count(wanted, "replica")) }
-        @else { ": " (glance.text) }
-    };
-    match failed {
-        Some(replica) => Item {
-            state: glance.state,
-            title,
-            reason: last_words(replica),
-            button: html! { a.button href={ (path(key)) "#logs" } { "Read its logs" } },
-            command: format!("dunlin logs --tail 50 {key}"),
-        },
-        None => Item {
-            state: glance.state,
-            title,
-            reason: glance.reason().map_or_else(String::new, sentence),
-            button: html! { a.button href={ (path(key)) "#explain" } { "Explain" } },
-            command: format!("dunlin explain {key}"),
-        },
+fn incident(finding: &Finding) -> Item {
+    let service = finding.services.first().or(finding.affects.first());
+    let service = service.filter(|key| !PanelSite::is(key));
+    let link = service.map_or_else(|| "/nodes".to_owned(), path);
+    Item {
+        state: of_level(finding.level),
+        title: html! { a href=(link) { (sentence(&finding.title).trim_end_matches('.')) } },
+        reason: html! { @if !finding.reason.is_empty() { (sentence(&finding.reason)) " " } (details(finding)) },
+        button: html! { a.button href=(link) { @if service.is_some() { "See the service" } @else { "See nodes" } } },
+        command: service.map_or_else(
+            || "dunlin status".to_owned(),
+            |key| format!("dunlin explain {key}"),
+        ),
     }
 }
 
-/// Describes a replica's last exit and quotes its last log line.
-pub(crate) fn last_words(replica: &Replica) -> String {
-    let Some(exit) = &replica.last_exit else {
-        return replica
-            .message
-            .as_deref()
-            .map_or_else(String::new, sentence);
-    };
-    let how = match exit.oom {
-        true => "It exceeded its memory limit".to_owned(),
-        false => format!("Its program ended with code {}", exit.code),
-    };
-    let last = exit
-        .last_words
-        .iter()
-        .rev()
-        .map(|line| words::plain(line.trim()));
-    let last = last.into_iter().find(|line| !line.is_empty());
-    match last {
-        Some(line) => format!("{how}: “{line}”"),
-        None => format!("{how}."),
+/// The affected services, the program's last lines and the next step.
+pub(crate) fn details(finding: &Finding) -> Markup {
+    html! {
+        @if !finding.affects.is_empty() { "This affects " (words::list(&finding.affects, 5)) ". " }
+        @if !finding.last_lines.is_empty() {
+            samp.last { @for line in &finding.last_lines { (words::plain(line)) "\n" } }
+        }
+        @if let Some(next) = &finding.next {
+            "Next: "
+            @for (at, part) in words::plain(next).split('`').enumerate() {
+                @if at % 2 == 1 { code { (part) } } @else { (part) }
+            }
+            "."
+        }
     }
 }
 
 fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
-    let name = words::plain(&node.name);
     let button = |text: &str| html! { a.button href=(node_path(&node.name)) { (text) } };
     let title = |text: &str| html! { (node_link(&node.name)) " " (text) };
     let command = "dunlin nodes".to_owned();
@@ -168,7 +148,7 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
             Some(Item {
                 state: State::Lost,
                 title: title("is lost"),
-                reason,
+                reason: reason.render(),
                 button: button("See what it ran"),
                 command,
             })
@@ -176,24 +156,16 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
         NodeState::Suspect => Some(Item {
             state: State::Wait,
             title: title("does not answer"),
-            reason: "If this continues, the others take over its replicas within seconds."
-                .to_owned(),
+            reason: "If this continues, the others take over its replicas within seconds.".render(),
             button: button("See what it runs"),
             command,
-        }),
-        NodeState::Alive if !node.disk_ok => Some(Item {
-            state: State::Fail,
-            title: title("cannot write to its disk"),
-            reason: format!("{name} keeps running its replicas, but cannot store changes."),
-            button: button("See the node"),
-            command: "dunlin doctor".to_owned(),
         }),
         NodeState::Alive => {
             let (until, hours) = (node.maintenance.until?, 1_000 * 3_600);
             (until < now.saturating_sub(hours)).then(|| Item {
                 state: State::Wait,
                 title: title("is still in maintenance"),
-                reason: "Its window is over.".to_owned(),
+                reason: "Its window is over.".render(),
                 button: button("See the node"),
                 command: format!("dunlin uncordon {}", words::shell_word(&node.name)),
             })
@@ -218,7 +190,7 @@ fn stranded(volume: &Volume, all: &[Volume], frame: &Frame) -> Option<Item> {
             reason: format!(
                 "{users} cannot start without it. {node} has a copy that is {} old. What was written later is on {lost} only.",
                 words::span(frame.at.saturating_sub(standby.at))
-            ),
+            ).render(),
             button: promote(volume, frame).unwrap_or_default(),
             command: format!(
                 "dunlin volume promote {id} --node {}",
@@ -232,7 +204,7 @@ fn stranded(volume: &Volume, all: &[Volume], frame: &Frame) -> Option<Item> {
             title,
             reason: format!(
                 "{users} cannot start without it. No other copy and no backup is known. Start the host again."
-            ),
+            ).render(),
             button: html! { a.button href="/volumes" { "See volumes" } },
             command: format!("dunlin volume history {id}"),
         });
@@ -240,7 +212,7 @@ fn stranded(volume: &Volume, all: &[Volume], frame: &Frame) -> Option<Item> {
     lost_data.begins_with(volume).then(|| Item {
 state: State::Fail,
 title: html! { "The data of " a href="/volumes" { (lost_data.name()) } " is on " (lost) ", which is lost" },
-reason: format!("{} cannot start without it. Start the host again, or restore the newest backup.", lost_data.users()),
+reason: format!("{} cannot start without it. Start the host again, or restore the newest backup.", lost_data.users()).render(),
 button: lost_data.button(frame),
 command: lost_data.command(),
 })
@@ -260,19 +232,4 @@ pub(crate) fn promote(volume: &Volume, frame: &Frame) -> Option<Markup> {
             }
         }
     })
-}
-
-fn alerted(alert: &OpenAlert) -> Item {
-    Item {
-        state: State::Wait,
-        title: html! { (sentence(&alert.text).trim_end_matches('.')) },
-        reason: String::new(),
-        button: html! { a.button href="/events" { "See alerts" } },
-        command: "dunlin alert ls".to_owned(),
-    }
-}
-
-/// A one-line status, for pages without room for a whole item.
-pub(crate) fn line(glance: &Glance<'_>) -> Markup {
-    status(glance.state, &glance.text)
 }

@@ -257,7 +257,7 @@ fn planned(plan: &DeployPlan) -> Markup {
     html! {
         ul.plan {
             @for service in changed { li { (change(service)) } }
-            @if !same.is_empty() { li { p { (words::list(&same, 20)) " stay as they are." } } }
+            @if !same.is_empty() { li { p { (words::list(&same, 20)) @if same.len() == 1 { " stays as it is." } @else { " stay as they are." } } } }
         }
     }
 }

@@ -137,7 +137,7 @@ fn row(event: &EventRecord) -> Markup {
     html! {
         tr {
             td.fit { (words::clock(event.at)) }
-            td { span class={ "s " (state.class()) } { span.hide { (kind) } span { (words::plain(&event.text)) } } }
+            td { span class={ "s " (state.class()) } { span.hide { (kind) } span { @if event.missing { "The events of " (words::plain(&event.seen_by)) " are missing: " } (words::plain(&event.text)) } } }
             td.fit.soft.wide { (words::plain(&event.seen_by)) }
         }
     }

@@ -1,6 +1,6 @@
 //! Renders log lines. Program output is always treated as plain text.
 
-use dunlin_api::{ErrorBody, LogRecord, LogStream};
+use dunlin_api::{ErrorBody, LogRecord};
 use dunlin_model::Slot;
 use maud::{Markup, html};
 
@@ -40,14 +40,13 @@ pub fn log_line(record: &LogRecord) -> Markup {
     match record {
         LogRecord::Line {
             slot,
-            stream,
             at,
             text,
             node_name,
             ..
         } => {
             html! {
-                li.err[*stream == LogStream::Stderr] {
+                li {
                     (words::clock(*at)) " " span title=(words::plain(node_name)) { (slot_name(*slot, node_name)) } " "
                     span { (words::plain(text)) }
                 }

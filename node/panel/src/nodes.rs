@@ -7,7 +7,9 @@ use dunlin_model::{Availability, NodeId, ServiceKey, SlotId};
 use maud::{Markup, html};
 
 use crate::frame::{Frame, Person, Screen};
-use crate::parts::{command, empty, gauge, node_link, node_path, pips, service_link, status};
+use crate::parts::{
+    command, confirmed, empty, gauge, node_link, node_path, pips, service_link, status,
+};
 use crate::state::{State, of_node, of_replica};
 use crate::words::{self, percent};
 
@@ -293,7 +295,7 @@ fn cell(states: &[State]) -> Markup {
     let worst = states.iter().min().copied().unwrap_or(State::Ok);
     html! {
         span.pips aria-hidden="true" { @for state in states.iter().take(12) { i class=(state.class()) {} } }
-        span.hide { (states.len()) " " @if worst.is_trouble() { "with trouble" } @else { "well" } }
+        span.hide { (states.len()) " " @if worst <= State::Wait { "with trouble" } @else { "well" } }
     }
 }
 
@@ -304,7 +306,8 @@ fn action(node: &Node, person: &Person, frame: &Frame) -> Markup {
             form method="post" action="/nodes" {
                 (frame.token())
                 input type="hidden" name="node" value=(node.id);
-                button name="do" value=(value) aria-label={ (text) " " (name) } { (text) }
+                @if value == "drain" { (confirmed(text, value, &format!("Move all replicas and their data off {name}?"))) }
+                @else { button name="do" value=(value) aria-label={ (text) " " (name) } { (text) } }
             }
         }
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::{
-    Node, NodeState, OpenAlert, Replica, ReplicaList, ServiceProgress, ServiceSummary, StatsRecord,
+    ClusterStatus, Level, Node, NodeState, Replica, ReplicaList, ServiceSummary, StatsRecord,
     Volume,
 };
 use dunlin_model::ServiceKey;
@@ -11,7 +11,7 @@ use maud::{Markup, html};
 
 use crate::frame::{Frame, Screen};
 use crate::parts::{autoscale, command, empty, node_link, path, pips, status};
-use crate::state::{State, of_node, of_replica, of_service};
+use crate::state::{State, of_level, of_node, of_replica};
 use crate::used::{Load, Used};
 use crate::{attention, words};
 
@@ -26,10 +26,9 @@ const MOST_CURVES: usize = 100;
 pub struct Overview {
     pub nodes: Vec<Node>,
     pub services: Vec<ServiceSummary>,
-    pub progress: Vec<ServiceProgress>,
+    pub status: ClusterStatus,
     pub replicas: ReplicaList,
     pub volumes: Vec<Volume>,
-    pub alerts: Vec<OpenAlert>,
     /// Resource usage in the last minutes, from the nodes that answered in time.
     pub used: Vec<StatsRecord>,
     /// Number of services with a newer image for their tag, if known.
@@ -38,26 +37,11 @@ pub struct Overview {
     pub filter: String,
 }
 
-/// A service with all the data that determines its status.
-pub(crate) struct Glance<'a> {
-    pub(crate) service: &'a ServiceSummary,
-    pub(crate) progress: Option<&'a ServiceProgress>,
-    pub(crate) replicas: Vec<&'a Replica>,
-    pub(crate) state: State,
-    pub(crate) text: String,
-}
-
-impl Glance<'_> {
-    /// Why the service is not in its desired state.
-    pub(crate) fn reason(&self) -> Option<&str> {
-        let progress = self.progress?;
-        let port = || progress.notes.first();
-        let halted = progress.halted.as_ref().or(progress.stuck.as_ref());
-        halted
-            .or(progress.reason.as_ref())
-            .or_else(port)
-            .map(String::as_str)
-    }
+/// A service with its verdict.
+struct Glance<'a> {
+    service: &'a ServiceSummary,
+    replicas: Vec<&'a Replica>,
+    level: Level,
 }
 
 impl Overview {
@@ -66,25 +50,26 @@ impl Overview {
         for replica in &self.replicas.replicas {
             replicas.entry(&replica.service).or_default().push(replica);
         }
-        let progress: BTreeMap<_, _> = self.progress.iter().map(|p| (&p.service, p)).collect();
-        let glance = |service| {
-            let progress = progress.get(&service_key(service)).copied();
-            let replicas = replicas.remove(service_key(service)).unwrap_or_default();
-            let (state, text) = of_service(service, progress, &replicas);
-            Glance {
-                service,
-                progress,
-                replicas,
-                state,
-                text,
-            }
-        };
-        self.services.iter().map(glance).collect()
+        let levels: BTreeMap<_, _> = self
+            .status
+            .services
+            .iter()
+            .map(|verdict| (&verdict.service, verdict.level))
+            .collect();
+        let glances = self.services.iter().map(|service| Glance {
+            service,
+            replicas: replicas.remove(&service.service).unwrap_or_default(),
+            level: levels
+                .get(&service.service)
+                .copied()
+                .unwrap_or(Level::Unknown),
+        });
+        glances.collect()
     }
 
     pub fn page(&self, frame: &Frame) -> Markup {
         let glances = self.glances();
-        let items = attention::find(self, &glances, frame);
+        let items = attention::find(self, frame);
         let title = title(&glances);
         let used = Used::of(&self.used);
         let content = html! {
@@ -110,11 +95,11 @@ impl Overview {
             .count();
         let answer = glances
             .iter()
-            .filter(|glance| glance.service.ready > 0)
+            .filter(|glance| glance.service.ready > 0 && !is_down(glance))
             .count();
         let is_down = glances.iter().any(is_down);
         html! {
-            @if is_down && answer > 0 { "The other " (answer) " answer. " }
+            @if is_down && answer > 0 { (words::count(answer, "other")) @if answer == 1 { " answers. " } @else { " answer. " } }
             @if members == 1 && up == 1 { "The node is up." }
             @else if up == members { "All " (words::count(members, "node")) " are up." }
             @else { (up) " of " (words::count(members, "node")) " are up." }
@@ -222,12 +207,8 @@ impl Overview {
     }
 }
 
-fn service_key(service: &ServiceSummary) -> &ServiceKey {
-    &service.service
-}
-
 fn is_down(glance: &Glance<'_>) -> bool {
-    glance.state == State::Fail && glance.service.ready == 0
+    glance.level == Level::Down
 }
 
 /// The page's headline: whether all services are up.
@@ -236,19 +217,25 @@ fn title(glances: &[Glance<'_>]) -> String {
     let down = glances.iter().filter(|glance| is_down(glance)).count();
     let short = glances
         .iter()
-        .filter(|glance| glance.state.is_trouble())
+        .filter(|glance| glance.level.is_wrong())
         .count();
-    let is_starting =
-        |glance: &&Glance<'_>| glance.state == State::Busy && glance.service.ready == 0;
-    let starting = glances.iter().filter(is_starting).count();
+    let count = |level| {
+        glances
+            .iter()
+            .filter(|glance| glance.level == level)
+            .count()
+    };
+    let (changing, stopped) = (count(Level::Changing), count(Level::Stopped));
     match (glances.len(), down, short) {
         (0, ..) => "Nothing is deployed yet".to_owned(),
         (_, 1, _) => format!("1 of {all} is down"),
         (_, 2.., _) => format!("{down} of {all} are down"),
         (_, 0, 1) => format!("1 of {all} needs attention"),
         (_, 0, 2..) => format!("{short} of {all} need attention"),
-        (_, 0, 0) if starting == 1 => format!("1 of {all} is starting"),
-        (_, 0, 0) if starting > 1 => format!("{starting} of {all} are starting"),
+        (_, 0, 0) if changing == 1 => format!("1 of {all} is changing"),
+        (_, 0, 0) if changing > 1 => format!("{changing} of {all} are changing"),
+        (_, 0, 0) if stopped == 1 => format!("1 of {all} is stopped"),
+        (_, 0, 0) if stopped > 1 => format!("{stopped} of {all} are stopped"),
         (1, 0, 0) => "The service is up".to_owned(),
         (_, 0, 0) => format!("All {all} are up"),
     }
@@ -263,7 +250,7 @@ fn rows(project: &str, services: &[&Glance<'_>], used: &Used<'_>, with_curves: b
                 tr id=(key) {
                     @if at == 0 { th scope="rowgroup" rowspan=(services.len()) { (project) } }
                     th scope="row" { a href=(path(key)) { (key.name()) } }
-                    td { (attention::line(glance)) }
+                    td { (status(of_level(glance.level), glance.level.word())) }
                     td.reps title=[glance.service.autoscale.as_ref().map(autoscale)] { (replicas(glance)) }
                     td.wide { (places(&glance.replicas)) }
                     td { @match load { Some(load) => { (load.cpu(with_curves)) }, None => { "–" } } }

@@ -20,6 +20,17 @@ pub(crate) fn command(text: impl AsRef<str>) -> Markup {
     html! { code.cmd { (text.as_ref()) } }
 }
 
+/// A form's button for the action `value`, which asks first. It needs no script.
+pub(crate) fn confirmed(label: &str, value: &str, question: &str) -> Markup {
+    html! {
+        details.ask {
+            summary.button { (label) }
+            p { (question) }
+            button.main name="do" value=(value) { "Yes, " (label.to_lowercase()) }
+        }
+    }
+}
+
 /// An icon for each state, followed by `text`.
 pub(crate) fn pips(states: &[State], text: impl AsRef<str>) -> Markup {
     html! {

@@ -1,18 +1,18 @@
 //! The screen of one service: its replicas, why some are missing, its logs, its history and its actions.
 
 use dunlin_api::{
-    Explanation, HistoryEntry, HttpProxyRoute, LogRecord, Replica, RevisionEntry, ServiceDetail,
-    ServiceProgress, StatsRecord, Verdict,
+    Explanation, HistoryEntry, HttpProxyRoute, Level, LogRecord, Replica, RevisionEntry,
+    ServiceDetail, ServiceVerdict, StatsRecord, Verdict,
 };
 use dunlin_model::{Mode, Phase, Slot};
 use maud::{Markup, html};
 
-use crate::attention::last_words;
+use crate::attention::details;
 use crate::deploy::Application;
 use crate::frame::{Frame, Screen};
 use crate::logs::{LogFilter, log_line};
 use crate::parts::{self, command, node_link, status};
-use crate::state::{State, of_replica};
+use crate::state::{State, of_level, of_replica};
 use crate::used::Used;
 use crate::{spec, words};
 
@@ -36,7 +36,6 @@ pub struct Past {
 pub struct Service {
     pub detail: ServiceDetail,
     pub explanation: Option<Explanation>,
-    pub progress: Option<ServiceProgress>,
     pub past: Past,
     /// The service's HTTP proxy routes.
     pub routes: Vec<HttpProxyRoute>,
@@ -55,9 +54,9 @@ impl Service {
             p.soft { a href={ "/?q=" (key.namespace()) "/" } { (key.namespace()) } }
             h1 { (key.name()) }
             p.lead { (status(state, &words)) }
-            div.cols {
+            (self.explain())
+            div.cols.service {
                 div {
-                    @if self.needs_explanation() { (self.explain()) }
                     (self.replicas(frame.at))
                     (self.logs())
                     (self.history(frame, may_write))
@@ -76,41 +75,22 @@ impl Service {
         )
     }
 
+    fn verdict(&self) -> Option<&ServiceVerdict> {
+        self.explanation.as_ref()?.verdict.as_ref()
+    }
+
     fn state(&self) -> (State, String) {
-        let (ready, wanted) = (self.detail.ready, self.detail.wanted);
-        let reason = self.progress.as_ref().and_then(|progress| {
-            let halted = progress.halted.as_ref().or(progress.stuck.as_ref());
-            halted.or(progress.reason.as_ref())
+        let (level, summary) = self.verdict().map_or((Level::Unknown, ""), |verdict| {
+            (verdict.level, &verdict.summary)
         });
-        let because = reason.map_or_else(String::new, |reason| {
-            format!(" {}", words::sentence(reason))
-        });
-        let fails = self
-            .living()
-            .any(|replica| of_replica(replica).0 == State::Fail);
-        match (self.detail.running, wanted) {
-            (false, _) => return (State::Off, "It is stopped.".to_owned()),
-            (true, _) if self.detail.spec.job.is_some() => {
-                return (State::Off, format!("A job, which runs and ends.{because}"));
-            }
-            (true, 0) => return (State::Off, format!("It has no replicas.{because}")),
-            (true, _) => {}
-        }
-        let count = match (ready, wanted) {
-            (1, 1) => "It is ready.".to_owned(),
-            _ if ready >= wanted => format!("All {wanted} replicas are ready."),
-            _ => format!(
-                "{ready} of {} ready.",
-                words::count(wanted, "replica") + if wanted == 1 { " is" } else { " are" }
-            ),
+        let text = match level {
+            Level::Down => "it is down",
+            Level::Degraded => "it is degraded",
+            Level::Warning => "it needs attention",
+            Level::Unknown => "its state is unknown",
+            Level::Changing | Level::Ok | Level::Stopped => summary,
         };
-        let state = match (ready, fails) {
-            _ if ready >= wanted && because.is_empty() => State::Ok,
-            (0, true) => State::Fail,
-            (0, false) => State::Busy,
-            _ => State::Wait,
-        };
-        (state, count + &because)
+        (of_level(level), words::sentence(text))
     }
 
     /// The replicas that are not superseded.
@@ -121,23 +101,27 @@ impl Service {
             .filter(|replica| !replica.superseded)
     }
 
-    fn needs_explanation(&self) -> bool {
-        self.detail.running && self.detail.ready < self.detail.wanted
-    }
-
     fn explain(&self) -> Markup {
         let key = &self.detail.service;
-        let failing = self
-            .living()
-            .find(|replica| replica.last_exit.is_some() && !replica.ready);
-        let has_vacant = !self.detail.vacant.is_empty();
+        let findings: Vec<_> = self
+            .verdict()
+            .into_iter()
+            .flat_map(ServiceVerdict::distinct)
+            .filter(|finding| finding.level.is_wrong())
+            .collect();
+        let unplaced = self
+            .explanation
+            .as_ref()
+            .filter(|_| !self.detail.vacant.is_empty());
         html! {
-            section aria-labelledby="explain" {
-                div.bar { h2 #explain { "What is missing" } " " (command(format!("dunlin explain {key}"))) }
-                @if let Some(replica) = failing { p.say { (last_words(replica)) } }
-                @if let Some(explanation) = &self.explanation {
-                    @if failing.is_none() { p.say { (words::sentence(&explanation.summary)) } }
-                    @if has_vacant { (verdicts(explanation)) }
+            @if findings.is_empty() {
+                // The script patches elements by position, and would replace the followed log.
+                section hidden {}
+            } @else {
+                section aria-labelledby="explain" {
+                    div.bar { h2 #explain { "What is wrong" } " " (command(format!("dunlin explain {key}"))) }
+                    @for finding in findings { p.say { (words::sentence(finding.summary())) " " (details(finding)) } }
+                    @if let Some(explanation) = unplaced { (verdicts(explanation)) }
                 }
             }
         }
@@ -223,8 +207,8 @@ impl Service {
                 @if self.logs.is_empty() {
                     div.empty data-keep { p { "No line matches." } }
                 }
-                ol.log tabindex="0" aria-label="Log lines, newest first" data-keep data-follow={ (parts::path(key)) "/follow" } hidden[self.logs.is_empty()] {
-                    @for record in self.logs.iter().rev() { (log_line(record)) }
+                ol.log tabindex="0" aria-label="Log lines, oldest first" data-keep data-follow={ (parts::path(key)) "/follow" } hidden[self.logs.is_empty()] {
+                    @for record in &self.logs { (log_line(record)) }
                 }
             }
         }
@@ -316,7 +300,14 @@ impl Service {
         let act = |label: &str, value: &str, button: &str, hint: String| {
             html! {
                 li {
-                    form.row method="post" { (frame.token()) span { (label) } " " button name="do" value=(value) { (button) } }
+                    form.row method="post" {
+                        (frame.token()) span { (label) } " "
+                        @match value {
+                            "stop" => (parts::confirmed(button, value, &format!("Stop all replicas of {key}?"))),
+                            "rollback" => (parts::confirmed(button, value, &format!("Return {key} to its previous revision?"))),
+                            _ => button name="do" value=(value) { (button) },
+                        }
+                    }
                     (command(hint))
                 }
             }
@@ -440,7 +431,7 @@ fn headline(changes: &[HistoryEntry]) -> Markup {
         .iter()
         .filter_map(|change| match change.aspect.as_str() {
             "image" if change.summary == "no image" => None,
-            "image" => Some(format!("image {}", words::plain(&change.summary))),
+            "image" => Some(words::plain(spec::short_digest(&change.summary)).into_owned()),
             _ => Some(words::plain(&change.summary).into_owned()),
         });
     let what: Vec<String> = what.collect();
@@ -474,6 +465,7 @@ fn slot_value(replica: &Replica) -> String {
 fn link(route: &HttpProxyRoute) -> Option<String> {
     let scheme = match &route.certificate {
         Some(certificate) if certificate.by != "internal" => "https",
+        _ if route.https_only => "https",
         Some(_) | None => "http",
     };
     let is_one = !route.host.is_empty() && !route.host.contains('*');

@@ -64,3 +64,10 @@ pub(crate) fn reserves(spec: &ServiceSpec) -> Option<String> {
 pub(crate) fn short(revision: &str) -> &str {
     revision.get(..8).unwrap_or(revision)
 }
+
+/// Cuts the digest at the end of a text to twelve digits.
+pub(crate) fn short_digest(text: &str) -> &str {
+    const PREFIX: &str = "sha256:";
+    let end = text.rfind(PREFIX).map(|at| at + PREFIX.len() + 12);
+    end.and_then(|end| text.get(..end)).unwrap_or(text)
+}

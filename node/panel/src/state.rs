@@ -1,6 +1,6 @@
 //! Display states. Each has an icon and a colour.
 
-use dunlin_api::{Node, NodeState, Replica, ServiceProgress, ServiceSummary};
+use dunlin_api::{Level, Node, NodeState, Replica};
 use dunlin_model::{Availability, Health, Phase};
 
 use crate::words;
@@ -26,13 +26,6 @@ impl State {
             Self::Ok => "ok",
             Self::Off => "off",
             Self::Deny => "deny",
-        }
-    }
-
-    pub(crate) fn is_trouble(self) -> bool {
-        match self {
-            Self::Fail | Self::Lost | Self::Wait => true,
-            Self::Busy | Self::Ok | Self::Off | Self::Deny => false,
         }
     }
 }
@@ -65,47 +58,13 @@ pub(crate) fn of_replica(replica: &Replica) -> (State, String) {
     (state, text.to_owned())
 }
 
-/// A service's state with a short label. `replicas` are the service's replicas.
-pub(crate) fn of_service(
-    service: &ServiceSummary,
-    progress: Option<&ServiceProgress>,
-    replicas: &[&Replica],
-) -> (State, String) {
-    let (ready, wanted) = (service.ready, service.wanted);
-    let fails = replicas
-        .iter()
-        .any(|replica| !replica.superseded && of_replica(replica).0 == State::Fail);
-    let is_lost = !replicas.is_empty()
-        && replicas
-            .iter()
-            .all(|replica| of_replica(replica).0 == State::Lost);
-    let halted = progress.is_some_and(|p| p.halted.is_some() || p.stuck.is_some());
-    let is_new = progress.is_some_and(|p| p.updated < p.wanted);
-    if !service.running {
-        return (State::Off, "stopped".to_owned());
-    }
-    if service.job {
-        return match halted {
-            true => (State::Fail, "its last run failed".to_owned()),
-            false => (State::Off, "job".to_owned()),
-        };
-    }
-    match (ready, wanted) {
-        (_, 0) => (State::Off, "no replicas".to_owned()),
-        (0, _) if fails || halted || is_lost => (State::Fail, "down".to_owned()),
-        (0, _) if replicas.is_empty() => (State::Wait, "has no node".to_owned()),
-        (0, _) => (State::Busy, "starts".to_owned()),
-        _ if ready < wanted && fails => {
-            (State::Fail, format!("{} of {wanted} fail", wanted - ready))
-        }
-        _ if ready < wanted => (
-            State::Wait,
-            format!("lacks {}", words::count(wanted - ready, "replica")),
-        ),
-        _ if halted => (State::Wait, "its update is halted".to_owned()),
-        _ if is_new => (State::Busy, "updates".to_owned()),
-        _ if !service.closed_ports.is_empty() => (State::Wait, "a port is closed".to_owned()),
-        _ => (State::Ok, "ready".to_owned()),
+pub(crate) fn of_level(level: Level) -> State {
+    match level {
+        Level::Down => State::Fail,
+        Level::Degraded | Level::Warning | Level::Unknown => State::Wait,
+        Level::Changing => State::Busy,
+        Level::Ok => State::Ok,
+        Level::Stopped => State::Off,
     }
 }
 

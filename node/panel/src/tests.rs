@@ -1,7 +1,7 @@
 //! Tests that text from users and programs is escaped.
 
-use dunlin_api::{LogRecord, LogStream, NodeState, ReplicaList};
-use dunlin_model::{ExitReport, NodeId, Phase, Slot};
+use dunlin_api::{ClusterStatus, Finding, Level, LogRecord, LogStream, NodeState, ReplicaList};
+use dunlin_model::{NodeId, Slot};
 use serde_json::{Value, json};
 
 use crate::{Frame, Overview, Person, Writes, log_line, words};
@@ -80,6 +80,7 @@ fn quantities_are_short() {
     }
     assert_eq!(words::list(&["a", "b", "c", "d"], 3), "a, b and 2 more");
     assert_eq!(words::sentence("no node has room"), "No node has room.");
+    assert_eq!(words::sentence("blog/db waits"), "blog/db waits.");
     assert_eq!(words::shell_word("a'b c"), r"'a'\''b c'");
 }
 
@@ -137,7 +138,17 @@ fn large() -> Overview {
             read(REPLICA, json!({ "service": name, "slot": place, "node": id(node), "node_name": format!("node{node}") }))
         })
     });
+    let verdicts = names.iter().map(|name| {
+        read(
+            r#"{"level": "ok", "summary": "", "findings": []}"#,
+            json!({ "service": name }),
+        )
+    });
     Overview {
+        status: ClusterStatus {
+            services: verdicts.collect(),
+            ..ClusterStatus::default()
+        },
         nodes: nodes.collect(),
         services: services.collect(),
         replicas: ReplicaList {
@@ -165,23 +176,13 @@ fn a_large_cluster_has_a_small_page() {
 #[test]
 fn what_is_wrong_comes_first() {
     let mut cluster = large();
-    cluster.services[7].ready = 0;
-    for replica in cluster
-        .replicas
-        .replicas
-        .iter_mut()
-        .filter(|r| r.service == cluster.services[7].service)
-    {
-        replica.ready = false;
-        replica.phase = Phase::CrashLoop;
-        let last_words = vec!["<b>SMTP_HOST</b> is not set".to_owned()];
-        replica.last_exit = Some(ExitReport {
-            code: 1,
-            oom: false,
-            at: 0,
-            last_words,
-        });
-    }
+    cluster.status.services[7].level = Level::Down;
+    cluster.status.incidents.push(Finding {
+        level: Level::Down,
+        title: "project0/service7 is down".to_owned(),
+        last_lines: vec!["<b>SMTP_HOST</b> is not set".to_owned()],
+        ..Finding::default()
+    });
     cluster.nodes[3].state = NodeState::Down;
     let page = cluster.page(&frame()).into_string();
     assert!(
@@ -195,13 +196,13 @@ fn what_is_wrong_comes_first() {
         todo.find("is lost").unwrap(),
     );
     assert!(down < lost);
-    assert!(todo.contains("code 1: “&lt;b&gt;SMTP_HOST&lt;/b&gt; is not set”"));
+    assert!(todo.contains("&lt;b&gt;SMTP_HOST&lt;/b&gt; is not set"));
 }
 
 #[test]
 fn the_lost_data_of_a_project_is_one_item_with_one_button() {
     let mut cluster = large();
-    cluster.services[7].ready = 0;
+    cluster.nodes[3].state = NodeState::Down;
     let copy = json!({"node": cluster.nodes[3].id, "node_name": "node3", "reachable": false, "counts": true, "used": true, "generation": 1, "since": 0, "backed_up": 1});
     for name in ["project0/db", "project0/files"] {
         cluster.volumes.push(read(

@@ -119,11 +119,21 @@ pub(crate) fn count(n: impl TryInto<u64>, noun: &str) -> String {
     }
 }
 
-/// Capitalises `text` and adds a full stop if it needs one.
+/// Capitalises `text`, unless it begins with a name such as `blog/db` or `n1`, and adds a full stop if it needs one.
 pub(crate) fn sentence(text: &str) -> String {
     let text = plain(text.trim());
     let mut rest = text.chars();
-    let first = rest.next().map(|first| first.to_uppercase().to_string());
+    let word = text.split(' ').next().unwrap_or_default();
+    let is_name = word
+        .trim_end_matches([',', '.', ':', ';'])
+        .contains(|c: char| !c.is_alphabetic() && c != '\'');
+    let first = rest.next().map(|first| {
+        if is_name {
+            first.to_string()
+        } else {
+            first.to_uppercase().to_string()
+        }
+    });
     let end = match text.ends_with(['.', '!', '?', '”']) {
         true => "",
         false => ".",

@@ -238,6 +238,10 @@ impl SecretVault {
         read(&self.state(), ItemKind::Secret, secret)
     }
 
+    pub fn config(&self, config: &ItemKey) -> Option<Vec<u8>> {
+        read(&self.state(), ItemKind::Config, config)
+    }
+
     /// The registry login for an image and namespace, with its version, if there is one that this node can decrypt.
     pub fn login(&self, image: &str, namespace: &str) -> Option<(ContentId, RegistryLogin)> {
         let state = self.state();

@@ -1,9 +1,10 @@
 //! Routes that deploy, change, list and inspect services.
 
 use dunlin_api::{
-    ChangeResponse, Convergence, DeployResponse, Explanation, History, ReplaceRequest, ReplicaList,
-    ServiceDetail, ServiceList, op,
+    ChangeResponse, ClusterStatus, Convergence, DeployResponse, Explanation, History,
+    ReplaceRequest, ReplicaList, ServiceDetail, ServiceList, op,
 };
+use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Call, Failure, nodes, views};
 use dunlin_data::operations::backups;
 use dunlin_state::desired::Command;
@@ -153,6 +154,36 @@ pub async fn convergence(context: &Services, call: Call<op::Convergence>) -> Ans
         })
         .await?;
     Ok(Convergence { services })
+}
+
+pub async fn status(context: &Services, call: Call<op::Status>) -> Answer<ClusterStatus> {
+    let (caller, service) = (call.caller, call.query.service);
+    let namespace = service
+        .as_ref()
+        .map(|key| key.namespace().to_owned())
+        .or(call.query.namespace);
+    namespace
+        .iter()
+        .try_for_each(|namespace| caller.may_read(namespace))?;
+    let scope = namespace
+        .map(|namespace| [namespace].into())
+        .or_else(|| caller.confined().cloned());
+    let mut status = context
+        .engine
+        .ask(move |engine| engine.status(scope.as_ref(), wall_millis()))
+        .await?;
+    if let Some(key) = service {
+        status.services.retain(|verdict| verdict.service == key);
+        status
+            .incidents
+            .retain(|incident| incident.services.contains(&key) || incident.affects.contains(&key));
+        status.level = status
+            .services
+            .first()
+            .ok_or_else(|| Failure::no_such_service(&key))?
+            .level;
+    }
+    Ok(status)
 }
 
 pub async fn explain(context: &Services, call: Call<op::Explain>) -> Answer<Explanation> {

@@ -417,6 +417,7 @@ fn start_http_proxy(
         dir: dir.to_owned(),
         cluster,
         acme: config.acme.clone(),
+        acme_dns: config.acme_dns.clone(),
         vault: Arc::clone(vault),
         routes: routes.clone(),
     });

@@ -12,10 +12,20 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 9] = [
+const BUILT_IN: [(&str, &str); 19] = [
     ("node-lost", "a node does not answer"),
     ("service-unready", "a service lacks ready replicas for 60 s"),
     ("crash-loop", "a replica crashes again and again"),
+    ("requests-failing", "a fifth of a site's requests fail"),
+    ("check-failing", "the health check of an image fails"),
+    ("port-closed", "a published port cannot be opened"),
+    ("update-failed", "an update has failed or was rolled back"),
+    ("registry-failing", "a followed tag cannot be checked"),
+    ("disk-full", "the disk of a node refuses writes"),
+    ("volume-full", "a volume with a disk of its own is full"),
+    ("volume-unprotected", "a volume lacks its copies or backups"),
+    ("backup-unverified", "a backup has failed its verification"),
+    ("certificate-invalid", "browsers refuse a certificate"),
     ("job-failed", "a run of a job has failed"),
     (
         "disk-filling",

@@ -53,6 +53,7 @@ pub(super) async fn publish(args: &PublishArgs, context: &mut Context) -> Result
     context
         .out
         .note("People log in with a ticket: `dunlin user add NAME --role operator`")?;
+    crate::commands::https::suggest(context).await?;
     Ok(Exit::Ok)
 }
 

@@ -85,6 +85,8 @@ fn a_site_answers_when_a_replica_listens_on_its_port() {
     let list = list();
     let silence = |service: &str, port| {
         let route = HttpProxyRoute {
+            https_only: false,
+            warning: None,
             host: "shop.lan".to_owned(),
             path: String::new(),
             service: service.parse().unwrap(),

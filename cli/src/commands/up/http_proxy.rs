@@ -1,18 +1,14 @@
 //! The options of `dunlin up` for the HTTP proxy.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use data_encoding::BASE64URL_NOPAD;
 use dunlin_node::{AccountBinding, AcmeConfig, HttpProxyConfig, ListenOn};
 use dunlin_state::model::Cidr;
 
+use crate::commands::https::{LETS_ENCRYPT, read_binding};
 use crate::failure::Failure;
-
-/// Default ACME server for public certificates.
-const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 /// Ports of the HTTP proxy, and its certificates.
 #[derive(Debug, Args)]
@@ -28,7 +24,8 @@ pub struct HttpProxyArgs {
     /// address, by `X-Forwarded-For` or the PROXY protocol
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
     pub http_trusted_proxies: Vec<Cidr>,
-    /// Order public certificates from Let's Encrypt, with this contact address. Using this option accepts its terms
+    /// Order public certificates from Let's Encrypt, with this contact address. Using this option accepts its terms.
+    /// `dunlin https enable` does this for all nodes
     #[arg(long, value_name = "EMAIL")]
     pub acme_email: Option<String>,
     /// Order certificates from another ACME authority
@@ -46,28 +43,8 @@ pub struct HttpProxyArgs {
     pub acme_binding: Option<PathBuf>,
 }
 
-/// Reads a key ID and a base64 key, in the forms that authorities show.
 fn binding(file: &Path) -> Result<AccountBinding, Failure> {
-    let shown = file.display();
-    let text = fs::read_to_string(file)
-        .map_err(|error| Failure::usage(format!("--acme-binding: {shown}: {error}")))?;
-    let mut words = text.split_whitespace();
-    let (id, key, rest) = (words.next(), words.next(), words.next());
-    let key = key.map(|key| {
-        key.trim_end_matches('=')
-            .replace('+', "-")
-            .replace('/', "_")
-    });
-    let key = key.and_then(|key| BASE64URL_NOPAD.decode(key.as_bytes()).ok());
-    match (id, key, rest) {
-        (Some(id), Some(key), None) => Ok(AccountBinding {
-            id: id.to_owned(),
-            key,
-        }),
-        _ => Err(Failure::usage(format!(
-            "--acme-binding: write the key ID and the MAC key into {shown}, with a space between them"
-        ))),
-    }
+    read_binding("--acme-binding", file).map(|(id, key)| AccountBinding { id, key })
 }
 
 fn place(text: &str) -> Result<ListenOn, String> {
@@ -101,23 +78,22 @@ impl HttpProxyArgs {
                 "--acme-email: '{mail}' is not an e-mail address"
             )));
         }
-        if let Some(program) = &self.acme_dns {
-            if directory.is_none() {
-                let text = "--acme-dns: choose a certificate authority with --acme-email or --acme-directory";
-                return Err(Failure::usage(text.to_owned()));
-            }
-            if !program.is_absolute() || !program.is_file() {
-                let shown = program.display();
-                return Err(Failure::usage(format!(
-                    "--acme-dns: '{shown}' is not a program; give its full path"
-                )));
-            }
+        if let Some(program) = self
+            .acme_dns
+            .as_ref()
+            .filter(|program| !program.is_absolute() || !program.is_file())
+        {
+            let shown = program.display();
+            return Err(Failure::usage(format!(
+                "--acme-dns: '{shown}' is not a program; give its full path"
+            )));
         }
         let binding = self.acme_binding.as_deref().map(binding).transpose()?;
         Ok(HttpProxyConfig {
             http: self.http.unwrap_or_default(),
             https: self.https.unwrap_or_default(),
             trusted: self.http_trusted_proxies,
+            acme_dns: self.acme_dns.clone(),
             acme: directory.map(|directory| AcmeConfig {
                 directory,
                 contact: self.acme_email,
@@ -131,6 +107,8 @@ impl HttpProxyArgs {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn args(email: Option<&str>, directory: Option<&str>) -> HttpProxyArgs {

@@ -21,7 +21,7 @@ pub enum Refusal {
     #[error("the ticket expired {0} s ago: make a new one with `dunlin ticket`")]
     ExpiredTicket(Seconds),
     #[error(
-        "the ticket has been used {0} times, which is all it was made for: make a new one with `dunlin ticket`"
+        "the ticket has been used as often as it was made for ({0}): make a new one with `dunlin ticket`"
     )]
     UsedUp(u32),
     #[error(

@@ -75,7 +75,10 @@ async fn a_ticket_that_was_used_up_is_refused_with_the_reason_on_both_sides() {
         panic!("not refused");
     };
     assert_eq!(by, a.net.node);
-    assert!(reason.contains("has been used 1 times"), "{reason}");
+    assert!(
+        reason.contains("has been used as often as it was made for (1)"),
+        "{reason}"
+    );
     let started = Instant::now();
     while a.net.counters.read().outsiders_refused == 0 {
         assert!(started.elapsed() < PATIENCE);

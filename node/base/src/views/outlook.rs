@@ -10,7 +10,7 @@ use dunlin_state::model::{
     Claim, Health, Mode, NodeId, NodeRegister, Phase, ServiceKey, Slot, SlotId, Trial,
 };
 
-use super::{Claims, jobs, ports, rollouts};
+use super::{Claims, jobs, rollouts};
 
 const MAX_UNHEALTHY: usize = 3;
 
@@ -37,14 +37,14 @@ pub(crate) fn progress(
     };
     let closed_ports = match wanted {
         0 => Vec::new(),
-        _ => ports::problems(engine, key, service),
+        _ => engine.closed_ports(key, service),
     };
     let unreachable = closed_ports.iter().find(|problem| problem.everywhere);
     let hooks = [jobs::after_deploy(service), jobs::before_deploy(service)];
     let runs = tally.ready >= wanted && tally.updated >= wanted && !tally.surplus;
     let settled = runs && unreachable.is_none();
     let converged = settled && !service.rollout.paused && hooks.iter().all(Option::is_none);
-    let unreachable = unreachable.filter(|_| runs).map(ports::line);
+    let unreachable = unreachable.filter(|_| runs).map(PortProblem::line);
     let stuck = match runs {
         true => None,
         false => match engine.waits_for(key) {
@@ -198,7 +198,7 @@ fn notes(
         let (slot, node) = (claim.slot.slot, &register.report.name);
         format!("slot {slot} on {node} is unhealthy: {why}")
     });
-    let closed = closed.iter().map(ports::line);
+    let closed = closed.iter().map(PortProblem::line);
     none.into_iter().chain(unwell).chain(closed).collect()
 }
 

@@ -71,6 +71,8 @@ struct Router {
     priority: (Option<i64>, i64),
     secure: bool,
     to_https: bool,
+    /// Whether Traefik would pass requests without TLS to the service.
+    serves_plain: bool,
     /// Whether the router never serves the service: it listens on ports without TLS and only redirects to HTTPS.
     only_redirects: bool,
     /// Whether the router was left out, so that its routes only stop other routes from receiving its requests.
@@ -152,6 +154,13 @@ fn ranked(routers: Vec<Router>) -> Vec<Ranked> {
     };
     let secure = hosts_of(|router| router.secure);
     let redirected = hosts_of(|router| router.only_redirects);
+    let open = routers
+        .iter()
+        .filter(|router| router.serves_plain)
+        .flat_map(|router| &router.routes);
+    let open: BTreeSet<_> = open
+        .map(|route| (names(route), route.path.clone()))
+        .collect();
     let mut all = Vec::new();
     for router in routers.into_iter().filter(|router| !router.only_redirects) {
         for mut route in router.routes {
@@ -161,6 +170,7 @@ fn ranked(routers: Vec<Router>) -> Vec<Ranked> {
                 continue;
             }
             route.plain = !router.secure && !router.to_https && !redirected.contains(&names);
+            route.https_only = !route.plain && !open.contains(&(names, route.path.clone()));
             let (wanted, length) = router.priority;
             all.push(Ranked {
                 patterns: HttpPatterns::of(&route.when).unwrap_or_default(),
@@ -219,16 +229,19 @@ fn router(
         name.contains("secure") || name.contains("https") || name.contains("443")
     };
     let has_tls = |key: &String| key.starts_with("tls.");
-    let secure = options
+    let with_tls = options
         .get("tls")
         .is_some_and(|word| flag(word) != Some(false))
-        || options.keys().any(has_tls)
-        || entries.iter().any(by_name);
+        || options.keys().any(has_tls);
+    let secure = with_tls || entries.iter().any(by_name);
     Ok(Router {
         routes,
         priority: (priority, i64::try_from(rule.len()).unwrap_or(i64::MAX)),
         secure,
         to_https,
+        serves_plain: !with_tls
+            && !to_https
+            && (entries.is_empty() || !entries.iter().all(by_name)),
         only_redirects: to_https && !secure && !entries.is_empty(),
         is_closed,
     })

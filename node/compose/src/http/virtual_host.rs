@@ -99,6 +99,7 @@ pub(super) fn routes(
             port,
             steps: steps.clone(),
             plain: matches!(of("HTTPS_METHOD"), "noredirect" | "nohttps"),
+            https_only: of("HTTPS_METHOD") == "nohttp",
             yields: true,
             ..HttpRoute::default()
         }));

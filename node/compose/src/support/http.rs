@@ -48,7 +48,7 @@ pub const HTTP: Section = Section {
         ),
         yes(
             "plain",
-            "`true`: answers requests without TLS too, instead of redirecting them",
+            "`true`: answers requests without TLS too, instead of redirecting them; `false`: never does, even before there is a trusted certificate",
         ),
     ],
 };

@@ -189,6 +189,22 @@ fn private_routes_do_not_become_public() {
 }
 
 #[test]
+fn a_router_is_for_https_only_unless_traefik_would_serve_plain_http() {
+    for (label, expected) in [
+        ("entrypoints: websecure", true),
+        ("tls.certresolver: le", true),
+        ("entrypoints: 'web,websecure'", false),
+        ("entrypoints: web", false),
+    ] {
+        let router = "traefik.http.routers.web";
+        let (routes, _) = routes(&format!(
+            "    labels: {{{router}.rule: Host(`a.org`), {router}.{label}}}\n"
+        ));
+        assert_eq!(routes[0].needs_tls(), expected, "{label}");
+    }
+}
+
+#[test]
 fn a_protected_path_stays_closed_beside_an_open_site() {
     let (routes, _) = routes(
         "    labels:

@@ -486,8 +486,9 @@ fn lot<'a>(service: &ServiceKey, view: &'a ClusterView) -> Option<(&'a Service, 
 
 /// The warning for unplaced slots. It is emitted once, until something changes.
 fn unplaced(service: &ServiceKey, slots: usize) -> Event {
+    let replicas = if slots == 1 { "replica" } else { "replicas" };
     let text = format!(
-        "no node can run {slots} replica(s) of {service}; `dunlin explain {service}` says why"
+        "no node can run {slots} {replicas} of {service}; `dunlin explain {service}` says why"
     );
     Event::general(true, text)
 }

@@ -417,6 +417,9 @@ impl Engine {
     }
 
     fn expel(&mut self, node: NodeId, out: &mut Vec<Effect>) {
+        let name = self
+            .register(node)
+            .map_or_else(|| node.short(), |known| known.report.name.clone());
         let known = self.membership.members().find(|m| m.id.node == node);
         self.membership_input(membership::Input::Expel { node }, out);
         self.overlay_input(overlay::Input::Disconnected(node), out);
@@ -431,8 +434,11 @@ impl Engine {
             self.carry_out(requests, out);
         }
         self.forget_volumes(node, out);
-        let text = "it was removed from the cluster; its replicas are placed elsewhere".to_owned();
-        out.push(note(node, true, format!("node {}: {text}", node.short())));
+        out.push(note(
+            node,
+            true,
+            format!("node {name} was removed from the cluster"),
+        ));
         self.changed.members = true;
         self.changed.observed = true;
     }

@@ -267,11 +267,7 @@ impl Engine {
         match health {
             NodeHealth::Alive => note(node, false, format!("node {name} is alive")),
             NodeHealth::Suspect => note(node, true, format!("node {name} misses its probes")),
-            NodeHealth::Gone => note(
-                node,
-                true,
-                format!("node {name} is gone; its replicas are placed elsewhere"),
-            ),
+            NodeHealth::Gone => note(node, true, format!("node {name} is gone")),
             NodeHealth::Left => note(node, false, format!("node {name} has left")),
         }
     }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use dunlin_gossip::membership::{MemberId, MemberState};
 use dunlin_gossip::replication::Metrics;
+use dunlin_state::Now;
 use dunlin_state::desired::{
     AuditRecord, Command, Conflict, Desired, DocumentId, HistoryEntry, InvalidRegister, Rejection,
-    Removed,
+    Removed, Service,
 };
 use dunlin_state::model::{
-    BackupPolicy, ItemKey, NodeId, NodeRegister, NodeReport, ScaleDecision, ServiceKey,
-    ServiceSpec, SlotId, VolumeId,
+    BackupPolicy, ClusterStatus, ItemKey, NodeId, NodeRegister, NodeReport, PortProblem,
+    ScaleDecision, ServiceKey, ServiceSpec, SlotId, VolumeId,
 };
 use dunlin_state::route::RouteTable;
 use dunlin_trust::Credential;
@@ -27,6 +28,7 @@ use crate::planning::rebalance::Forecast;
 use crate::planning::standby::Copied;
 use crate::services::backups::DueBackup;
 use crate::services::depend::Wait;
+use crate::verdict::{Scope, ports};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
@@ -97,6 +99,15 @@ impl Engine {
     /// Explains a service's state; `None` if there is no such service.
     pub fn explain(&self, service: &ServiceKey) -> Option<Explanation> {
         self.controller.explain(service, self.now.mono)
+    }
+
+    /// The verdicts on services, and the incidents. `wall` is the time in milliseconds since the Unix epoch.
+    pub fn status(&self, scope: Scope<'_>, wall: u64) -> ClusterStatus {
+        self.controller.status(scope, Now { wall, ..self.now })
+    }
+
+    pub fn closed_ports(&self, key: &ServiceKey, service: &Service) -> Vec<PortProblem> {
+        ports::problems(self.cluster(), key, service)
     }
 
     /// The autoscaled services, for which the shell has to measure load: [`crate::io::Input::Measured`].

@@ -179,7 +179,7 @@ impl Holder<'_> {
     }
 }
 
-fn default_message(claim: &Claim) -> Option<String> {
+pub(crate) fn default_message(claim: &Claim) -> Option<String> {
     match claim.phase {
         Phase::Running if claim.ready => None,
         Phase::Running => Some(match claim.health {
@@ -414,9 +414,18 @@ fn summarise(service: &Service, wanted: u32, ready: u32, cause: Option<&str>) ->
     match cause {
         _ if !service.running => "the service is stopped".to_owned(),
         None if service.is_job() => job(service),
-        None if ready >= wanted => format!("all {wanted} replicas are ready"),
-        None => format!("{ready} of {wanted} replicas are ready"),
-        Some(cause) => format!("{ready} of {wanted} replicas are ready; {cause}"),
+        None => ready_count(ready as usize, wanted as usize),
+        Some(cause) => format!("{}; {cause}", ready_count(ready as usize, wanted as usize)),
+    }
+}
+
+pub(crate) fn ready_count(ready: usize, wanted: usize) -> String {
+    match (ready, wanted) {
+        (_, 0) => "it has no replicas".to_owned(),
+        (0, 1) => "it is not ready".to_owned(),
+        (_, 1) => "it is ready".to_owned(),
+        _ if ready >= wanted => format!("all {wanted} replicas are ready"),
+        _ => format!("{ready} of {wanted} replicas are ready"),
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::Now;
 use dunlin_state::desired::{Desired, Service, items_of};
 use dunlin_state::model::{
-    BACKUP_TARGETS, Claim, HttpCertificate, HttpRoute, ItemKey, ItemKind, LogTarget, Mode, NodeId,
-    PanelSite, Receiver, ServiceKey, ServiceSpec, Slot, beats,
+    AcmeSetting, BACKUP_TARGETS, Claim, HttpCertificate, HttpRoute, ItemKey, ItemKind, LogTarget,
+    Mode, NodeId, PanelSite, Receiver, ServiceKey, ServiceSpec, Slot, beats,
 };
 use dunlin_trust::{Chain, PublicKey, rights};
 
@@ -82,10 +82,10 @@ fn is_address(secret: &ItemKey, labels: &BTreeMap<String, String>) -> bool {
     Receiver::is(secret, labels) || LogTarget::is(secret, labels)
 }
 
-/// Whether every member may have the secret: the credentials of a backup target, or the panel's credentials for its
-/// login provider.
+/// Whether every member may have the secret: the credentials for a backup target, the panel's login provider or the
+/// ACME authority.
 pub(super) fn opens_backups(secret: &ItemKey) -> bool {
-    [BACKUP_TARGETS, PanelSite::NAMESPACE].contains(&secret.namespace())
+    [BACKUP_TARGETS, PanelSite::NAMESPACE, AcmeSetting::NAMESPACE].contains(&secret.namespace())
 }
 
 fn is_certificate(secret: &ItemKey, desired: &Desired) -> bool {

@@ -14,6 +14,7 @@ mod acme;
 mod alpn;
 mod authority;
 mod bundle;
+mod faults;
 mod internal;
 mod manager;
 mod members;
@@ -21,6 +22,7 @@ mod obtain;
 mod peers;
 mod plan;
 mod renewal;
+mod setting;
 mod show;
 mod store;
 mod wanted;
@@ -37,7 +39,7 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Streams;
 use dunlin_lb::http::{Proof, Tls};
 use dunlin_runtime::secrets::SecretVault;
-use dunlin_state::model::NodeId;
+use dunlin_state::model::{AcmeSetting, NodeId};
 use dunlin_state::route::RouteTable;
 use dunlin_trust::SecretKey;
 use rustls::ServerConfig;
@@ -58,6 +60,7 @@ use self::wanted::Needs;
 use super::AcmeConfig;
 use crate::carriers::Carriers;
 
+pub use self::faults::CertificateFault;
 pub(crate) use self::manager::CertificateManager;
 pub(crate) use self::members::{Members, Membership};
 pub use self::peers::serve;
@@ -66,11 +69,8 @@ pub use self::store::forget;
 /// Timeout of a client's TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// `doctor` warns about a certificate that expires within this many seconds.
+/// A failed renewal matters once the certificate expires within this many seconds.
 const LASTS: u64 = 14 * 86_400;
-
-/// Maximum hosts that `doctor` lists.
-const MOST_NAMED: usize = 5;
 
 /// Maximum concurrent challenge lookups on other nodes.
 const MAX_UNKNOWN_HOSTS: usize = 8;
@@ -80,6 +80,7 @@ pub struct Setup {
     pub dir: PathBuf,
     pub cluster: String,
     pub acme: Option<AcmeConfig>,
+    pub acme_dns: Option<PathBuf>,
     pub vault: Arc<SecretVault>,
     pub routes: watch::Receiver<Arc<RouteTable>>,
 }
@@ -117,6 +118,12 @@ struct State {
     challenges: BTreeMap<String, String>,
     /// The status of names that have no certificate yet, or one that is due for renewal.
     troubles: BTreeMap<String, Trouble>,
+    /// The cluster's setting, and the configuration that this node has made of it.
+    setting: Option<(AcmeSetting, AcmeConfig)>,
+    /// Public names that neither this node nor the nodes that it has asked can order.
+    unorderable: BTreeSet<String>,
+    /// By host: why clients refuse its public certificate, or the one in its secret.
+    unusable: BTreeMap<String, String>,
     /// Hosts that services name.
     needs: Arc<Needs>,
     membership: Membership,
@@ -304,19 +311,6 @@ impl Certificates {
         troubles.find_map(|trouble| trouble.reason.clone())
     }
 
-    /// The hosts that have no certificate or one that expires soon, each with the reason; `None` if no service names a
-    /// host.
-    pub(crate) fn lacking(&self) -> Option<Vec<String>> {
-        let hosts = self.with_state(|state| Arc::clone(&state.needs));
-        let lasts = |host: &str| {
-            let shown = self.shown(host);
-            shown.is_some_and(|shown| shown.until() > now() + LASTS)
-        };
-        let lacking = hosts.keys().filter(|host| !lasts(host));
-        let lacking = lacking.filter_map(|host| Some(format!("{host}: {}", self.trouble(host)?)));
-        (!hosts.is_empty()).then(|| lacking.take(MOST_NAMED).collect())
-    }
-
     /// The certificates of the cluster's own authorities, for users to install on their devices. The authority for all
     /// names is left out if no host needs it.
     pub fn authority(&self) -> Option<String> {
@@ -357,6 +351,10 @@ impl Tls for Certificates {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let has_one = || find(&state.shown, host).is_some_and(|shown| shown.trusted);
         (port != 0 && has_one()).then_some(port)
+    }
+
+    fn any_port(&self) -> Option<u16> {
+        Some(self.port.load(Ordering::Relaxed)).filter(|port| *port != 0)
     }
 
     fn challenge(&self, host: &str, token: &str) -> Proof<'_> {

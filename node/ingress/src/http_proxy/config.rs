@@ -13,8 +13,10 @@ pub struct HttpProxyConfig {
     pub https: ListenOn,
     /// Proxies in front of this host that are trusted to report the client's address.
     pub trusted: Vec<Cidr>,
-    /// Authority for public certificates; none are ordered if `None`.
+    /// Authority for public certificates. On this node it overrides the cluster's setting.
     pub acme: Option<AcmeConfig>,
+    /// The program for [`AcmeConfig::dns`]. The cluster's setting has none, since it runs with the daemon's rights.
+    pub acme_dns: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

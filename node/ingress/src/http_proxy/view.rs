@@ -3,18 +3,23 @@
 use std::sync::Arc;
 
 use dunlin_api::{Check, CheckStatus, HttpCertificate, HttpPort, HttpProxyRoute, HttpProxyStatus};
-use dunlin_lb::http::{HttpProxy, RouteTally, Router, Site};
-use dunlin_state::model::{NodeId, ServiceKey};
+use dunlin_lb::http::{HttpProxy, RouteTally, Router, Site, Tls as _};
+use dunlin_state::model::{HttpRoute, Level, NodeId, ServiceKey};
 use dunlin_state::route::RouteTable;
 use tokio::sync::watch;
 
-use super::{Certificates, PortState};
+use super::{CertificateFault, Certificates, PortState};
+
+/// Maximum hosts that `doctor` lists.
+const MOST_NAMED: usize = 5;
 
 #[derive(Debug, Clone)]
 pub struct HttpProxyView {
     pub proxy: Arc<HttpProxy>,
     pub certificates: Arc<Certificates>,
     pub ports: watch::Receiver<Vec<PortState>>,
+    /// Whether another proxy may present the certificates to clients.
+    pub is_behind_proxy: bool,
 }
 
 impl HttpProxyView {
@@ -53,24 +58,65 @@ impl HttpProxyView {
         })
     }
 
-    /// Checks that every host has a certificate that does not expire soon.
+    /// Why clients refuse the certificate of a route, or soon will.
+    pub fn fault(&self, route: &HttpRoute) -> Option<CertificateFault> {
+        self.certificates.any_port()?;
+        let mut fault = self.certificates.fault(route)?;
+        if self.is_behind_proxy {
+            fault.level = fault.level.max(Level::Warning);
+        }
+        Some(fault)
+    }
+
+    /// Checks that clients accept the certificate of every host.
     pub fn check_certificates(&self) -> Option<Check> {
-        let lacking = self.certificates.lacking()?;
-        let fine = lacking.is_empty();
-        Some(Check {
+        self.certificates.any_port()?;
+        let router = Router::new(&self.certificates.routes().borrow());
+        let mut faults: Vec<_> = router
+            .entries()
+            .filter_map(|entry| self.fault(&entry.route))
+            .collect();
+        faults.dedup();
+        faults.sort_by_key(|fault| fault.level);
+        let texts: Vec<&str> = faults
+            .iter()
+            .take(MOST_NAMED)
+            .map(|fault| fault.text.as_str())
+            .collect();
+        let is_internal = |host: &str| {
+            self.certificates
+                .shown(host)
+                .is_some_and(|shown| shown.by == "internal")
+        };
+        let (status, detail, fix) = match faults.first() {
+            Some(worst) => (
+                CheckStatus::Warn,
+                texts.join("; "),
+                worst.level.is_wrong().then_some(worst.next.as_str()),
+            ),
+            None if self.certificates.orders_alone() => (
+                CheckStatus::Ok,
+                "every host name has a certificate; only daemons with `--acme-` flags renew them"
+                    .to_owned(),
+                Some("`dunlin https enable EMAIL` lets every node renew them"),
+            ),
+            None if router.entries().any(|entry| is_internal(&entry.route.host)) => (
+                CheckStatus::Ok,
+                "every host name has a certificate, some from the cluster's own authority"
+                    .to_owned(),
+                Some("browsers accept those once they trust `dunlin routes --authority`"),
+            ),
+            None => (
+                CheckStatus::Ok,
+                "every host name has a certificate".to_owned(),
+                None,
+            ),
+        };
+        (!router.is_empty()).then(|| Check {
             name: "HTTPS".to_owned(),
-            status: match fine {
-                true => CheckStatus::Ok,
-                false => CheckStatus::Warn,
-            },
-            detail: match fine {
-                true => "every host name has a certificate".to_owned(),
-                false => lacking.join("; "),
-            },
-            fix: (!fine).then(|| {
-                "see that a node that can order or sign it runs and is reached: `dunlin nodes`, and docs/guides/https.md"
-                    .to_owned()
-            }),
+            status,
+            detail,
+            fix: fix.map(str::to_owned),
         })
     }
 
@@ -106,6 +152,11 @@ impl HttpProxyView {
                 certificate: shown.map(|shown| HttpCertificate {
                     until: shown.until() * 1_000,
                     by: shown.by,
+                }),
+                https_only: route.needs_tls(),
+                warning: self.fault(route).map(|fault| match fault.level.is_wrong() {
+                    true => format!("{}; {}", fault.text, fault.next),
+                    false => fault.text,
                 }),
                 problem: self.certificates.trouble(&route.host),
                 answers: tally

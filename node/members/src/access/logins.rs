@@ -188,7 +188,7 @@ impl TicketProof {
         if allowed > 0 && used >= allowed as usize {
             return Err(match login.user {
                 Some(_) => refused(format!(
-                    "the ticket has been used {allowed} times: `dunlin user ticket {}` makes a new one",
+                    "the ticket has been used as often as it was made for ({allowed}): `dunlin user ticket {}` makes a new one",
                     login.name
                 )),
                 None => refused(Refusal::UsedUp(allowed)),

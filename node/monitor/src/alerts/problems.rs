@@ -1,22 +1,33 @@
-//! Detects problems that only this host can see, such as filling disks and expiring certificates.
+//! Detects problems that only this host can see, such as filling disks and late backups.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use dunlin_base::clock::wall_millis;
 use dunlin_core::data::protection;
+use dunlin_core::data::remove::users;
 use dunlin_core::engine::Engine;
+use dunlin_core::verdict::rule;
 use dunlin_runtime::VolumeRoot;
-use dunlin_state::model::{LogTarget, Problem, Receiver, VolumeId, alert_text};
+use dunlin_state::model::{
+    Level, LogTarget, MAX_ALERT_NAME, Problem, Receiver, ServiceKey, VolumeId, alert_text,
+};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::rules::Rules;
+use super::sites::Sites;
 use crate::Monitor;
 
-/// Interval between checks. A disk that fills faster than this could not be saved anyway.
-const EVERY: Duration = Duration::from_secs(30);
+/// Interval between checks. A full disk must be known before the crashes that it causes raise an alert.
+const EVERY: Duration = Duration::from_secs(10);
+
+/// Users' rules are compared at every third check, since they need all metrics.
+const RULES_EVERY: u64 = 3;
+
+/// Interval between checks of requests and certificates, if a service names a host.
+const SITES: Duration = Duration::from_secs(2);
 
 /// Interval between log searches, if any rule matches log lines.
 const LINES: Duration = Duration::from_secs(2);
@@ -27,6 +38,9 @@ const UNSHIPPED: Duration = Duration::from_secs(300);
 /// Disk usage, in percent, at which the alert fires, and below which it resolves.
 const FILLING: u64 = 90;
 const FINE: u64 = 87;
+
+/// A filling volume with fewer free bytes is full.
+const FULL: u64 = 1 << 20;
 
 /// A disk that is projected to be full within this many milliseconds raises an alert, provided that its usage has
 /// reached the percentage below.
@@ -41,27 +55,36 @@ const FIRST_COPY_MS: u64 = 60_000;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// For each kind of certificate: its renewal is late when it expires within this many milliseconds.
-const LATE_MS: [(&str, u64); 2] = [("internal", DAY_MS), ("acme", 10 * DAY_MS)];
-const LATE_BY_HAND_MS: u64 = 14 * DAY_MS;
-
-/// Reports problems until `stop` is cancelled. Checks nothing while there are no alert receivers.
+/// Reports problems until `stop` is cancelled. Users' rules apply only while there are alert receivers.
 pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
     let mut rules = Rules::default();
     let watching = async {
-        let [mut tick, mut lines] = [EVERY, LINES].map(interval);
+        let [mut tick, mut lines, mut requests] = [EVERY, LINES, SITES].map(interval);
+        requests.set_missed_tick_behavior(MissedTickBehavior::Delay);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         lines.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut host, mut before) = (Vec::new(), Vec::new());
+        let (mut sites, mut routes, mut checks) =
+            (Sites::default(), context.traffic.routes.clone(), 0);
         loop {
+            let has_sites = sites.exist(&routes.borrow_and_update());
             tokio::select! {
+                _ = requests.tick(), if has_sites => sites.look(&context).await,
+                Ok(()) = routes.changed(), if !has_sites => continue,
                 _ = tick.tick() => {
-                    let found = look(&context, &host, &mut rules).await;
+                    let rules = (checks % RULES_EVERY == 0).then_some(&mut rules);
+                    checks += 1;
+                    let found = look(&context, &host, rules).await;
                     host = as_before(found, &host);
                 }
                 _ = lines.tick(), if rules.search_logs() => rules.search(&context).await,
             }
-            let mut found: Vec<Problem> = host.iter().chain(rules.problems()).cloned().collect();
+            let mut found: Vec<Problem> = host
+                .iter()
+                .chain(rules.problems())
+                .chain(sites.problems())
+                .cloned()
+                .collect();
             found.sort();
             if found != before && context.engine.problems(found.clone()).is_ok() {
                 before = found;
@@ -76,34 +99,39 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
 pub(super) fn as_before(mut found: Vec<Problem>, before: &[Problem]) -> Vec<Problem> {
     for problem in &mut found {
         if let Some(known) = before.iter().find(|known| known.alert == problem.alert) {
-            problem.clone_from(known);
+            problem.text.clone_from(&known.text);
         }
     }
     found
 }
 
-async fn look(context: &Monitor, before: &[Problem], rules: &mut Rules) -> Vec<Problem> {
+async fn look(context: &Monitor, before: &[Problem], rules: Option<&mut Rules>) -> Vec<Problem> {
     let asked = context.engine.ask(|engine| {
         let mut secrets = engine.desired().items.secrets.iter();
         let volumes = engine.report().volumes.into_iter().map(|held| held.volume);
         let heard = secrets.any(|(key, item)| Receiver::is(key, &item.labels));
-        heard.then(|| {
-            let volumes: Vec<_> = volumes.collect();
-            let late = unprotected(engine, wall_millis());
-            (
-                engine.report().name,
-                volumes,
-                late,
-                engine.desired().items.clone(),
-            )
-        })
+        let volumes = volumes.map(|volume| {
+            let users = users(engine, &volume);
+            (volume, users)
+        });
+        let late = unprotected(engine, wall_millis());
+        (
+            engine.report().name,
+            volumes.collect::<Vec<_>>(),
+            late,
+            heard.then(|| engine.desired().items.clone()),
+        )
     });
-    let Ok(Some((node, volumes, late, items))) = asked.await else {
-        rules.set(String::new(), Vec::new());
-        return Vec::new();
+    let Ok((node, volumes, late, items)) = asked.await else {
+        return before.to_vec();
     };
-    rules.update(node.clone(), items).await;
-    rules.look_at_figures(context).await;
+    if let Some(rules) = rules {
+        match items {
+            Some(items) => rules.update(node.clone(), items).await,
+            None => rules.set(String::new(), Vec::new()),
+        }
+        rules.look_at_figures(context).await;
+    }
     let data_dir = context.info.data_dir.clone();
     let was_full: Vec<String> = before.iter().map(|problem| problem.alert.clone()).collect();
     let history = context.history.clone();
@@ -113,7 +141,6 @@ async fn look(context: &Monitor, before: &[Problem], rules: &mut Rules) -> Vec<P
         disks(&name, &data_dir, &volumes, &was_full, full_in)
     });
     let mut found = disks.await.unwrap_or_default();
-    found.extend(certificates(context));
     found.extend(context.engine.ask(unverified).await.unwrap_or_default());
     found.extend(unshipped(context, &node));
     found.extend(late);
@@ -134,7 +161,7 @@ fn unprotected(engine: &Engine, now: u64) -> Vec<Problem> {
         let rule = if found.is_late {
             "backup-late"
         } else {
-            "volume-unprotected"
+            rule::UNPROTECTED
         };
         let text = format!("{}: {}", found.loss, found.lapses.join("; "));
         (!found.lapses.is_empty() && !is_new).then(|| {
@@ -142,6 +169,11 @@ fn unprotected(engine: &Engine, now: u64) -> Vec<Problem> {
                 format!("{rule}/{volume}"),
                 Some(volume.namespace().to_owned()),
                 &text,
+            )
+            .affecting(
+                users(engine, volume),
+                Level::Warning,
+                &format!("`dunlin volume inspect {volume}` shows its copies"),
             )
         })
     });
@@ -157,11 +189,18 @@ fn unverified(engine: &Engine) -> Vec<Problem> {
     let failed = own.filter_map(|copy| {
         let (volume, fault) = (copy.held.volume, copy.held.backup?.verified?.fault?);
         let text = format!("the backup of volume {volume} has failed its verification: {fault}");
-        Some(problem(
-            format!("backup-unverified/{volume}"),
-            Some(volume.namespace().to_owned()),
-            &text,
-        ))
+        Some(
+            problem(
+                format!("backup-unverified/{volume}"),
+                Some(volume.namespace().to_owned()),
+                &text,
+            )
+            .affecting(
+                users(engine, &volume),
+                Level::Warning,
+                &format!("make a new backup, then `dunlin backup verify {volume}`"),
+            ),
+        )
     });
     failed.collect()
 }
@@ -183,14 +222,14 @@ fn unshipped(context: &Monitor, node: &str) -> Vec<Problem> {
 fn disks(
     node: &str,
     data_dir: &Path,
-    volumes: &[VolumeId],
+    volumes: &[(VolumeId, Vec<ServiceKey>)],
     was_full: &[String],
     full_in: Option<u64>,
 ) -> Vec<Problem> {
     let root = VolumeRoot::below(data_dir);
     let daemon = (data_dir.to_owned(), None);
-    let volumes = volumes.iter().filter(|volume| !volume.is_files());
-    let volumes = volumes.map(|volume| (root.path(volume), Some(volume)));
+    let volumes = volumes.iter().filter(|(volume, _)| !volume.is_files());
+    let volumes = volumes.map(|used| (root.path(&used.0), Some(used)));
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     for (path, volume) in std::iter::once(daemon).chain(volumes) {
@@ -202,7 +241,7 @@ fn disks(
             continue;
         }
         let (rule, what, namespace) = match volume {
-            Some(volume) => (
+            Some((volume, _)) => (
                 format!("volume-filling/{node}/{volume}"),
                 format!("volume {volume} on node {node}"),
                 Some(volume.namespace().to_owned()),
@@ -227,7 +266,17 @@ fn disks(
             }
             (None, _) => continue,
         };
-        found.push(problem(rule, namespace, &text));
+        let users = volume.map(|(_, users)| users.clone()).unwrap_or_default();
+        let next = "free space there, or enlarge the disk";
+        if let Some((volume, _)) = volume.filter(|_| disk.free < FULL) {
+            let full = problem(
+                format!("{}/{node}/{volume}", rule::VOLUME_FULL),
+                namespace.clone(),
+                &format!("{what} is full"),
+            );
+            found.push(full.affecting(users.clone(), Level::Degraded, next));
+        }
+        found.push(problem(rule, namespace, &text).affecting(users, Level::Warning, next));
     }
     found
 }
@@ -252,47 +301,14 @@ impl Disk {
     }
 }
 
-/// Certificates of the HTTP proxy that should have been renewed.
-fn certificates(context: &Monitor) -> Vec<Problem> {
-    let Some(http_proxy) = &context.traffic.http_proxy else {
-        return Vec::new();
-    };
-    let routes = context.traffic.routes.borrow().clone();
-    let shown = http_proxy.show(&routes, |_service| true);
-    let now = wall_millis();
-    let mut found: BTreeMap<String, Problem> = BTreeMap::new();
-    for route in shown.into_iter().flat_map(|shown| shown.hosts) {
-        let Some(certificate) = &route.certificate else {
-            continue;
-        };
-        let late = LATE_MS.iter().find(|(by, _)| *by == certificate.by);
-        let late = late.map_or(LATE_BY_HAND_MS, |(_, late)| *late);
-        let left = certificate.until.saturating_sub(now);
-        if left >= late {
-            continue;
-        }
-        let when = match left / DAY_MS {
-            _ if left == 0 => "has ended".to_owned(),
-            0 => "ends today".to_owned(),
-            1 => "ends tomorrow".to_owned(),
-            days => format!("ends in {days} days"),
-        };
-        let why = route
-            .problem
-            .map_or_else(String::new, |why| format!(": {why}"));
-        let text = format!("the certificate of {} {when}{why}", route.host);
-        let alert = format!("certificate-ending/{}", route.host);
-        let namespace = Some(route.service.namespace().to_owned());
-        found.insert(alert.clone(), problem(alert, namespace, &text));
-    }
-    found.into_values().collect()
-}
-
-pub(super) fn problem(alert: String, namespace: Option<String>, text: &str) -> Problem {
+pub(super) fn problem(mut alert: String, namespace: Option<String>, text: &str) -> Problem {
+    // Other nodes would refuse the whole register.
+    alert.truncate(alert.floor_char_boundary(MAX_ALERT_NAME));
     Problem {
         alert,
         namespace,
         text: alert_text(text),
+        impact: None,
     }
 }
 

@@ -41,6 +41,7 @@ pub async fn stream(context: &Monitor, call: Call<op::Events>) -> Answer<ByteStr
         read: BTreeMap::new(),
         missing: BTreeSet::new(),
         pause: None,
+        seen: BTreeMap::new(),
     };
     let body = unfold(watch, |mut watch| async move {
         let lines = watch.next().await?;
@@ -56,6 +57,8 @@ struct Watch {
     read: BTreeMap<NodeId, Cursor>,
     /// Nodes already reported to the client as unreachable.
     missing: BTreeSet<NodeId>,
+    /// For each node, the last events about it that other nodes saw.
+    seen: Shown,
     /// Time to wait before the next poll; `None` before the first.
     pause: Option<Duration>,
 }
@@ -81,6 +84,10 @@ impl Watch {
         let nodes = self.context.engine.ask(members).await.unwrap_or_default();
         let rounds = u32::try_from(nodes.len().div_ceil(AT_ONCE)).unwrap_or(u32::MAX);
         self.pause = Some(FOLLOW_EVERY.saturating_mul(rounds.max(1)));
+        let names: BTreeMap<_, _> = nodes
+            .iter()
+            .map(|(to, _)| (to.node, to.name.clone()))
+            .collect();
         let context = self.context.clone();
         let asks = nodes.into_iter().map(|(to, state)| {
             let query = PastQuery {
@@ -106,6 +113,7 @@ impl Watch {
             }
         }
         keep_newest(&mut merged);
+        merged.retain_mut(|record| is_first(record, &names, &mut self.seen));
         merged
     }
 
@@ -132,6 +140,32 @@ impl Watch {
             ..EventRecord::default()
         })
     }
+}
+
+/// By node and text: when the event was first shown, and which nodes have seen it since.
+type Shown = BTreeMap<(NodeId, String), (u64, BTreeSet<String>)>;
+
+/// Every node sees another node come and go. Keeps the first of these events, and names the node if its observer could
+/// not yet.
+fn is_first(record: &mut EventRecord, names: &BTreeMap<NodeId, String>, seen: &mut Shown) -> bool {
+    const SAME_MS: u64 = 30_000;
+    let Some(node) = record
+        .node
+        .filter(|_| record.text.starts_with("node ") && !record.missing)
+    else {
+        return true;
+    };
+    if let Some(name) = names.get(&node).filter(|name| !name.is_empty()) {
+        record.text = record.text.replacen(&node.short(), name, 1);
+    }
+    seen.retain(|_, (at, _)| at.abs_diff(record.at) < SAME_MS);
+    let (at, observers) = seen.entry((node, record.text.clone())).or_default();
+    // An observer that says it twice has seen it twice.
+    let is_first = observers.is_empty() || !observers.insert(record.seen_by.clone());
+    if is_first {
+        (*at, *observers) = (record.at, BTreeSet::from([record.seen_by.clone()]));
+    }
+    is_first
 }
 
 /// Sorts the events by time and keeps the newest `MAX_MERGED`.
@@ -188,6 +222,29 @@ mod tests {
         assert!(merged.is_sorted_by_key(|record| record.at));
         assert_eq!(merged.last().map(|record| record.at), Some(4_999));
         assert!(merged.len() < 5_000);
+    }
+
+    #[test]
+    fn an_event_that_all_nodes_see_is_shown_once_and_by_name() {
+        let node = NodeId::from_bytes([1; 32]);
+        let (names, mut seen) = ([(node, "c".to_owned())].into(), Shown::new());
+        let shown = [
+            ("a", node.short()),
+            ("b", "c".into()),
+            ("b", "c".into()),
+            ("a", "c".into()),
+        ]
+        .map(|(by, name)| {
+            let mut record = EventRecord {
+                text: format!("node {name} is alive"),
+                node: Some(node),
+                seen_by: by.to_owned(),
+                ..EventRecord::default()
+            };
+            is_first(&mut record, &names, &mut seen).then_some(record.text)
+        });
+        let alive = || Some("node c is alive".to_owned());
+        assert_eq!(shown, [alive(), None, alive(), None]);
     }
 
     #[test]

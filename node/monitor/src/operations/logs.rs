@@ -19,11 +19,11 @@ use dunlin_base::views::jobs;
 use dunlin_base::{Answer, ByteStream, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_runtime::{LogChunk, LogFilter, LogLine, LogQuery, LogStream as From, RuntimesHandle};
-use dunlin_state::model::{LogPattern, Mode, NodeId, ServiceKey, Slot, SlotId};
+use dunlin_state::model::{Impact, LogPattern, Mode, NodeId, ServiceKey, Slot, SlotId, alert_text};
 use futures::future::join_all;
 use futures::stream;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::Monitor;
 
@@ -132,6 +132,46 @@ async fn read_at(context: &Monitor, holder: &Holder, query: PeerQuery) -> Result
         PEER_DEADLINE,
     );
     asked.await
+}
+
+/// The last recent lines of one running replica. Standard error wins, since access logs would bury it.
+pub(crate) async fn last_lines(context: &Monitor, service: ServiceKey) -> Option<Vec<String>> {
+    const SEARCHED: u32 = 100;
+    const RECENT_MS: u64 = 120_000;
+    let key = service.clone();
+    let living = move |engine: &Engine| {
+        holders(engine, &key, None)
+            .into_iter()
+            .find(|holder| engine.health(holder.node).holds_claims())
+    };
+    let holder = context.engine.ask(living).await.ok()??;
+    let slot = SlotId {
+        service,
+        slot: holder.slot,
+    };
+    let query = PeerQuery {
+        slot,
+        attempt: None,
+        cursor: None,
+        tail: Some(SEARCHED),
+        grep: None,
+        since: 0,
+    };
+    let mut piece = timeout(PEER_DEADLINE, read_at(context, &holder, query))
+        .await
+        .ok()?
+        .ok()?;
+    piece.lines.retain(|line| {
+        piece.read_at.saturating_sub(line.at) < RECENT_MS && !line.text.trim().is_empty()
+    });
+    let has_errors = piece.lines.iter().any(|line| line.error);
+    piece.lines.retain(|line| line.error == has_errors);
+    piece.lines.dedup_by(|one, other| one.text == other.text);
+    let last = piece.lines.iter().rev().take(Impact::MAX_LINES).rev();
+    Some(
+        last.map(|line| alert_text(&line.text.replace(char::is_control, " ")))
+            .collect(),
+    )
 }
 
 /// A line's timestamp. Other records sort before all lines.

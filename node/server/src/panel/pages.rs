@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::{Path, Query, State};
 use axum::response::IntoResponse;
 use dunlin_api::{
-    AlertList, BackupList, BackupTargetList, Convergence, ConvergenceQuery, ErrorBody, EventQuery,
+    AlertList, BackupList, BackupTargetList, ClusterStatus, Convergence, ErrorBody, EventQuery,
     Explanation, History, LogQuery, Node, NodeList, NodeQuery, ReplicaList, RevisionList,
     RouteList, RouteQuery, ServiceDetail, ServiceList, StatsQuery, StatsRecord, VolumeList, op,
     routes,
@@ -114,13 +114,12 @@ pub(super) async fn overview(
     Query(asked): Query<Asked>,
 ) -> Answer<impl IntoResponse> {
     let api = &reader.api;
-    let (nodes, services, progress, replicas, volumes, alerts, used) = tokio::join!(
+    let (nodes, services, status, replicas, volumes, used) = tokio::join!(
         reader.nodes(),
         api.get::<ServiceList>(op::Services::PATH),
-        api.get::<Convergence>(op::Convergence::PATH),
+        api.get::<ClusterStatus>(op::Status::PATH),
         api.get::<ReplicaList>(op::Replicas::PATH),
         api.get::<VolumeList>(op::Volumes::PATH),
-        api.get::<AlertList>(op::Alerts::PATH),
         reader.used(None),
     );
     let services = reader.or_trouble(services)?.services;
@@ -133,10 +132,9 @@ pub(super) async fn overview(
     let screen = Overview {
         nodes: reader.or_trouble(nodes)?,
         services,
-        progress: reader.or_trouble(progress)?.services,
+        status: reader.or_trouble(status)?,
         replicas: reader.or_trouble(replicas)?,
         volumes: reader.or_trouble(volumes)?.volumes,
-        alerts: alerts.unwrap_or_default().open,
         used,
         newer,
         filter: asked.q,
@@ -225,21 +223,12 @@ pub(super) async fn service(
     let key = key(&reader, path)?;
     let api = &reader.api;
     let of = |template| routes::fill(template, &key);
-    let (progress_path, routes_path) = (
-        routes::with_query(
-            op::Convergence::PATH,
-            &ConvergenceQuery {
-                service: Some(key.clone()),
-                ..ConvergenceQuery::default()
-            },
-        ),
-        routes::with_query(
-            op::Routing::PATH,
-            &RouteQuery {
-                service: Some(key.clone()),
-                ..RouteQuery::default()
-            },
-        ),
+    let routes_path = routes::with_query(
+        op::Routing::PATH,
+        &RouteQuery {
+            service: Some(key.clone()),
+            ..RouteQuery::default()
+        },
     );
     let filter = asked.logs();
     let logs = routes::with_query(&of(op::Logs::PATH), &log_query(&filter, &reader, false));
@@ -249,10 +238,9 @@ pub(super) async fn service(
         of(op::History::PATH),
         of(op::Revisions::PATH),
     );
-    let (detail, explanation, progress, past, revisions, routed, mut lines, used) = tokio::join!(
+    let (detail, explanation, past, revisions, routed, mut lines, used) = tokio::join!(
         api.get::<ServiceDetail>(&detail),
         api.get::<Explanation>(&explain),
-        api.get::<Convergence>(&progress_path),
         api.get::<History>(&past),
         api.get::<RevisionList>(&revisions),
         api.get::<RouteList>(&routes_path),
@@ -268,7 +256,6 @@ pub(super) async fn service(
     let screen = Service {
         detail,
         explanation: explanation.ok(),
-        progress: progress.ok().and_then(|mut list| list.services.pop()),
         past: Past {
             changes: past.map(|past| past.entries).unwrap_or_default(),
             revisions: revisions.map(|list| list.revisions).unwrap_or_default(),

@@ -3,12 +3,17 @@
 use std::sync::Arc;
 
 use dunlin_state::Now;
-use dunlin_state::model::{NodeRegister, Problem};
+use dunlin_state::model::{ClusterStatus, NodeRegister, Problem};
 
 use super::Controller;
 use crate::io::{Outbox, Request, Write};
+use crate::verdict::{self, Scope};
 
 impl Controller {
+    pub fn status(&self, scope: Scope<'_>, now: Now) -> ClusterStatus {
+        verdict::status(&self.view, scope, now)
+    }
+
     pub(super) fn look_at_alerts(&mut self, now: Now, out: &mut Outbox) {
         if self.alerts.handle_timeout(&self.view, now, out) {
             self.notices_changed(now, out);
@@ -55,6 +60,17 @@ impl Controller {
         let is_same = known.is_some_and(|known| {
             let old = &known.report;
             (&old.claims, &old.problems, &old.notices) == (&new.claims, &new.problems, &new.notices)
+                && (
+                    &old.closed_ports,
+                    &old.failed_starts,
+                    &old.unchecked_tags,
+                    old.disk_ok,
+                ) == (
+                    &new.closed_ports,
+                    &new.failed_starts,
+                    &new.unchecked_tags,
+                    new.disk_ok,
+                )
         });
         if !is_same {
             self.alerts.changed(now.mono);

@@ -21,5 +21,6 @@ pub(crate) mod test_cluster;
 mod together;
 mod unwell;
 mod updating;
+mod verdicts;
 mod volumes;
 mod windows;

@@ -36,7 +36,11 @@ pub(super) fn cause(
             let nowhere = nowhere(&reason).filter(|_| count == nodes.len());
             text.push_str(&match nowhere {
                 Some(nowhere) => format!(": {nowhere}"),
-                None => format!(": {reason} ({count} of {} nodes)", nodes.len()),
+                None if count == nodes.len() => format!(": {reason}"),
+                None => format!(
+                    ": {reason} (the reason on {count} of {} nodes)",
+                    nodes.len()
+                ),
             });
         }
         parts.push(text);

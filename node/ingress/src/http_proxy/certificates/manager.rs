@@ -63,7 +63,7 @@ impl CertificateManager {
             }
             certificates.follow(&hosts);
             let present: BTreeSet<NodeId> = certificates.members().collect();
-            if present != members {
+            if certificates.follow_setting().await || present != members {
                 (members, pause, refreshed) = (present, FIRST_REFRESH, now());
             }
             let refresh = now() >= refreshed + pause;

@@ -74,7 +74,7 @@ impl Certificates {
 
     /// Whether this node can order a certificate for a name.
     pub(super) fn is_able(&self, name: &str) -> bool {
-        let authority = self.setup.acme.as_ref();
+        let authority = self.acme();
         // Wildcards can only be validated through DNS.
         authority.is_some_and(|a| a.dns.is_some() || !name.starts_with("*."))
     }
@@ -101,8 +101,14 @@ impl Certificates {
             troubles.push((node, reply.order));
         }
         if best != known {
+            self.with_state(|state| state.unorderable.remove(name));
             return Outcome::got(name, best);
         }
+        let is_orderable = self.is_able(name) || troubles.iter().any(|(_, order)| order.able);
+        self.with_state(|state| match is_orderable {
+            true => state.unorderable.remove(name),
+            false => state.unorderable.insert(name.to_owned()),
+        });
         if self.with_state(|state| state.is_fresh(name, place, self.me())) {
             return Outcome::got(name, None);
         }
@@ -119,13 +125,14 @@ impl Certificates {
     /// The state of a name's order, merged from this node and others.
     fn order_state(&self, name: &str, others: &[(NodeId, OrderState)]) -> OrderState {
         let failures = others.iter().map(|(_, order)| order.failures).max();
+        let able = self.is_able(name);
         let reason = others.iter().find_map(|(_, order)| order.reason.clone());
         self.with_state(|state| {
             let trouble = state.troubles.entry(name.to_owned()).or_default();
             // Keep the reason, because users may ask any node for it.
             trouble.reason = reason.or(trouble.reason.take());
             trouble.order.failures = trouble.order.failures.max(failures.unwrap_or_default());
-            trouble.order.able = self.is_able(name);
+            trouble.order.able = able;
             trouble.order.clone()
         })
     }
@@ -171,7 +178,7 @@ impl Certificates {
 
     /// Orders a certificate through ACME.
     async fn order(&self, name: &str) -> Result<Bundle, String> {
-        let Some(config) = &self.setup.acme else {
+        let Some(config) = &self.acme() else {
             return Err("no ACME authority is configured".to_owned());
         };
         let account = format!("{ACCOUNT}{}", config.directory);
@@ -242,8 +249,8 @@ impl Certificates {
     }
 
     /// The configured ACME authority and this node's account there, if it has one.
-    pub(super) fn account(&self) -> Option<(&AcmeConfig, String)> {
-        let config = self.setup.acme.as_ref()?;
+    pub(super) fn account(&self) -> Option<(AcmeConfig, String)> {
+        let config = self.acme()?;
         let name = format!("{ACCOUNT}{}", config.directory);
         let account = self.with_state(|state| state.bundles.get(&name).cloned())?;
         Some((config, account.key))

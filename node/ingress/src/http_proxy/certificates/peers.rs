@@ -66,12 +66,13 @@ pub async fn serve(
 
 impl Certificates {
     fn reply(&self, name: &str) -> Reply {
+        let able = self.is_able(name);
         self.with_state(|state| {
             let trouble = state.troubles.get(name).cloned().unwrap_or_default();
             Reply {
                 bundle: state.bundles.get(name).cloned(),
                 order: OrderState {
-                    able: self.is_able(name),
+                    able,
                     pause: trouble.barred.saturating_sub(super::now()),
                     reason: trouble.reason,
                     ..trouble.order

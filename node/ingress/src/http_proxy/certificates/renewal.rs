@@ -25,7 +25,7 @@ const AFTER_FAILURE: u64 = 21_600;
 pub(super) async fn run(certificates: Arc<Certificates>, stop: CancellationToken) {
     // Keyed by name and the certificate's creation time.
     let mut next: BTreeMap<(String, u64), u64> = BTreeMap::new();
-    while certificates.setup.acme.is_some() {
+    loop {
         let ordered = certificates.ordered();
         next.retain(|(name, made), _| ordered.get(name).is_some_and(|b| b.made == *made));
         for (name, bundle) in ordered {
@@ -65,7 +65,7 @@ impl Certificates {
         let Some((config, account)) = self.account() else {
             return AFTER_FAILURE;
         };
-        match acme::window(config, account, bundle).await {
+        match acme::window(&config, account, bundle).await {
             Ok((window, again)) => {
                 let at = moment(name, window);
                 self.with_state(|state| {

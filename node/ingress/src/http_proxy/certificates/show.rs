@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::tls::provider;
+use rustls::client::verify_server_name;
+use rustls::pki_types::ServerName;
+use rustls::server::ParsedCertificate;
 
 use super::authority::{self, SIGNED};
 use super::bundle::{Bundle, Ready};
@@ -12,9 +15,20 @@ use super::{Certificates, Shown, now};
 impl Certificates {
     pub(super) fn show(&self, needs: &Needs) {
         let before = self.with_state(|state| state.shown.clone());
-        let mut shown = BTreeMap::new();
+        let (mut shown, mut unusable) = (BTreeMap::new(), BTreeMap::new());
         for (host, source) in needs {
-            let better = self.better(host, source).map(|(ready, by)| Shown {
+            let better = self.better(host, source);
+            let fault = match &better {
+                Ok(better) => better
+                    .as_ref()
+                    .filter(|(ready, _)| !is_for(ready, host))
+                    .map(|_| "is for another name".to_owned()),
+                Err(fault) => Some(fault.clone()),
+            };
+            unusable.extend(fault.map(|fault| (host.clone(), fault)));
+            // A site does not fall back to plain HTTP when its certificate expires.
+            let had_one = better.is_err();
+            let better = better.ok().flatten().map(|(ready, by)| Shown {
                 ready,
                 by,
                 trusted: true,
@@ -24,27 +38,37 @@ impl Certificates {
                 Some(Shown {
                     ready,
                     by: authority::BY.to_owned(),
-                    trusted: *source == Source::Internal,
+                    trusted: had_one || *source == Source::Internal,
                 })
             };
             shown.extend(better.or_else(internal).map(|one| (host.clone(), one)));
         }
-        self.with_state(|state| state.shown = shown);
+        self.with_state(|state| (state.shown, state.unusable) = (shown, unusable));
     }
 
-    /// A valid certificate from a public authority or a secret, which all clients trust.
-    fn better(&self, host: &str, source: &Source) -> Option<(Ready, String)> {
+    /// A valid certificate from a public authority or a secret, which all clients trust. The error says what is
+    /// wrong with it.
+    fn better(&self, host: &str, source: &Source) -> Result<Option<(Ready, String)>, String> {
         let bundle = match source {
             Source::Public => self.with_state(|state| state.bundles.get(host).cloned()),
             Source::Secret(secret) => {
                 let value = self.setup.vault.value(secret);
-                let text = value.and_then(|value| String::from_utf8(value).ok());
-                text.map(|text| Bundle::of_text(&text, "secret"))
+                let value =
+                    value.ok_or_else(|| format!("is missing: this node has no secret {secret}"))?;
+                Some(Bundle::of_text(&String::from_utf8_lossy(&value), "secret"))
             }
             Source::Internal | Source::Fallback => None,
-        }?;
-        let ready = bundle.ready(&provider()).ok()?;
-        (ready.until > now()).then_some((ready, bundle.by))
+        };
+        let Some(bundle) = bundle else {
+            return Ok(None);
+        };
+        let ready = bundle
+            .ready(&provider())
+            .map_err(|bad| format!("cannot be used: {bad}"))?;
+        match ready.until > now() {
+            true => Ok(Some((ready, bundle.by))),
+            false => Err("has expired".to_owned()),
+        }
     }
 
     /// A certificate from the cluster's own authority: signed here, received from an admin node, or the one presented
@@ -64,4 +88,16 @@ impl Certificates {
         let ready = ready.filter(|ready| now() < ready.until);
         ready.or_else(|| old.map(|old| old.ready.clone()))
     }
+}
+
+fn is_for(ready: &Ready, host: &str) -> bool {
+    let certificate = ready
+        .key
+        .cert
+        .first()
+        .and_then(|first| ParsedCertificate::try_from(first).ok());
+    let name = ServerName::try_from(host.replace('*', "any")).ok();
+    certificate
+        .zip(name)
+        .is_some_and(|(certificate, name)| verify_server_name(&certificate, &name).is_ok())
 }

@@ -53,6 +53,7 @@ fn open_with(dir: &std::path::Path, table: RouteTable, others: &[NodeId]) -> Arc
         cluster: "nest".to_owned(),
         acme: None,
         routes,
+        acme_dns: None,
     };
     let certificates = Certificates::open(setup).unwrap();
     certificates.ask_about_members(Arc::new(members));

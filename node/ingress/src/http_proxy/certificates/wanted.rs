@@ -189,6 +189,7 @@ impl State {
     pub(super) fn due(&mut self, refresh: bool, me: NodeId) -> Due {
         let (names, now) = (self.wanted(), now());
         self.troubles.retain(|name, _| names.contains(name));
+        self.unorderable.retain(|name| names.contains(name));
         // Keep unused certificates until their renewal time, because the host may come back.
         let renewals = &self.renewals;
         self.bundles.retain(|name, _| {

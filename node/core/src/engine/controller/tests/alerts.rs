@@ -27,7 +27,7 @@ fn add(cluster: &mut TestCluster, receiver: &ItemKey) {
     });
 }
 
-fn cluster(nodes: usize) -> TestCluster {
+pub(super) fn cluster(nodes: usize) -> TestCluster {
     let mut cluster = TestCluster::new(nodes);
     add(&mut cluster, &receiver(Receiver::EVERYTHING));
     cluster.run(15_000);
@@ -35,7 +35,7 @@ fn cluster(nodes: usize) -> TestCluster {
 }
 
 /// The alerts sent, each with whether it was resolved.
-fn sent(cluster: &TestCluster) -> Vec<(String, bool)> {
+pub(super) fn sent(cluster: &TestCluster) -> Vec<(String, bool)> {
     let alerts = cluster
         .notified
         .iter()
@@ -102,9 +102,8 @@ fn what_belongs_together_is_one_message() {
     });
     cluster.run(60_000);
     assert_eq!(
-        cluster.notified.len(),
-        1,
-        "removing a service does not report its alert as resolved"
+        cluster.notified[1].2.alerts[0].text,
+        "default/a was removed, which closes its alert"
     );
 }
 
@@ -133,6 +132,7 @@ fn a_restart_of_all_repeats_nothing() {
         alert: "disk-filling/n0".to_owned(),
         namespace: None,
         text: "the disk is full".to_owned(),
+        impact: None,
     };
     let report =
         |cluster: &mut TestCluster| cluster.report_problems(node_id(0), vec![problem.clone()]);
@@ -179,6 +179,7 @@ fn the_alerts_of_one_namespace_hide_no_others() {
         alert,
         namespace: namespace.map(str::to_owned),
         text: "it is wrong".to_owned(),
+        impact: None,
     };
     let flood = |node| (0..50).map(move |n| problem(format!("rule.a{n}/{node}"), Some("blog")));
     for node in 0..7 {
@@ -210,6 +211,7 @@ fn the_receivers_of_one_namespace_leave_room_for_other_alerts() {
         alert: format!("rule.a{number}/n0"),
         namespace: (number < 30).then(|| "blog".to_owned()),
         text: "it is wrong".to_owned(),
+        impact: None,
     };
     cluster.report_problems(node_id(0), (0..30).map(problem).collect());
     cluster.run(60_000);

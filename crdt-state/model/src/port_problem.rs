@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use dunlin_model::{PortFault, Protocol};
 use serde::{Deserialize, Serialize};
+
+use super::{PortFault, Protocol};
 
 /// With more nodes than this, the message shows only their number.
 const MAX_NAMES: usize = 8;
@@ -25,6 +26,11 @@ pub struct PortProblem {
 }
 
 impl PortProblem {
+    /// The problem and its remedy.
+    pub fn line(&self) -> String {
+        format!("{self}: {}", self.fix())
+    }
+
     pub fn fix(&self) -> &'static str {
         match self.fault {
             PortFault::InUse => {

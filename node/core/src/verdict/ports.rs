@@ -2,20 +2,39 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::{Check, CheckStatus, PortProblem};
-use dunlin_core::engine::Engine;
-use dunlin_core::liveness::NodeHealth;
 use dunlin_state::desired::Service;
-use dunlin_state::model::{ClosedPort, PortFault, Protocol, PublishMode, ServiceKey};
+use dunlin_state::model::{
+    ClosedPort, Level, PortFault, PortProblem, Protocol, PublishMode, ServiceKey,
+};
 
-pub(crate) fn problems(engine: &Engine, key: &ServiceKey, service: &Service) -> Vec<PortProblem> {
+use super::{Fault, LATER_MS, rule};
+use crate::cluster::Cluster;
+use crate::cluster::liveness::NodeHealth;
+
+pub(super) fn fault(cluster: &Cluster, key: &ServiceKey, service: &Service) -> Option<Fault> {
+    let worst = problems(cluster, key, service)
+        .into_iter()
+        .min_by_key(|problem| !problem.everywhere)?;
+    let level = if worst.everywhere {
+        Level::Down
+    } else {
+        Level::Degraded
+    };
+    Some(
+        Fault::of_service(rule::PORT_CLOSED, key, level, worst.to_string())
+            .after(LATER_MS)
+            .next(worst.fix()),
+    )
+}
+
+pub(crate) fn problems(cluster: &Cluster, key: &ServiceKey, service: &Service) -> Vec<PortProblem> {
     if !service.running || !service.spec.ports.iter().any(|p| p.published.is_some()) {
         return Vec::new();
     }
     let mut alive = 0;
     let mut closed: BTreeMap<(u16, Protocol), Vec<(PortFault, &str)>> = BTreeMap::new();
-    let registers = engine.observed();
-    for register in registers.filter(|r| engine.health(r.node) == NodeHealth::Alive) {
+    let registers = cluster.registers();
+    for register in registers.filter(|r| cluster.health(r.node) == NodeHealth::Alive) {
         alive += 1;
         let report = &register.report;
         let own = report.closed_ports.iter().filter(|c| c.service == *key);
@@ -54,36 +73,4 @@ fn is_published(service: &Service, closed: &ClosedPort) -> bool {
             && port.protocol == closed.protocol
             && port.publish_mode == PublishMode::Ingress
     })
-}
-
-/// Describes a problem and its remedy in one line.
-pub(crate) fn line(problem: &PortProblem) -> String {
-    format!("{problem}: {}", problem.fix())
-}
-
-/// Checks the ports of all services, for `dunlin doctor`.
-pub fn check(engine: &Engine) -> Check {
-    let services = engine.desired().services.iter();
-    let all: Vec<(&ServiceKey, PortProblem)> = services
-        .flat_map(|(key, service)| {
-            problems(engine, key, service)
-                .into_iter()
-                .map(move |p| (key, p))
-        })
-        .collect();
-    let unreachable = all.iter().any(|(_, problem)| problem.everywhere);
-    let described: Vec<String> = all.iter().map(|(key, p)| format!("{key}: {p}")).collect();
-    Check {
-        name: "published ports".to_owned(),
-        status: match all.first() {
-            None => CheckStatus::Ok,
-            Some(_) if unreachable => CheckStatus::Fail,
-            Some(_) => CheckStatus::Warn,
-        },
-        detail: match all.first() {
-            None => "all are open".to_owned(),
-            Some(_) => described.join("; "),
-        },
-        fix: all.first().map(|(_, problem)| problem.fix().to_owned()),
-    }
 }

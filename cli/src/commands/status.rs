@@ -1,0 +1,184 @@
+//! `dunlin status`, and the verdicts that other commands show.
+
+use std::time::Duration;
+
+use clap::Args;
+use dunlin_api::{
+    ClusterStatus, ConvergenceQuery, DeployRequest, Exit, Finding, Level, ServiceVerdict,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{Cell, Output, Table, Tone};
+
+/// What fits on a screen.
+const MAX_INCIDENTS: usize = 5;
+const MAX_SERVICES: usize = 15;
+
+/// How long a deploy waits for the verdict on a service whose requests failed before it.
+const RECHECK: Duration = Duration::from_secs(15);
+const ASK_EVERY: Duration = Duration::from_millis(250);
+
+/// Arguments of `dunlin status`.
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// Only this service
+    pub service: Option<String>,
+    /// List all incidents and services, not only the worst
+    #[arg(short, long)]
+    pub all: bool,
+}
+
+pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let service = match &args.service {
+        Some(name) => Some(context.service(name).await?),
+        None => None,
+    };
+    let namespace = context.namespace.clone();
+    let status = context
+        .client
+        .status(&ConvergenceQuery { namespace, service })
+        .await?;
+    match context.json {
+        true => context.out.json(&status)?,
+        false => print(&status, args.all, &mut context.out)?,
+    }
+    Ok(if status.level.is_wrong() {
+        Exit::Failed
+    } else {
+        Exit::Ok
+    })
+}
+
+fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Failure> {
+    let [incidents, services] =
+        [MAX_INCIDENTS, MAX_SERVICES].map(|most| if all { usize::MAX } else { most });
+    let headline = match status.incidents.len() {
+        0 => "Nothing is wrong".to_owned(),
+        1 => "1 incident".to_owned(),
+        many => format!("{many} incidents"),
+    };
+    out.line(format!(
+        "{headline}. Nodes: {} of {} up. Services: {}.",
+        status.nodes_up,
+        status.nodes,
+        status.counts()
+    ))?;
+    for incident in status.incidents.iter().take(incidents) {
+        out.line(format!("\n{incident}"))?;
+        details(incident).try_for_each(|line| out.line(line))?;
+    }
+    let mut table = Table::new(["SERVICE", "VERDICT", "REASON"]).prose(&["REASON"]);
+    for verdict in status.services.iter().take(services) {
+        let tone = match verdict.level {
+            Level::Down | Level::Degraded => Tone::Bad,
+            Level::Warning | Level::Unknown | Level::Changing => Tone::Warn,
+            Level::Ok => Tone::Good,
+            Level::Stopped => Tone::Dim,
+        };
+        table.row([
+            Cell::from(verdict.service.to_string()),
+            Cell::toned(verdict.level.word(), tone),
+            Cell::from(&verdict.summary),
+        ]);
+    }
+    if !table.is_empty() {
+        out.line("")?;
+        out.table(&table)?;
+    }
+    if status.incidents.len() > incidents || status.services.len() > services {
+        out.line("`dunlin status --all` lists the rest")?;
+    }
+    Ok(())
+}
+
+/// The program's last lines and the next step, indented.
+pub(super) fn details(finding: &Finding) -> impl Iterator<Item = String> {
+    let lines = finding.last_lines.iter().map(|line| format!("  | {line}"));
+    lines.chain(finding.next.iter().map(|next| format!("  next: {next}")))
+}
+
+/// Ends a deploy with the verdicts on its services and their addresses. `waited` is the outcome of the wait, unless
+/// the deploy is detached. Ready replicas are no success while all requests to them fail.
+pub(super) async fn report(
+    request: &DeployRequest,
+    waited: Option<Exit>,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    let is_ready = waited == Some(Exit::Ok);
+    let verdicts = match waited {
+        None | Some(Exit::Interrupted) => Vec::new(),
+        Some(_) => verdicts(request, is_ready, context).await,
+    };
+    let mut fails = false;
+    for verdict in &verdicts {
+        // The addresses come with the state of their certificates, which is newer.
+        let is_shown = |finding: &&Finding| {
+            finding.level.is_wrong() && !finding.rule().starts_with("certificate-")
+        };
+        let Some(finding) = verdict.findings.iter().find(is_shown) else {
+            continue;
+        };
+        if is_ready {
+            context.out.note(finding.to_string())?;
+            details(finding).try_for_each(|line| context.out.note(line))?;
+        } else {
+            // The wait has given the reason and the next step.
+            context.out.note(&finding.title)?;
+            details(finding)
+                .take(finding.last_lines.len())
+                .try_for_each(|line| context.out.note(line))?;
+        }
+        fails |= finding.level == Level::Down && is_of_requests(finding);
+    }
+    let down = verdicts
+        .iter()
+        .filter(|verdict| verdict.level == Level::Down);
+    let failing: Vec<_> = down.map(|verdict| &verdict.service).collect();
+    super::http_proxy::report(request, &failing, context).await?;
+    Ok(match waited {
+        Some(Exit::Ok) if fails => Exit::Failed,
+        waited => waited.unwrap_or(Exit::Ok),
+    })
+}
+
+fn is_of_requests(finding: &Finding) -> bool {
+    finding.rule() == "requests-failing"
+}
+
+/// Is empty if the node cannot say, as one of an earlier release.
+async fn verdicts(
+    request: &DeployRequest,
+    is_ready: bool,
+    context: &Context,
+) -> Vec<ServiceVerdict> {
+    let keys = || request.services.iter().map(|one| &one.service);
+    let namespace = keys().next().map(|first| first.namespace().to_owned());
+    let namespace = namespace.filter(|first| keys().all(|key| key.namespace() == first));
+    let (query, until) = (
+        ConvergenceQuery {
+            namespace,
+            service: None,
+        },
+        Instant::now() + RECHECK,
+    );
+    loop {
+        let mut verdicts = context
+            .client
+            .status(&query)
+            .await
+            .unwrap_or_default()
+            .services;
+        verdicts.retain(|verdict| keys().any(|key| *key == verdict.service));
+        let may_recover = is_ready
+            && verdicts
+                .iter()
+                .flat_map(|verdict| &verdict.findings)
+                .any(is_of_requests);
+        if !may_recover || Instant::now() >= until {
+            return verdicts;
+        }
+        sleep(ASK_EVERY).await;
+    }
+}

@@ -1,0 +1,34 @@
+//! The cluster's setting for public certificates.
+
+use serde::{Deserialize, Serialize};
+
+use super::{BadItemName, ItemKey};
+
+/// The ACME authority from which every node may order. Stored as JSON in a config.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AcmeSetting {
+    pub directory: String,
+    pub email: String,
+    /// The certificate that verifies the authority's own server, in PEM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root: Option<String>,
+    /// The key ID of an external account binding. Its MAC key is the secret [`Self::key`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub binding: Option<String>,
+    /// Milliseconds since the Unix epoch. It makes a repeated setting a change, which ends the backoff of failed orders.
+    pub at: u64,
+}
+
+impl AcmeSetting {
+    /// Every member may open the secrets of this namespace.
+    pub const NAMESPACE: &str = "dunlin-https";
+
+    /// The name of the config and of the secret.
+    ///
+    /// # Errors
+    /// Never: the name is valid.
+    pub fn key() -> Result<ItemKey, BadItemName> {
+        ItemKey::new(Self::NAMESPACE, "acme")
+    }
+}

@@ -1,0 +1,188 @@
+//! Verdicts on services and on the cluster, as commands, alerts and the panel show them.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::ServiceKey;
+
+/// How well a service or the cluster is. The order is worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", from = "String")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Level {
+    /// Clients get no useful answer.
+    Down,
+    /// Some replicas or requests fail.
+    Degraded,
+    /// Clients are served, but a user has to act.
+    Warning,
+    /// Something could not be checked.
+    #[default]
+    Unknown,
+    /// Replicas are starting or being updated.
+    Changing,
+    /// All checks pass.
+    Ok,
+    /// A user has stopped the service, or scaled it to zero.
+    Stopped,
+}
+
+impl Level {
+    /// Whether a user should look at it.
+    pub fn is_wrong(self) -> bool {
+        self <= Self::Unknown
+    }
+
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::Degraded => "degraded",
+            Self::Warning => "warning",
+            Self::Unknown => "unknown",
+            Self::Changing => "changing",
+            Self::Ok => "ok",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+impl From<String> for Level {
+    /// A level of a later release is unknown.
+    fn from(word: String) -> Self {
+        let known = [
+            Self::Down,
+            Self::Degraded,
+            Self::Warning,
+            Self::Changing,
+            Self::Ok,
+            Self::Stopped,
+        ];
+        known
+            .into_iter()
+            .find(|level| level.word() == word)
+            .unwrap_or_default()
+    }
+}
+
+/// Something that is wrong, unknown or unfinished.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Finding {
+    /// `RULE/SUBJECT`, as in alerts.
+    pub name: String,
+    /// How bad it is.
+    pub level: Level,
+    /// What is wrong, with the name of its subject.
+    pub title: String,
+    /// Why; empty if the title says it all.
+    pub reason: String,
+    /// The end of the failing program's log.
+    pub last_lines: Vec<String>,
+    /// The user's next step.
+    pub next: Option<String>,
+    /// The services that it is about.
+    pub services: Vec<ServiceKey>,
+    /// Further services that fail because of it.
+    pub affects: Vec<ServiceKey>,
+    /// The name of the finding that causes this one.
+    pub cause: Option<String>,
+}
+
+impl Finding {
+    pub fn rule(&self) -> &str {
+        self.name.split('/').next().unwrap_or_default()
+    }
+
+    /// The description for a reader who knows the subject.
+    pub fn summary(&self) -> &str {
+        if self.reason.is_empty() {
+            &self.title
+        } else {
+            &self.reason
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const MAX_NAMES: usize = 5;
+        f.write_str(&self.title)?;
+        if !self.reason.is_empty() {
+            write!(f, ": {}", self.reason)?;
+        }
+        for (at, service) in self.affects.iter().take(MAX_NAMES).enumerate() {
+            write!(
+                f,
+                "{}{service}",
+                if at == 0 { "; this affects " } else { ", " }
+            )?;
+        }
+        match self.affects.len().saturating_sub(MAX_NAMES) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
+/// The verdict on a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ServiceVerdict {
+    /// The service.
+    pub service: ServiceKey,
+    /// The level of its worst finding.
+    pub level: Level,
+    /// One sentence.
+    pub summary: String,
+    /// Worst first.
+    pub findings: Vec<Finding>,
+}
+
+impl ServiceVerdict {
+    /// The findings, without warnings that only repeat another, as a failed update does the outage that names it.
+    pub fn distinct(&self) -> impl Iterator<Item = &Finding> {
+        let is_repeated = |finding: &Finding| {
+            self.findings.iter().any(|other| {
+                other.level <= finding.level && Some(&other.name) == finding.cause.as_ref()
+            })
+        };
+        self.findings
+            .iter()
+            .filter(move |finding| finding.level <= Level::Degraded || !is_repeated(finding))
+    }
+}
+
+/// The verdict on the cluster, or on some of its namespaces.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ClusterStatus {
+    /// The worst level of all incidents and running services.
+    pub level: Level,
+    /// The number of members.
+    pub nodes: u32,
+    /// How many of them answer.
+    pub nodes_up: u32,
+    /// One finding for each cause, worst first.
+    pub incidents: Vec<Finding>,
+    /// Worst first.
+    pub services: Vec<ServiceVerdict>,
+}
+
+impl ClusterStatus {
+    /// The number of services at each level: `1 down, 3 ok`.
+    pub fn counts(&self) -> String {
+        let levels = self
+            .services
+            .chunk_by(|one, other| one.level == other.level);
+        let counts: Vec<_> = levels
+            .map(|same| format!("{} {}", same.len(), same[0].level.word()))
+            .collect();
+        if counts.is_empty() {
+            "none".to_owned()
+        } else {
+            counts.join(", ")
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Judges every service, and groups what is wrong by its cause.
+//!
+//! The verdict is a function of desired state, the nodes' registers and the time, so all nodes and all commands agree.
+//! Requests, certificates, disks and the protection of data are measured by single nodes, which publish what is wrong
+//! as problems in their registers.
+
+mod causes;
+mod hosts;
+pub(crate) mod ports;
+mod replicas;
+pub mod requests;
+mod updates;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_state::Now;
+use dunlin_state::desired::Service;
+use dunlin_state::model::{ClusterStatus, Finding, Level, ServiceKey, ServiceVerdict};
+
+use self::replicas::Replicas;
+use crate::cluster::ClusterView;
+use crate::cluster::liveness::NodeHealth;
+
+/// The rules that name findings and alerts.
+pub mod rule {
+    pub const NODE_LOST: &str = "node-lost";
+    pub const UNREADY: &str = "service-unready";
+    pub const CRASH_LOOP: &str = "crash-loop";
+    pub const REQUESTS: &str = "requests-failing";
+    pub const UNHEALTHY: &str = "check-failing";
+    pub const PORT_CLOSED: &str = "port-closed";
+    pub const UPDATING: &str = "updating";
+    pub const UPDATE_FAILED: &str = "update-failed";
+    pub const REGISTRY: &str = "registry-failing";
+    pub const JOB_FAILED: &str = "job-failed";
+    pub const DISK_FILLING: &str = "disk-filling";
+    pub const DISK_FULL: &str = "disk-full";
+    pub const VOLUME_FILLING: &str = "volume-filling";
+    pub const VOLUME_FULL: &str = "volume-full";
+    pub const UNPROTECTED: &str = "volume-unprotected";
+    pub const CERTIFICATE_ENDING: &str = "certificate-ending";
+    pub const CERTIFICATE_INVALID: &str = "certificate-invalid";
+    pub const UNCHECKED: &str = "unchecked";
+
+    /// A service has at most one finding of these rules, and passes from one to another within one incident.
+    pub const OUTAGES: [&str; 3] = [UNREADY, CRASH_LOOP, REQUESTS];
+}
+
+/// Milliseconds until a certain fault raises an alert. Its cause, such as a full disk, is found in that time.
+const SOON_MS: u64 = 15_000;
+
+/// Milliseconds until a fault that often passes by itself raises an alert.
+const LATER_MS: u64 = 30_000;
+
+/// A finding, with what the alerts need to know of it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Fault {
+    pub(crate) finding: Finding,
+    /// `None` for a fault of a node.
+    pub(crate) namespace: Option<String>,
+    /// Milliseconds for which it must last to raise an alert. With `None` it only keeps an alert open.
+    pub(crate) after: Option<u64>,
+    /// For an outage: the service, the services that it needs, and the ids and names of their nodes.
+    pub(crate) upstream: BTreeSet<String>,
+}
+
+impl Fault {
+    fn new(name: String, level: Level, title: String) -> Self {
+        let finding = Finding {
+            name,
+            level,
+            title,
+            ..Finding::default()
+        };
+        Self {
+            finding,
+            ..Self::default()
+        }
+    }
+
+    fn of_service(rule: &str, key: &ServiceKey, level: Level, reason: String) -> Self {
+        let title = match level {
+            Level::Warning => format!("{key} needs attention"),
+            Level::Unknown => format!("the state of {key} is unknown"),
+            level => format!("{key} is {}", level.word()),
+        };
+        let mut fault = Self::new(format!("{rule}/{key}"), level, title);
+        fault.finding.reason = reason;
+        fault.finding.services = vec![key.clone()];
+        fault.namespace = Some(key.namespace().to_owned());
+        fault
+    }
+
+    fn after(mut self, millis: u64) -> Self {
+        self.after = Some(millis);
+        self
+    }
+
+    fn next(mut self, step: impl Into<String>) -> Self {
+        self.finding.next = Some(step.into());
+        self
+    }
+}
+
+/// By name.
+pub(crate) type Faults = BTreeMap<String, Fault>;
+
+/// Splits the name of a finding or alert into its rule and its subject.
+pub(crate) fn split(name: &str) -> (&str, &str) {
+    name.split_once('/').unwrap_or((name, ""))
+}
+
+/// Adds a fault, unless another node has reported it as worse.
+fn add(faults: &mut Faults, fault: Fault) {
+    let known = faults.get(&fault.finding.name);
+    if known.is_none_or(|known| fault.finding.level < known.finding.level) {
+        faults.insert(fault.finding.name.clone(), fault);
+    }
+}
+
+/// The namespaces to judge; all of them and the nodes if `None`.
+pub type Scope<'a> = Option<&'a BTreeSet<String>>;
+
+fn services<'a>(
+    view: &'a ClusterView,
+    scope: Scope<'a>,
+) -> impl Iterator<Item = (&'a ServiceKey, &'a Service)> {
+    view.desired.services.iter().filter(move |(key, service)| {
+        service.jobs.run.is_none() && scope.is_none_or(|scope| scope.contains(key.namespace()))
+    })
+}
+
+pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
+    let mut faults = hosts::faults(view);
+    let mut replicas = Replicas::new(view, now.wall);
+    let mut outages = BTreeMap::new();
+    for (key, service) in services(view, scope).filter(|(_, service)| service.running) {
+        let requests = faults.remove(&format!("{}/{key}", rule::REQUESTS));
+        let mut outage = replicas.outage(key, service, requests);
+        let update = updates::rollout(key, service, replicas.of(key));
+        if let (Some(outage), Some(update)) = (&mut outage, &update) {
+            updates::blame(service, outage, update);
+        }
+        for mut fault in update.into_iter().chain(replicas.unhealthy(key)) {
+            fault.finding.cause = outage.as_ref().map(|outage| outage.finding.name.clone());
+            add(&mut faults, fault);
+        }
+        let others = [
+            updates::registry(key, service, view),
+            updates::job(key, service, now.wall),
+            ports::fault(&view.cluster, key, service),
+        ];
+        for fault in others.into_iter().flatten() {
+            add(&mut faults, fault);
+        }
+        outages.extend(outage.map(|outage| (key, outage)));
+    }
+    // The remaining reports are about services that no longer run.
+    faults.retain(|name, _| split(name).0 != rule::REQUESTS);
+    causes::link(view, &replicas, &outages, &mut faults);
+    faults
+}
+
+pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterStatus {
+    let mut faults = faults(view, scope, now);
+    let sees = |namespace: &str| scope.is_none_or(|scope| scope.contains(namespace));
+    faults.retain(|_, fault| fault.namespace.as_deref().map_or(scope.is_none(), sees));
+    let unchecked = hosts::unchecked(view, services(view, scope));
+    let findings = faults
+        .values()
+        .map(|fault| &fault.finding)
+        .chain(&unchecked);
+    let mut findings: Vec<&Finding> = findings.collect();
+    findings.sort_by_key(|finding| finding.level);
+    let mut by_service: BTreeMap<&ServiceKey, Vec<Finding>> = BTreeMap::new();
+    for finding in &findings {
+        for key in &finding.services {
+            let services = vec![key.clone()];
+            by_service.entry(key).or_default().push(Finding {
+                services,
+                ..(*finding).clone()
+            });
+        }
+    }
+    let verdicts = services(view, scope)
+        .map(|(key, service)| verdict(key, service, by_service.remove(key).unwrap_or_default()));
+    let mut services: Vec<ServiceVerdict> = verdicts.collect();
+    services.sort_by_key(|verdict| verdict.level);
+    let is_incident = |finding: &&&Finding| {
+        let cause = finding.cause.as_ref().and_then(|cause| faults.get(cause));
+        finding.level.is_wrong() && !cause.is_some_and(|cause| cause.finding.level.is_wrong())
+    };
+    let members = view
+        .cluster
+        .nodes()
+        .filter(|(_, node)| node.health != NodeHealth::Left);
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    ClusterStatus {
+        level: findings.first().map_or(Level::Ok, |worst| worst.level),
+        nodes: count(members.count()),
+        nodes_up: count(view.cluster.alive().len()),
+        incidents: findings
+            .iter()
+            .filter(is_incident)
+            .map(|finding| (*finding).clone())
+            .collect(),
+        services,
+    }
+}
+
+fn verdict(key: &ServiceKey, service: &Service, findings: Vec<Finding>) -> ServiceVerdict {
+    let (level, summary) = match findings.first() {
+        _ if !service.running => (Level::Stopped, "the service is stopped".to_owned()),
+        Some(worst) => (worst.level, worst.summary().to_owned()),
+        None => replicas::when_well(service),
+    };
+    ServiceVerdict {
+        service: key.clone(),
+        level,
+        summary,
+        findings,
+    }
+}

@@ -1,0 +1,204 @@
+//! Links each fault to the fault that causes it, so that one cause is one incident.
+
+use std::collections::BTreeMap;
+
+use dunlin_state::desired::{Desired, Service};
+use dunlin_state::model::{Finding, Level, ServiceKey};
+
+use super::replicas::Replicas;
+use super::{Fault, Faults, add, rule, split};
+use crate::cluster::ClusterView;
+
+/// Services that are searched for the cause of one outage.
+const MAX_UPSTREAM: usize = 32;
+
+/// Bytes of a variable that are searched for names of services. Addresses are shorter.
+const MAX_ADDRESS: usize = 256;
+
+/// Adds the outages to the faults. Afterwards each `cause` names a fault that has no cause itself.
+pub(super) fn link(
+    view: &ClusterView,
+    replicas: &Replicas<'_>,
+    outages: &BTreeMap<&ServiceKey, Fault>,
+    faults: &mut Faults,
+) {
+    let mut links = warnings(view, faults);
+    let full = faults.values().map(|fault| &fault.finding);
+    let full: Vec<Finding> = full
+        .filter(|finding| finding.rule() == rule::VOLUME_FULL)
+        .cloned()
+        .collect();
+    for (key, outage) in outages {
+        let (mut outage, needed) = (outage.clone(), upstream(&view.desired, key));
+        let hosts: Vec<_> = needed.iter().flat_map(|key| replicas.of(key)).collect();
+        outage
+            .upstream
+            .extend(needed.iter().map(ToString::to_string));
+        outage.upstream.extend(
+            hosts
+                .iter()
+                .flat_map(|host| [host.node.to_string(), host.node_name.to_owned()]),
+        );
+        let is_stopped =
+            |key: &&&ServiceKey| view.desired.services.get(**key).is_some_and(|s| !s.running);
+        if let Some(stopped) = needed
+            .iter()
+            .find(is_stopped)
+            .filter(|_| outage.after.is_some())
+        {
+            outage.finding.reason += &format!("; it needs {stopped}, which is stopped");
+            outage = outage.next(format!("`dunlin start {stopped}`"));
+        }
+        let down = needed[1..].iter().filter_map(|key| {
+            let finding = &outages.get(key)?.finding;
+            (finding.level == Level::Down || !replicas.serves(key)).then_some(finding)
+        });
+        let volumes = full
+            .iter()
+            .filter(|full| full.services.iter().any(|user| needed.contains(&user)));
+        let disks = hosts
+            .iter()
+            .map(|host| format!("{}/{}", rule::DISK_FULL, host.node_name));
+        let causes = outage.finding.cause.take().into_iter();
+        let causes = causes
+            .chain(down.chain(volumes).map(|cause| cause.name.clone()))
+            .chain(disks);
+        links.extend(causes.map(|cause| (outage.finding.name.clone(), cause)));
+        add(faults, outage);
+    }
+    // The first link of a fault wins, unless it would close a cycle.
+    for (name, cause) in links {
+        if root(faults, &cause).is_some_and(|root| root.name != name)
+            && let Some(fault) = faults.get_mut(&name)
+        {
+            fault.finding.cause.get_or_insert(cause);
+        }
+    }
+    let effects = faults
+        .iter()
+        .filter(|(_, fault)| fault.finding.cause.is_some());
+    let effects: Vec<_> = effects
+        .filter_map(|(name, _)| Some((name.clone(), root(faults, name)?.clone())))
+        .collect();
+    for (name, root) in effects {
+        attribute(faults, &name, root);
+    }
+}
+
+fn root<'a>(faults: &'a Faults, name: &str) -> Option<&'a Finding> {
+    let chain = std::iter::successors(faults.get(name), |fault| {
+        faults.get(fault.finding.cause.as_ref()?)
+    });
+    chain.last().map(|fault| &fault.finding)
+}
+
+/// Makes an outage name its cause, and the cause name the service.
+fn attribute(faults: &mut Faults, name: &str, root: Finding) -> Option<()> {
+    let fault = faults.get_mut(name)?;
+    let effect = &mut fault.finding;
+    let is_direct = effect.cause.replace(root.name.clone()).as_ref() == Some(&root.name);
+    if !rule::OUTAGES.contains(&effect.rule()) || fault.after.is_none() {
+        return None;
+    }
+    if root.level > Level::Degraded {
+        fault.after = None;
+    }
+    // The service that waits for a lost node knows how to get its data back.
+    let remedy = effect
+        .next
+        .clone()
+        .filter(|_| is_direct && root.rule() == rule::NODE_LOST);
+    if remedy.is_none() {
+        effect.reason += &format!("; probable cause: {}", root.title);
+        effect.next = root.next.or(effect.next.take());
+    }
+    let effect = effect.clone();
+    let cause = &mut faults.get_mut(&root.name)?.finding;
+    if cause.level <= Level::Degraded && !rule::OUTAGES.contains(&cause.rule()) {
+        cause.level = cause.level.min(effect.level);
+    }
+    if cause.last_lines.is_empty() && is_direct && !rule::OUTAGES.contains(&cause.rule()) {
+        cause.last_lines = effect.last_lines;
+    }
+    cause.next = remedy.or(cause.next.take());
+    cause.affects.extend(effect.services);
+    Some(())
+}
+
+/// Pairs each warning with the faults that would make it redundant.
+fn warnings(view: &ClusterView, faults: &Faults) -> Vec<(String, String)> {
+    let mut links = Vec::new();
+    for name in faults.keys() {
+        let (rule, subject) = split(name);
+        let worse = match rule {
+            rule::DISK_FILLING => rule::DISK_FULL,
+            rule::VOLUME_FILLING => rule::VOLUME_FULL,
+            rule::CERTIFICATE_ENDING => rule::CERTIFICATE_INVALID,
+            _ => continue,
+        };
+        links.push((name.clone(), format!("{worse}/{subject}")));
+    }
+    for lost in view
+        .cluster
+        .registers()
+        .filter(|r| !view.cluster.health(r.node).holds_claims())
+    {
+        let volumes = lost
+            .report
+            .copies
+            .iter()
+            .map(|copy| format!("{}/{}", rule::UNPROTECTED, copy.volume));
+        links.extend(volumes.map(|name| (name, format!("{}/{}", rule::NODE_LOST, lost.node))));
+    }
+    links
+}
+
+/// The service itself, then the services of its namespace that it needs, nearest first.
+fn upstream<'a>(desired: &'a Desired, key: &'a ServiceKey) -> Vec<&'a ServiceKey> {
+    let mut found = vec![key];
+    for at in 0..MAX_UPSTREAM {
+        let Some(service) = found.get(at).and_then(|key| desired.services.get(*key)) else {
+            break;
+        };
+        for other in needs(key.namespace(), service) {
+            let other = desired
+                .services
+                .get_key_value(&other)
+                .map(|(other, _)| other);
+            found
+                .extend(other.filter(|other| found.len() < MAX_UPSTREAM && !found.contains(other)));
+        }
+    }
+    found
+}
+
+/// Many files have no `depends_on`, but name the database in a variable: `DB_HOST=db`, `postgres://app@db:5432/app`.
+fn needs(namespace: &str, service: &Service) -> impl Iterator<Item = ServiceKey> {
+    let declared = service
+        .spec
+        .depends_on
+        .iter()
+        .map(|dependency| dependency.service.clone());
+    let variables = service
+        .spec
+        .environment
+        .iter()
+        .filter(|(_, value)| value.len() <= MAX_ADDRESS);
+    let named = variables.filter_map(move |(name, value)| {
+        let is_address = ["HOST", "SERVER", "ADDR"]
+            .iter()
+            .any(|word| name.contains(word));
+        let address = value
+            .split_once("://")
+            .map(|(_, rest)| rest)
+            .or(is_address.then_some(value.as_str()))?;
+        ServiceKey::new(
+            namespace,
+            address.rsplit('@').next()?.split([':', '/']).next()?,
+        )
+        .ok()
+    });
+    declared
+        .filter(move |other| other.namespace() == namespace)
+        .chain(named)
+}

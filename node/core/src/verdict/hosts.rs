@@ -1,0 +1,150 @@
+//! Faults of nodes, and the problems that nodes report.
+
+use std::collections::BTreeSet;
+
+use dunlin_state::desired::Service;
+use dunlin_state::model::{
+    Availability, Claim, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Problem, ServiceKey,
+};
+
+use super::{Fault, Faults, LATER_MS, add, rule, split};
+use crate::cluster::ClusterView;
+use crate::cluster::liveness::NodeHealth;
+
+pub(super) fn faults(view: &ClusterView) -> Faults {
+    let mut faults = Faults::new();
+    for register in view.cluster.registers() {
+        let (report, health) = (&register.report, view.cluster.health(register.node));
+        let problems = report.problems.iter().filter_map(|problem| match health {
+            NodeHealth::Alive | NodeHealth::Suspect => Some(reported(problem)),
+            // Its services may be well elsewhere by now, so the report only keeps its alert open.
+            NodeHealth::Gone if !is_of_proxy(problem) => Some(Fault::new(
+                problem.alert.clone(),
+                Level::Changing,
+                problem.text.clone(),
+            )),
+            NodeHealth::Gone | NodeHealth::Left => None,
+        });
+        for fault in problems.chain(of_node(view, register.node, report)) {
+            add(&mut faults, fault);
+        }
+    }
+    faults
+}
+
+fn is_of_proxy(problem: &Problem) -> bool {
+    [
+        rule::REQUESTS,
+        rule::CERTIFICATE_ENDING,
+        rule::CERTIFICATE_INVALID,
+    ]
+    .contains(&split(&problem.alert).0)
+}
+
+fn reported(problem: &Problem) -> Fault {
+    let level = problem.level().min(Level::Changing);
+    let mut fault = Fault::new(problem.alert.clone(), level, problem.text.clone());
+    if let Some(impact) = &problem.impact {
+        if let (rule::REQUESTS, [key]) = (split(&problem.alert).0, impact.services.as_slice()) {
+            fault = Fault::of_service(rule::REQUESTS, key, level, problem.text.clone());
+        }
+        fault.finding.services.clone_from(&impact.services);
+        fault.finding.last_lines.clone_from(&impact.last_lines);
+        fault = fault.next(&impact.next);
+    }
+    fault.namespace.clone_from(&problem.namespace);
+    fault.after = (level < Level::Unknown).then(|| if is_of_proxy(problem) { LATER_MS } else { 0 });
+    fault
+}
+
+fn of_node(view: &ClusterView, node: NodeId, report: &NodeReport) -> Option<Fault> {
+    let name = &report.name;
+    let intent = view.desired.nodes.get(&node);
+    let is_worked_on = intent.is_some_and(|i| i.availability == Availability::Drained);
+    match view.cluster.health(node) {
+        NodeHealth::Gone if !is_worked_on => {
+            let title = format!("node {name} does not answer");
+            let mut fault = Fault::new(
+                format!("{}/{node}", rule::NODE_LOST),
+                Level::Degraded,
+                title,
+            );
+            fault.finding.reason = fate(view, report);
+            Some(fault.after(0).next(format!(
+                "start {name} again; if it is gone for good, `dunlin remove {name}`"
+            )))
+        }
+        NodeHealth::Alive | NodeHealth::Suspect if !report.disk_ok => {
+            let title = format!("the disk of node {name} is full or refuses writes");
+            let fault = Fault::new(
+                format!("{}/{name}", rule::DISK_FULL),
+                Level::Degraded,
+                title,
+            );
+            Some(fault.after(0).next(format!(
+                "free space on {name}; `dunlin image prune` removes unused images"
+            )))
+        }
+        _ => None,
+    }
+}
+
+/// Says what happens to the replicas of a lost node.
+fn fate(view: &ClusterView, report: &NodeReport) -> String {
+    let has_data = |claim: &&Claim| {
+        let service = view.desired.services.get(&claim.slot.service);
+        let mounts = service
+            .into_iter()
+            .flat_map(|service| &service.spec.volumes);
+        let mut volumes = mounts.filter_map(|mount| mount.pinning(&claim.slot));
+        !claim.phase.has_ended() && volumes.any(|volume| !volume.is_anonymous())
+    };
+    let tied = report.claims.iter().filter(has_data);
+    let tied: BTreeSet<String> = tied.map(|claim| claim.slot.service.to_string()).collect();
+    match (report.replicas(), Vec::from_iter(tied).join(", ").as_str()) {
+        (0, _) => String::new(),
+        (1, "") => "it ran 1 replica".to_owned(),
+        (count, "") => format!("it ran {count} replicas"),
+        (_, tied) => format!("it has the data of {tied}"),
+    }
+}
+
+/// Says why the other findings may be incomplete.
+pub(super) fn unchecked<'a>(
+    view: &ClusterView,
+    services: impl Iterator<Item = (&'a ServiceKey, &'a Service)>,
+) -> Option<Finding> {
+    let mut alive = view
+        .cluster
+        .alive()
+        .filter_map(|node| view.cluster.register(node));
+    let title = if view.desired_known {
+        // Nodes report their worst problems first, so a report with a harmless one has all that matter.
+        let is_full = |report: &NodeReport| {
+            report
+                .problems
+                .iter()
+                .filter(|p| p.level().is_wrong())
+                .count()
+                >= MAX_PROBLEMS
+        };
+        let name = &alive
+            .find(|register| is_full(&register.report))?
+            .report
+            .name;
+        format!("node {name} reports only its {MAX_PROBLEMS} worst problems")
+    } else {
+        "this node has not received the cluster's state yet".to_owned()
+    };
+    let measured =
+        services.filter(|(_, s)| !s.spec.traffic.http.is_empty() || !s.spec.volumes.is_empty());
+    Some(Finding {
+        services: measured.map(|(key, _)| key.clone()).collect(),
+        ..Fault::new(
+            format!("{}/cluster", rule::UNCHECKED),
+            Level::Unknown,
+            title,
+        )
+        .finding
+    })
+}

@@ -1,0 +1,344 @@
+//! Judges a service by its replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_state::desired::Service;
+use dunlin_state::model::{
+    Claim, FailedStart, Health, Level, Mode, NodeId, Phase, ServiceKey, Slot, Trial,
+};
+
+use super::{Fault, LATER_MS, SOON_MS, rule};
+use crate::cluster::liveness::NodeHealth;
+use crate::cluster::{ClusterView, volumes};
+use crate::placement::{Reason, Verdict};
+use crate::planning::explain::{Explanation, Sources, default_message, explain, ready_count};
+use crate::services::depend::Gate;
+
+/// Milliseconds that a replica may take to get a node, and to become ready.
+const START_MS: u64 = 60_000;
+
+/// Milliseconds for which a replica that has failed must run before it counts as ready.
+const RETRY_MS: u64 = 10_000;
+
+/// Services whose placement is explained in one evaluation. Each explanation reads all claims of all nodes.
+const MAX_EXPLAINED: usize = 64;
+
+#[derive(Clone, Copy)]
+pub(super) struct Replica<'a> {
+    pub(super) node: NodeId,
+    pub(super) node_name: &'a str,
+    pub(super) health: NodeHealth,
+    pub(super) claim: &'a Claim,
+    /// Whether it has just been restarted and has never proven itself. It may be ready only until its next crash.
+    is_retried: bool,
+}
+
+impl Replica<'_> {
+    fn is_ready(&self) -> bool {
+        self.claim.ready && !self.is_retried || self.claim.phase == Phase::Completed
+    }
+
+    /// Whether it was in this phase since it was last ready. A new revision begins without a past.
+    fn has_been(&self, phase: Phase) -> bool {
+        let mut unready = self
+            .claim
+            .history
+            .iter()
+            .rev()
+            .take_while(|step| self.is_retried || !step.ready);
+        self.claim.phase == phase
+            || self.claim.trial != Trial::Pending && unready.any(|step| step.phase == phase)
+    }
+
+    /// Whether it has not been ready since a crash, perhaps of an earlier revision. A new deploy alone mends nothing.
+    fn follows_crash(&self) -> bool {
+        let mut unready = self
+            .claim
+            .history
+            .iter()
+            .rev()
+            .take_while(|step| !step.ready);
+        unready.any(|step| matches!(step.phase, Phase::BackOff | Phase::CrashLoop))
+    }
+
+    fn is_overdue(&self, wall: u64) -> bool {
+        let unready = self
+            .claim
+            .history
+            .iter()
+            .rev()
+            .take_while(|step| !step.ready);
+        let since = unready.last().map_or(self.claim.since, |step| step.at);
+        // A clock that is far ahead must not hide the fault.
+        wall.abs_diff(since) >= START_MS
+    }
+
+    fn fault(&self, key: &ServiceKey, level: Level, wall: u64) -> Fault {
+        let (claim, node) = (self.claim, self.node_name);
+        if self.health == NodeHealth::Suspect {
+            let reason = format!("its node {node} misses its probes");
+            return Fault::of_service(rule::UNREADY, key, Level::Unknown, reason);
+        }
+        let has_exited = [Phase::BackOff, Phase::CrashLoop, Phase::Failed]
+            .into_iter()
+            .any(|phase| self.has_been(phase));
+        let exit = claim.last_exit.as_ref().filter(|_| has_exited);
+        let is_oom = exit.is_some_and(|exit| exit.oom);
+        let how = is_oom.then(|| "it exceeds its memory limit".to_owned());
+        let how = how.or_else(|| claim.message.clone());
+        let how = how.or_else(|| Some(format!("exited with code {}", exit?.code)));
+        let how = how.or_else(|| default_message(claim)).unwrap_or_default();
+        let unready = |level| {
+            let reason = format!("its replica on {node} is not ready ({how})");
+            Fault::of_service(rule::UNREADY, key, level, reason)
+        };
+        let mut fault = if self.has_been(Phase::CrashLoop) {
+            let reason = format!("it crashes again and again on node {node}: {how}");
+            Fault::of_service(rule::CRASH_LOOP, key, level, reason).after(SOON_MS)
+        } else if self.is_overdue(wall) {
+            unready(level).after(0)
+        } else if has_exited || self.follows_crash() || claim.health == Some(Health::Unhealthy) {
+            unready(level).after(START_MS)
+        } else {
+            return unready(Level::Changing);
+        };
+        fault.finding.last_lines = exit.map(|exit| exit.last_words.clone()).unwrap_or_default();
+        fault.next(match claim.phase {
+            _ if is_oom => "raise its memory limit and deploy again".to_owned(),
+            Phase::Failed => format!(
+                "its restart policy does not restart it: fix the cause, then `dunlin restart {key}`"
+            ),
+            _ => format!("read `dunlin logs {key}`"),
+        })
+    }
+}
+
+pub(super) struct Replicas<'a> {
+    view: &'a ClusterView,
+    wall: u64,
+    /// With the last claims of lost nodes.
+    all: BTreeMap<&'a ServiceKey, Vec<Replica<'a>>>,
+    explained: usize,
+}
+
+impl<'a> Replicas<'a> {
+    pub(super) fn new(view: &'a ClusterView, wall: u64) -> Self {
+        let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for register in view.cluster.registers() {
+            let (node, node_name) = (register.node, register.report.name.as_str());
+            let health = view.cluster.health(node);
+            for claim in &register.report.claims {
+                all.entry(&claim.slot.service).or_default().push(Replica {
+                    node,
+                    node_name,
+                    health,
+                    claim,
+                    is_retried: matches!(claim.trial, Trial::Failed(_))
+                        && claim
+                            .started_at
+                            .is_some_and(|at| at.abs_diff(wall) < RETRY_MS),
+                });
+            }
+        }
+        Self {
+            view,
+            wall,
+            all,
+            explained: 0,
+        }
+    }
+
+    /// The replicas on nodes that are not lost.
+    pub(super) fn of(&self, key: &ServiceKey) -> impl Iterator<Item = Replica<'a>> {
+        let all = self.all.get(key).into_iter().flatten().copied();
+        all.filter(|replica| replica.health.holds_claims())
+    }
+
+    pub(super) fn serves(&self, key: &ServiceKey) -> bool {
+        self.of(key)
+            .any(|replica| replica.health == NodeHealth::Alive && replica.is_ready())
+    }
+
+    /// Finds what keeps the service from serving its clients in full. `requests` is what the proxies report.
+    pub(super) fn outage(
+        &mut self,
+        key: &ServiceKey,
+        service: &Service,
+        requests: Option<Fault>,
+    ) -> Option<Fault> {
+        let lacking = self.lacking(key, service);
+        // A failing replica explains failing requests.
+        let is_explained = lacking
+            .as_ref()
+            .is_some_and(|fault| fault.finding.level <= Level::Degraded);
+        let is_worse = |fault: &Fault| !is_explained || fault.finding.level == Level::Down;
+        requests
+            .filter(|fault| self.serves(key) && is_worse(fault))
+            .or(lacking)
+    }
+
+    fn lacking(&mut self, key: &ServiceKey, service: &Service) -> Option<Fault> {
+        let wanted = match service.spec.mode {
+            _ if service.is_job() => return None,
+            Mode::Replicated => service.wanted_replicas() as usize,
+            Mode::Global => self
+                .explain(key)
+                .map_or(self.of(key).count(), |found| found.wanted as usize),
+        };
+        let ready = self
+            .of(key)
+            .filter(|replica| replica.health == NodeHealth::Alive && replica.is_ready());
+        let mut slots: BTreeSet<Slot> = service
+            .closed_slots()
+            .into_iter()
+            .map(Slot::Replica)
+            .collect();
+        slots.extend(ready.map(|replica| replica.claim.slot.slot));
+        let ready = slots.len();
+        if ready >= wanted {
+            return None;
+        }
+        let level = if ready == 0 {
+            Level::Down
+        } else {
+            Level::Degraded
+        };
+        let unready = self
+            .of(key)
+            .filter(|replica| !slots.contains(&replica.claim.slot.slot));
+        let mut faults: Vec<Fault> = unready
+            .map(|replica| replica.fault(key, level, self.wall))
+            .collect();
+        slots.extend(self.of(key).map(|replica| replica.claim.slot.slot));
+        if slots.len() < wanted {
+            faults.push(self.vacancy(key, service, &slots, level));
+        }
+        let mut worst = faults
+            .into_iter()
+            .min_by_key(|fault| (fault.finding.level, fault.after.is_none(), fault.after))?;
+        if wanted > 1 {
+            worst.finding.reason =
+                format!("{}; {}", ready_count(ready, wanted), worst.finding.reason);
+        }
+        Some(worst)
+    }
+
+    fn vacancy(
+        &mut self,
+        key: &ServiceKey,
+        service: &Service,
+        held: &BTreeSet<Slot>,
+        level: Level,
+    ) -> Fault {
+        let fault =
+            |level, reason| Fault::of_service(rule::UNREADY, key, level, reason).after(START_MS);
+        if let Some(wait) = Gate::of(self.view).wait(key, service) {
+            return fault(
+                if wait.in_vain { level } else { Level::Changing },
+                format!("it {}", wait.text),
+            );
+        }
+        let (reason, nodes) = self
+            .explain(key)
+            .map(|found| (found.cause, found.nodes))
+            .unwrap_or_default();
+        let reason = reason.unwrap_or_else(|| "a replica has no node".to_owned());
+        let mut refusals = Vec::new();
+        for node in &nodes {
+            match &node.verdict {
+                Verdict::Fit { .. } if held.contains(&Slot::Node(node.node)) => {}
+                Verdict::Fit { .. } => return fault(Level::Changing, reason),
+                Verdict::Refused(reasons) => refusals.extend(reasons),
+            }
+        }
+        let lost = self.lost_node(key, service, held);
+        let of_data = refusals
+            .iter()
+            .find(|reason| lost.is_some() && matches!(reason, Reason::DataElsewhere(_)));
+        let next = of_data.map_or_else(
+            || format!("`dunlin explain {key}` says what each node lacks"),
+            |reason| reason.fix(),
+        );
+        let mut fault = fault(level, reason).next(next);
+        fault.finding.cause = lost.map(|node| format!("{}/{node}", rule::NODE_LOST));
+        fault
+    }
+
+    /// The lost node that ran a vacant slot, or has its data.
+    fn lost_node(
+        &self,
+        key: &ServiceKey,
+        service: &Service,
+        held: &BTreeSet<Slot>,
+    ) -> Option<NodeId> {
+        let cluster = &self.view.cluster;
+        let slot = (0..service.wanted_replicas())
+            .map(Slot::Replica)
+            .find(|slot| !held.contains(slot))?;
+        let homes = volumes::lacks(cluster, key, &service.spec, slot, cluster.me());
+        let ran = self.all.get(key).into_iter().flatten();
+        let ran = ran.filter(|replica| {
+            replica.claim.slot.slot == slot && replica.claim.revision == service.revision
+        });
+        let mut nodes = homes
+            .iter()
+            .map(|home| home.node)
+            .chain(ran.map(|replica| replica.node));
+        nodes.find(|node| cluster.health(*node) == NodeHealth::Gone)
+    }
+
+    /// Explains from the registers alone, so that every node gets the same answer.
+    fn explain(&mut self, key: &ServiceKey) -> Option<Explanation> {
+        self.explained += 1;
+        let cluster = &self.view.cluster;
+        let own_refusal = |revision: &str| {
+            let mut failed = cluster.register(cluster.me())?.report.failed_starts.iter();
+            let failed =
+                failed.find(|start| start.service == *key && start.revision == revision)?;
+            Some(Reason::FailedHere {
+                reason: failed.reason.clone(),
+                retry_s: FailedStart::RETRY_MS / 1_000,
+            })
+        };
+        let sources = Sources {
+            cluster,
+            desired: &self.view.desired,
+            last_round: None,
+            pending: Vec::new(),
+            own_refusal: &own_refusal,
+        };
+        (self.explained <= MAX_EXPLAINED).then(|| explain(key, &sources))?
+    }
+
+    /// Finds a replica that gets traffic although the health check of its image fails.
+    pub(super) fn unhealthy(&self, key: &ServiceKey) -> Option<Fault> {
+        let replica = self
+            .of(key)
+            .find(|r| r.claim.ready && r.claim.health == Some(Health::Unhealthy))?;
+        let why = replica
+            .claim
+            .message
+            .as_deref()
+            .unwrap_or("its health check fails");
+        let reason = format!("its replica on {} is unhealthy: {why}", replica.node_name);
+        let fault = Fault::of_service(rule::UNHEALTHY, key, Level::Warning, reason);
+        Some(fault.after(LATER_MS).next(format!(
+            "read `dunlin logs {key}`, or correct its `healthcheck`"
+        )))
+    }
+}
+
+/// The level and summary of a running service without findings.
+pub(super) fn when_well(service: &Service) -> (Level, String) {
+    let text = match service.wanted_replicas() as usize {
+        _ if service.is_job() => "a job, which runs and ends".to_owned(),
+        _ if service.spec.mode == Mode::Global => {
+            "it is ready on every node that can run it".to_owned()
+        }
+        0 if service.wakes() => "it sleeps until a client connects".to_owned(),
+        0 => return (Level::Stopped, "it has no replicas".to_owned()),
+        wanted if service.closed_slots().len() == wanted => "it has done its work".to_owned(),
+        wanted => ready_count(wanted, wanted),
+    };
+    (Level::Ok, text)
+}

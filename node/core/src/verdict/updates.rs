@@ -1,0 +1,135 @@
+//! Judges a service by its rollout, its registry and its runs.
+
+use dunlin_state::desired::Service;
+use dunlin_state::model::{Level, Outcome, RETRIED_UPDATE, ServiceKey};
+
+use super::replicas::Replica;
+use super::{Fault, LATER_MS, SOON_MS, rule};
+use crate::cluster::ClusterView;
+use crate::images::updates::{self, UpdateFaultKind};
+
+/// Milliseconds for which a registry may be unreachable without an alert.
+const UNREACHABLE_MS: u64 = 3_600_000;
+
+/// Milliseconds for which a failed run is recent enough for an alert.
+const JOB_RECENT_MS: u64 = 24 * 3_600_000;
+
+/// Finds why the newest specification does not run everywhere.
+pub(super) fn rollout<'a>(
+    key: &ServiceKey,
+    service: &Service,
+    replicas: impl Iterator<Item = Replica<'a>>,
+) -> Option<Fault> {
+    let fault = |level, reason| Fault::of_service(rule::UPDATE_FAILED, key, level, reason);
+    let failed = |reason| fault(Level::Warning, reason).after(SOON_MS);
+    let (rollout, undo) = (&service.rollout, || {
+        format!("fix and deploy again, or `dunlin rollback {key}`")
+    });
+    if let Some(update) = updates::failed(key, service) {
+        return Some(failed(update.text).next(update.hint));
+    }
+    match rollout.failure() {
+        Some(why) if rollout.paused => {
+            return Some(failed(format!("its update failed; rollout paused: {why}")).next(undo()));
+        }
+        Some(why) if rollout.is_rollback => {
+            let next =
+                format!("fix and deploy again, or stay with this version: `dunlin restart {key}`");
+            return Some(
+                failed(format!("its update failed and was rolled back: {why}")).next(next),
+            );
+        }
+        _ => {}
+    }
+    if let Some(reason) = failed_hook(service) {
+        return Some(failed(reason).next(undo()));
+    }
+    let outdated = replicas.filter(|r| {
+        !service.allows(r.claim.slot.slot, &r.claim.revision) && !r.claim.phase.has_ended()
+    });
+    let retried = outdated.map(|r| {
+        r.claim
+            .message
+            .as_ref()
+            .filter(|text| text.starts_with(RETRIED_UPDATE))
+    });
+    let changing =
+        |reason: &str| Fault::of_service(rule::UPDATING, key, Level::Changing, reason.to_owned());
+    match retried.max() {
+        _ if rollout.paused => Some(
+            changing("a user has paused its rollout")
+                .next(format!("`dunlin rollout resume {key}`")),
+        ),
+        Some(Some(why)) => Some(failed(why.clone()).after(LATER_MS).next(undo())),
+        Some(None) => Some(changing("its replicas are being updated")),
+        None => None,
+    }
+}
+
+fn failed_hook(service: &Service) -> Option<String> {
+    let hooks = [
+        ("pre-deploy", service.pre_hook()),
+        ("post-deploy", service.post_hook()),
+    ];
+    hooks.into_iter().find_map(|(which, run)| {
+        let end = service.jobs.runs.get(&run?)?.result.as_ref()?;
+        let why = end.reason.as_deref().unwrap_or("no reason was recorded");
+        (end.outcome != Outcome::Succeeded).then(|| format!("its {which} hook has failed: {why}"))
+    })
+}
+
+/// Names the failed update in the outage that it causes.
+pub(super) fn blame(service: &Service, outage: &mut Fault, update: &Fault) {
+    let (rollout, finding) = (&service.rollout, &mut outage.finding);
+    if rollout.paused
+        && update.finding.level.is_wrong()
+        && finding.level <= Level::Degraded
+        && finding.cause.is_none()
+    {
+        let which = if rollout.unattended {
+            "an automatic"
+        } else {
+            "its"
+        };
+        finding.reason = format!("{which} update failed, rollout paused; {}", finding.reason);
+        finding.next.clone_from(&update.finding.next);
+    }
+}
+
+pub(super) fn registry(key: &ServiceKey, service: &Service, view: &ClusterView) -> Option<Fault> {
+    let living = view
+        .cluster
+        .registers()
+        .filter(|r| view.cluster.health(r.node).holds_claims());
+    let found = updates::fault(key, service, living.map(|register| &register.report))?;
+    let (level, after) = match found.kind {
+        UpdateFaultKind::Failed | UpdateFaultKind::RolledBack => return None,
+        UpdateFaultKind::Refused => (Level::Warning, SOON_MS),
+        UpdateFaultKind::Unchecked => (Level::Unknown, UNREACHABLE_MS),
+    };
+    Some(
+        Fault::of_service(rule::REGISTRY, key, level, found.text)
+            .after(after)
+            .next(found.hint),
+    )
+}
+
+pub(super) fn job(key: &ServiceKey, job: &Service, wall: u64) -> Option<Fault> {
+    let ends = job.jobs.runs.values().filter_map(|run| run.result.as_ref());
+    let last = ends
+        .filter(|end| end.outcome != Outcome::Cancelled)
+        .max_by_key(|end| end.at)?;
+    (job.is_job() && last.outcome == Outcome::Failed).then(|| {
+        let mut fault = Fault::of_service(
+            rule::JOB_FAILED,
+            key,
+            Level::Warning,
+            last.reason.clone().unwrap_or_default(),
+        );
+        fault.finding.title = format!("job {key} has failed");
+        fault.after = (wall <= last.at.saturating_add(JOB_RECENT_MS)).then_some(0);
+        fault.next(format!(
+            "read `dunlin logs {key}`, then `dunlin job run {key}`"
+        ))
+    })
+}

@@ -1,0 +1,108 @@
+//! Judges the certificate that this node presents for a host.
+
+use dunlin_state::model::{HttpRoute, Level};
+
+use super::wanted::Source;
+use super::{Certificates, authority, now};
+
+const DAY: u64 = 86_400;
+
+/// Why clients refuse a host's certificate, or soon will.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateFault {
+    pub level: Level,
+    /// Whether clients still accept it.
+    pub is_valid: bool,
+    pub text: String,
+    pub next: String,
+}
+
+impl Certificates {
+    pub(crate) fn fault(&self, route: &HttpRoute) -> Option<CertificateFault> {
+        let host = route.host.as_str();
+        let (source, unusable, is_unorderable) = self.with_state(|state| {
+            (
+                state.needs.get(host).cloned(),
+                state.unusable.get(host).cloned(),
+                state.unorderable.contains(host),
+            )
+        });
+        let (source, trouble) = (source?, self.trouble(host));
+        let (is_public, is_internal) = (
+            source == Source::Public,
+            matches!(source, Source::Internal | Source::Fallback),
+        );
+        let is_unorderable = is_unorderable && is_public;
+        let why = match &trouble {
+            _ if is_unorderable => ": no node can order a public one (ACME)".to_owned(),
+            Some(trouble) => format!(": {trouble}"),
+            None => String::new(),
+        };
+        let fault = |level, is_valid, what: &str| {
+            Some(CertificateFault {
+                level,
+                is_valid,
+                text: format!("the certificate of {host} {what}{why}"),
+                next: self.next_step(host, &source, is_unorderable),
+            })
+        };
+        if let Some(what) = unusable {
+            return fault(
+                if route.plain {
+                    Level::Degraded
+                } else {
+                    Level::Down
+                },
+                false,
+                &what,
+            );
+        }
+        let Some(shown) = self
+            .shown(host)
+            .filter(|shown| is_internal || shown.by != authority::BY)
+        else {
+            return match (why.is_empty(), route.needs_tls()) {
+                (true, _) => fault(Level::Changing, false, "is being issued"),
+                // Its file asks for plain HTTP, and nobody has asked for a certificate.
+                (false, false) if route.plain && is_unorderable => None,
+                (false, false) => fault(Level::Warning, false, "is not trusted by browsers"),
+                (false, true) => fault(Level::Down, false, "is not trusted by browsers"),
+            };
+        };
+        let late = match source {
+            Source::Secret(_) => 14 * DAY,
+            // Short-lived certificates are renewed when a third of their time is left.
+            Source::Public => (shown.until().saturating_sub(shown.ready.from) / 6).min(10 * DAY),
+            Source::Internal | Source::Fallback => DAY,
+        };
+        let left = shown.until().saturating_sub(now());
+        let when = match left / DAY {
+            0 => "ends today".to_owned(),
+            1 => "ends tomorrow".to_owned(),
+            days => format!("ends in {days} days"),
+        };
+        (left < late || is_unorderable).then(|| fault(Level::Warning, true, &when))?
+    }
+
+    fn next_step(&self, host: &str, source: &Source, is_unorderable: bool) -> String {
+        match source {
+            Source::Secret(secret) => format!(
+                "put a valid chain and key into its secret: `dunlin -n {} secret update {} FILE`",
+                secret.namespace(),
+                secret.name()
+            ),
+            Source::Public if !is_unorderable => format!(
+                "point {host} at a node whose ports 80 and 443 are open, then `dunlin https retry`"
+            ),
+            Source::Public if self.acme().is_some() => {
+                "a wildcard needs a daemon with `--acme-dns`".to_owned()
+            }
+            Source::Public => {
+                "`dunlin https enable EMAIL` orders certificates from Let's Encrypt".to_owned()
+            }
+            Source::Internal | Source::Fallback => {
+                "start a node with the role admin, which signs it".to_owned()
+            }
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Detects the problems of the sites that this node's HTTP proxy serves: failing requests and bad certificates.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_core::verdict::requests::{Counts, Meter, Probe};
+use dunlin_core::verdict::rule;
+use dunlin_ingress::http_proxy::{CertificateFault, HttpProxyView};
+use dunlin_lb::http::Router;
+use dunlin_state::model::{Level, Problem, ServiceKey};
+use dunlin_state::route::RouteTable;
+use futures::future::join_all;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::problems::problem;
+use crate::Monitor;
+use crate::operations::logs::last_lines;
+
+/// A visitor would have given up by then.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+struct Site {
+    /// The revision that got the counted requests; `None` while no replica was ready.
+    revision: Option<String>,
+    meter: Meter,
+    /// At most one.
+    probe: JoinSet<Probe>,
+    problem: Option<Problem>,
+}
+
+#[derive(Default)]
+pub(super) struct Sites {
+    all: BTreeMap<ServiceKey, Site>,
+    certificates: Vec<Problem>,
+}
+
+impl Sites {
+    /// Whether there is a site to look at, or to forget.
+    pub(super) fn exist(&self, table: &RouteTable) -> bool {
+        !self.all.is_empty()
+            || table
+                .services
+                .values()
+                .any(|route| !route.traffic.http.is_empty())
+    }
+
+    pub(super) fn problems(&self) -> impl Iterator<Item = &Problem> {
+        self.all
+            .values()
+            .flat_map(|site| &site.problem)
+            .chain(&self.certificates)
+    }
+
+    pub(super) async fn look(&mut self, context: &Monitor) {
+        let Some(view) = &context.traffic.http_proxy else {
+            return;
+        };
+        let table = context.traffic.routes.borrow().clone();
+        self.certificates = certificates(view, &table);
+        let mut totals: BTreeMap<ServiceKey, Counts> = BTreeMap::new();
+        for tally in view.tallies() {
+            let counts = totals.entry(tally.service).or_default();
+            counts.begun += tally.begun;
+            counts.answered += tally.statuses.iter().sum::<u64>();
+            counts.failed += tally.statuses[4];
+        }
+        let Ok(desired) = context
+            .engine
+            .ask(|engine| Arc::clone(engine.desired()))
+            .await
+        else {
+            return;
+        };
+        self.all.retain(|key, _| totals.contains_key(key));
+        let now = u64::try_from(context.info.started.elapsed().as_millis()).unwrap_or_default();
+        for (key, totals) in totals {
+            let serves = table
+                .services
+                .get(&key)
+                .is_some_and(|route| !route.backends.is_empty());
+            let revision = desired
+                .services
+                .get(&key)
+                .filter(|_| serves)
+                .map(|service| service.revision.clone());
+            let site = self.all.entry(key.clone()).or_default();
+            if revision.is_none() || revision != site.revision {
+                (site.revision, site.probe) = (revision, JoinSet::new());
+                site.meter.restart(totals);
+            }
+            site.meter.count(totals, now);
+            site.probe(key, view, now);
+        }
+        join_all(
+            self.all
+                .iter_mut()
+                .map(|(key, site)| site.report(key, context)),
+        )
+        .await;
+    }
+}
+
+impl Site {
+    fn probe(&mut self, key: ServiceKey, view: &HttpProxyView, now: u64) {
+        if let Some(Ok(probe)) = self.probe.try_join_next() {
+            self.meter.probed(probe, now);
+        }
+        if self.revision.is_some() && self.probe.is_empty() && self.meter.wants_probe(now) {
+            let proxy = Arc::clone(&view.proxy);
+            self.probe.spawn(async move {
+                match timeout(PROBE_TIMEOUT, proxy.probe(&key)).await {
+                    Ok(Some(..500)) => Probe::Answered,
+                    Ok(_) => Probe::Failed,
+                    Err(_elapsed) => Probe::TimedOut,
+                }
+            });
+        }
+    }
+
+    /// The problem changes only with its level, since every change is gossiped to all nodes.
+    async fn report(&mut self, key: &ServiceKey, context: &Monitor) {
+        let Some((level, text)) = self.meter.fault().filter(|_| self.revision.is_some()) else {
+            self.problem = None;
+            return;
+        };
+        if self
+            .problem
+            .as_ref()
+            .is_some_and(|known| known.level() == level)
+        {
+            return;
+        }
+        let port = silent_port(context, key)
+            .map(|port| format!("check that it serves HTTP on port {port}, and "));
+        let next = format!(
+            "{}read `dunlin logs {key}`; if a deploy caused it, `dunlin rollback {key}`",
+            port.unwrap_or_default()
+        );
+        let found = problem(
+            format!("{}/{key}", rule::REQUESTS),
+            Some(key.namespace().to_owned()),
+            &text,
+        );
+        let mut found = found.affecting(vec![key.clone()], level, &next);
+        if let Some(impact) = found.impact.as_mut().filter(|_| level != Level::Unknown) {
+            impact.last_lines = last_lines(context, key.clone()).await.unwrap_or_default();
+        }
+        self.problem = Some(found);
+    }
+}
+
+/// The port of a route whose latest failure was a missing answer, not one of the service.
+fn silent_port(context: &Monitor, key: &ServiceKey) -> Option<u16> {
+    let mut tallies = context.traffic.http_proxy.as_ref()?.tallies().into_iter();
+    let tally =
+        tallies.find(|tally| tally.service == *key && matches!(tally.last_failure, 502 | 504))?;
+    let router = Router::new(&context.traffic.routes.borrow());
+    let entry = router.entries().find(|entry| {
+        entry.service == *key && entry.route.host == tally.host && entry.route.path == tally.path
+    })?;
+    entry.port.as_ref().map(|port| port.target)
+}
+
+fn certificates(view: &HttpProxyView, table: &RouteTable) -> Vec<Problem> {
+    let mut hosts: BTreeMap<&str, (CertificateFault, Vec<ServiceKey>)> = BTreeMap::new();
+    for (key, service) in &table.services {
+        for (route, fault) in service
+            .traffic
+            .http
+            .iter()
+            .filter_map(|route| Some((route, view.fault(route)?)))
+        {
+            let level = fault.level;
+            let (worst, services) = hosts.entry(&route.host).or_insert((fault, Vec::new()));
+            worst.level = worst.level.min(level);
+            services.push(key.clone());
+            services.dedup();
+        }
+    }
+    let problems = hosts.into_iter().map(|(host, (fault, services))| {
+        let rule = if fault.is_valid {
+            rule::CERTIFICATE_ENDING
+        } else {
+            rule::CERTIFICATE_INVALID
+        };
+        let namespace = services.first().map(|key| key.namespace().to_owned());
+        problem(format!("{rule}/{host}"), namespace, &fault.text).affecting(
+            services,
+            fault.level,
+            &fault.next,
+        )
+    });
+    problems.collect()
+}
