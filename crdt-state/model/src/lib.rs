@@ -3,6 +3,7 @@
 //!
 //! This crate holds only data and its rules. Deciding, merging and storing happen in the crates that depend on it.
 
+mod acme;
 mod address;
 mod alert;
 mod autoscale;
@@ -27,6 +28,7 @@ mod order;
 mod outputs;
 mod panel;
 mod policy;
+mod port_problem;
 mod ports;
 mod preferences;
 mod project;
@@ -42,13 +44,15 @@ mod standby;
 mod template;
 mod text;
 mod traffic;
+mod verdict;
 mod vip;
 mod volume;
 mod window;
 
+pub use acme::AcmeSetting;
 pub use address::{OwnAddress, PacketFacts, Segment};
 pub use alert::{
-    ALERT_RULE_PREFIX, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_NOTICES, MAX_PROBLEMS, Notice,
+    ALERT_RULE_PREFIX, Impact, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_NOTICES, MAX_PROBLEMS, Notice,
     NoticeStage, Problem, Receiver, alert_text,
 };
 pub use autoscale::{Aim, Autoscale, Load, MAX_SCALED, Metric, ScaleDecision, ScaleStamp, Season};
@@ -87,6 +91,7 @@ pub use outputs::{
 };
 pub use panel::{OpenIdAccount, PanelLogin, PanelSite};
 pub use policy::{MAX_PREEMPTED, Policy, Preempted};
+pub use port_problem::PortProblem;
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};
 pub use preferences::{Preference, Preferred, ScoreWeights, SpreadRule};
 pub use project::ProjectFiles;
@@ -112,6 +117,7 @@ pub use text::BadWord;
 pub use traffic::{
     BadCidr, Balance, Cidr, EndpointMode, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy,
 };
+pub use verdict::{ClusterStatus, Finding, Level, ServiceVerdict};
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{
     BadVolumeName, Given, HeldVolume, MAX_VOLUME_NAME, MAX_VOLUMES, Succession, VolumeId,

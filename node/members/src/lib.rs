@@ -3,6 +3,7 @@
 pub mod access;
 pub mod cluster;
 mod clustered;
+mod incidents;
 pub mod join;
 pub mod maintenance;
 pub mod node;

@@ -9,6 +9,7 @@ mod mail;
 mod matrix;
 mod problems;
 mod rules;
+mod sites;
 #[cfg(test)]
 mod tests;
 
