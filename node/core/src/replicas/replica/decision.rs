@@ -411,7 +411,10 @@ fn beaten_by(held: &LocalReplica, service: &Service, view: &ClusterView) -> Opti
         .filter(|(node, _)| view.cluster.is_trusted(*node))
         .filter(|(node, _)| !service.spec.placement.excludes(*node))
         .find(|(node, other)| {
-            let better = beats((node, other), (&me, &held.claim)).is_gt();
+            let better = match elder_stays(service, [other, &held.claim]) {
+                true => (other.started_at, *node) < (held.claim.started_at, me),
+                false => beats((node, other), (&me, &held.claim)).is_gt(),
+            };
             // A quorum may refuse the successor a moment after it has opened its port.
             let is_unproven = is_member(service)
                 && held.claim.leaving
@@ -427,6 +430,20 @@ fn beaten_by(held: &LocalReplica, service: &Service, view: &ClusterView) -> Opti
             }
         })
         .map(|(node, _)| node)
+}
+
+/// Whether a partition has left two copies of a quorum's member, of which the younger has started empty.
+fn elder_stays(service: &Service, claims: [&Claim; 2]) -> bool {
+    let is_copy = |claim: &&Claim| {
+        claim.ready && claim.moved_from.is_none() && claim.revision == service.revision
+    };
+    is_member(service)
+        && service
+            .spec
+            .volumes
+            .iter()
+            .all(|mount| mount.pinning(&claims[0].slot).is_none())
+        && claims.iter().all(is_copy)
 }
 
 /// Whether the other replica may stop at any moment for an update that this one already has. Yielding to it now could

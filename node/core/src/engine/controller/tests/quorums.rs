@@ -152,3 +152,27 @@ fn an_update_does_not_take_the_majority_while_a_member_is_stopped() {
     cluster.run(20_000);
     assert_eq!(cluster.lowest, 2);
 }
+
+#[test]
+fn members_outlast_the_empty_copies_of_a_node_that_was_cut_off() {
+    let mut cluster = running(5, false);
+    let before = nodes(&cluster);
+    let idle: Vec<_> = (0..5)
+        .map(node_id)
+        .filter(|node| !before.contains(node))
+        .collect();
+    cluster.split(&idle);
+    assert!(
+        cluster
+            .run_until(60_000, |cluster| cluster
+                .claims()
+                .filter(|(_, claim)| claim.ready)
+                .count()
+                == 6)
+            .is_some()
+    );
+    cluster.heal();
+    cluster.run(20_000);
+    assert!(is_whole(&cluster));
+    assert_eq!(nodes(&cluster), before);
+}
