@@ -1,7 +1,7 @@
 //! Detects problems that only this host can see, such as filling disks and late backups.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dunlin_base::clock::wall_millis;
@@ -13,7 +13,7 @@ use dunlin_runtime::VolumeRoot;
 use dunlin_state::model::{
     Level, LogTarget, MAX_ALERT_NAME, Problem, Receiver, ServiceKey, VolumeId, alert_text,
 };
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::rules::Rules;
@@ -25,6 +25,9 @@ const EVERY: Duration = Duration::from_secs(10);
 
 /// Users' rules are compared at every third check, since they need all metrics.
 const RULES_EVERY: u64 = 3;
+
+/// The container engine is asked for its folders at every thirtieth check: the answer costs it several processes.
+const FOLDERS_EVERY: u64 = 30;
 
 /// Interval between checks of requests and certificates, if a service names a host.
 const SITES: Duration = Duration::from_secs(2);
@@ -63,7 +66,7 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
         requests.set_missed_tick_behavior(MissedTickBehavior::Delay);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         lines.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut host, mut before) = (Vec::new(), Vec::new());
+        let (mut host, mut before, mut folders) = (Vec::new(), Vec::new(), Vec::new());
         let (mut sites, mut routes, mut checks) =
             (Sites::default(), context.traffic.routes.clone(), 0);
         loop {
@@ -73,8 +76,14 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
                 Ok(()) = routes.changed(), if !has_sites => continue,
                 _ = tick.tick() => {
                     let rules = (checks % RULES_EVERY == 0).then_some(&mut rules);
+                    // Not at the first check, when the engine has not been found yet.
+                    if checks % FOLDERS_EVERY == 1
+                        && let Ok(disks) = timeout(SITES, context.runtimes.image_disks()).await
+                    {
+                        folders = disks.into_iter().map(|disk| disk.folder).collect();
+                    }
                     checks += 1;
-                    let found = look(&context, &host, rules).await;
+                    let found = look(&context, &host, rules, folders.clone()).await;
                     host = as_before(found, &host);
                 }
                 _ = lines.tick(), if rules.search_logs() => rules.search(&context).await,
@@ -105,7 +114,12 @@ pub(super) fn as_before(mut found: Vec<Problem>, before: &[Problem]) -> Vec<Prob
     found
 }
 
-async fn look(context: &Monitor, before: &[Problem], rules: Option<&mut Rules>) -> Vec<Problem> {
+async fn look(
+    context: &Monitor,
+    before: &[Problem],
+    rules: Option<&mut Rules>,
+    of_engine: Vec<PathBuf>,
+) -> Vec<Problem> {
     let asked = context.engine.ask(|engine| {
         let mut secrets = engine.desired().items.secrets.iter();
         let volumes = engine.report().volumes.into_iter().map(|held| held.volume);
@@ -138,7 +152,7 @@ async fn look(context: &Monitor, before: &[Problem], rules: Option<&mut Rules>) 
     let (name, now) = (node.clone(), wall_millis());
     let disks = tokio::task::spawn_blocking(move || {
         let full_in = history.disk_full_in(now);
-        disks(&name, &data_dir, &volumes, &was_full, full_in)
+        disks(&name, (&data_dir, &of_engine), &volumes, &was_full, full_in)
     });
     let mut found = disks.await.unwrap_or_default();
     found.extend(context.engine.ask(unverified).await.unwrap_or_default());
@@ -218,10 +232,10 @@ fn unshipped(context: &Monitor, node: &str) -> Vec<Problem> {
     problems.collect()
 }
 
-/// Finds nearly full disks among those that hold the data directory and the volumes.
+/// Finds nearly full disks among those that hold the data directory, the volumes and the images.
 fn disks(
     node: &str,
-    data_dir: &Path,
+    (data_dir, of_engine): (&Path, &[PathBuf]),
     volumes: &[(VolumeId, Vec<ServiceKey>)],
     was_full: &[String],
     full_in: Option<u64>,
@@ -230,9 +244,10 @@ fn disks(
     let daemon = (data_dir.to_owned(), None);
     let volumes = volumes.iter().filter(|(volume, _)| !volume.is_files());
     let volumes = volumes.map(|used| (root.path(&used.0), Some(used)));
+    let images = of_engine.iter().map(|folder| (folder.clone(), None));
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
-    for (path, volume) in std::iter::once(daemon).chain(volumes) {
+    for (path, volume) in std::iter::once(daemon).chain(volumes).chain(images) {
         let Ok(space) = rustix::fs::statvfs(&path) else {
             continue;
         };
@@ -246,6 +261,11 @@ fn disks(
                 format!("volume {volume} on node {node}"),
                 Some(volume.namespace().to_owned()),
             ),
+            None if path != data_dir => (
+                format!("disk-filling/{node}{}", path.display()),
+                format!("the disk of {} on node {node}", path.display()),
+                None,
+            ),
             None => (
                 format!("disk-filling/{node}"),
                 format!("the disk of node {node}"),
@@ -257,7 +277,7 @@ fn disks(
             size: bytes(space.f_blocks),
             free: bytes(space.f_bavail),
         };
-        let soon = full_in.filter(|full| volume.is_none() && *full < SOON_MS);
+        let soon = full_in.filter(|full| path == data_dir && *full < SOON_MS);
         let text = match (disk.filling(was_full.contains(&rule)), soon) {
             (Some(used), _) => format!("{what} is {used} % full: {} are left", size(disk.free)),
             (None, Some(full)) if disk.used().is_some_and(|used| used >= HALF) => {
@@ -345,9 +365,15 @@ mod tests {
     #[test]
     fn a_disk_is_reported_once_with_its_volumes() {
         let dir = tempfile::tempdir().unwrap();
-        let full = disks("a", dir.path(), &[], &["disk-filling/a".to_owned()], None);
+        let full = disks(
+            "a",
+            (dir.path(), &[]),
+            &[],
+            &["disk-filling/a".to_owned()],
+            None,
+        );
         assert!(full.len() <= 1, "{full:?}");
         let absent = dir.path().join("absent");
-        assert_eq!(disks("a", &absent, &[], &[], None), []);
+        assert_eq!(disks("a", (&absent, &[]), &[], &[], None), []);
     }
 }
