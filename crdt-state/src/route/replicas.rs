@@ -143,6 +143,7 @@ mod tests {
     use super::*;
     use crate::model::{Segment, ServiceSpec, Slot, SlotId};
 
+    // docs/operate/security.md: forged packets
     #[test]
     fn a_node_gets_only_into_the_networks_of_services_that_it_may_run() {
         let (own, other) = (NodeId::from_bytes([1; 32]), NodeId::from_bytes([2; 32]));

@@ -53,6 +53,7 @@ pub(super) fn deploy(one: &ProjectService) -> Map<String, Value> {
     put(&mut out, "update_config", update.unwrap_or_default());
     let rollback = spec.rollback.as_ref().map(policy);
     put(&mut out, "rollback_config", rollback.unwrap_or_default());
+    put(&mut out, "endpoint_mode", json!(spec.traffic.endpoint_mode));
     out
 }
 

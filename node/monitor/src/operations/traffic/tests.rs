@@ -28,7 +28,7 @@ fn end(n: u8) -> Endpoint {
 /// A ready replica in slot `n` on node `n`.
 fn replica(n: u8) -> Replica {
     Replica {
-        addresses: std::collections::BTreeMap::new(),
+        addresses: BTreeMap::new(),
         service: web(),
         slot: Slot::Replica(n.into()),
         node: id(n),
