@@ -220,7 +220,7 @@ fn a_second_replica_on_the_data_of_the_first_needs_a_word() {
     }
     fs::write(&file, database("    deploy: {replicas: 2}")).expect("it is written");
     run("deploy -p shop").expect(6, &[why]);
-    run("-n shop explain db").expect(0, &["no", "two replicas would write to shop_data"]);
+    run("-n shop explain --nodes db").expect(0, &["no", "two replicas would write to shop_data"]);
     run("-n shop scale --yes db=2").expect(0, &[]);
     // The service has run with two replicas before, so no new confirmation is needed.
     run("-n shop scale db=1").expect(0, &[]);

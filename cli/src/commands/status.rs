@@ -40,6 +40,16 @@ pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failu
         .client
         .status(&ConvergenceQuery { namespace, service })
         .await?;
+    // A check with a mistyped name must not stay green.
+    if let Some(namespace) = context
+        .namespace
+        .as_ref()
+        .filter(|_| status.services.is_empty())
+    {
+        return Err(Failure::usage(format!(
+            "namespace {namespace} has no services"
+        )));
+    }
     match context.json {
         true => context.out.json(&status)?,
         false => print(&status, args.all, &mut context.out)?,
@@ -132,9 +142,11 @@ pub(super) async fn report(
         }
         fails |= finding.level == Level::Down && is_of_requests(finding);
     }
-    let down = verdicts
-        .iter()
-        .filter(|verdict| verdict.level == Level::Down);
+    let down = verdicts.iter().filter(|verdict| {
+        verdict.findings.iter().any(|finding| {
+            finding.level == Level::Down && !finding.rule().starts_with("certificate-")
+        })
+    });
     let failing: Vec<_> = down.map(|verdict| &verdict.service).collect();
     super::http_proxy::report(request, &failing, context).await?;
     Ok(match waited {

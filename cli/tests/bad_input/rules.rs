@@ -128,7 +128,12 @@ fn reports_a_failed_update_while_the_old_one_runs() {
 
     update("paused", "exit 3", "", "");
     let paused = "rollout paused: 1 of 2 slots failed";
-    expect_shown(&node, "paused", &["ready", paused], &[paused]);
+    expect_shown(
+        &node,
+        "paused",
+        &["ready", paused],
+        &["rollout paused", "code 3"],
+    );
     // A manual rollback is what the user asked for, so it is no failure.
     node.ask(&["rollback", "paused"]).expect(0, &["2/2 ready"]);
 

@@ -112,6 +112,14 @@ impl Service {
     pub fn target(&self, slot: Slot) -> (&str, &Arc<ServiceSpec>) {
         let held = match (self.rollout.canary, slot) {
             (Some(canary), Slot::Replica(index)) => index >= canary,
+            // The failed version may have migrated the only replica's data, so only a user may bring the old one back.
+            (None, Slot::Replica(_))
+                if self.replicas == 1
+                    && self.rollout.unattended
+                    && self.rollout.failure().is_some() =>
+            {
+                false
+            }
             (Some(_) | None, Slot::Replica(_) | Slot::Node(_)) => self.rollout.paused,
         };
         match &self.rollout.previous {

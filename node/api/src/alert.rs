@@ -241,7 +241,7 @@ impl AlertAddress {
                 lacks("helo= needs a host name")
             }
             AlertService::Mail if self.recipients().is_empty() => lacks(
-                "the address of a mail server lacks the recipient: smtp://USER:PASSWORD@HOST:587/?to=MAIL&from=MAIL",
+                "the address of a mail server lacks the recipient: smtp://USER:PASSWORD@HOST:587/?to=MAIL&from=MAIL (write / ? # in a password as %2F %3F %23)",
             ),
             AlertService::Mail if !self.sender().contains('@') => {
                 lacks("the address of a mail server lacks the sender: add &from=MAIL")
@@ -259,7 +259,11 @@ impl AlertAddress {
 
     /// The mail recipients, from the `to` parameter.
     pub fn recipients(&self) -> Vec<String> {
-        let to = self.url.query("to").unwrap_or_default();
+        let to = self
+            .url
+            .parameters()
+            .filter_map(|(key, value)| (key == "to").then_some(value));
+        let to = to.collect::<Vec<_>>().join(",");
         let all = to.split(',').map(|one| one.trim().to_owned());
         all.filter(|one| is_mail_address(one)).collect()
     }

@@ -146,7 +146,14 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
             add(&mut faults, fault);
         }
         let others = [
-            updates::registry(key, service, view),
+            updates::registry(key, service, view).map(|mut fault| {
+                // The lost node may be the only one that could ask the registry.
+                let lost = outage
+                    .as_ref()
+                    .and_then(|outage| outage.finding.cause.clone());
+                fault.finding.cause = lost.filter(|_| fault.finding.level == Level::Unknown);
+                fault
+            }),
             updates::job(key, service, now.wall),
             ports::fault(&view.cluster, key, service),
         ];

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use dunlin_api::{
-    ChangeResponse, HistoryEntry as Change, RevisionEntry, RevisionList, RolloutStatus,
+    ChangeResponse, ErrorCode, HistoryEntry as Change, RevisionEntry, RevisionList, RolloutStatus,
     RolloutStep, op,
 };
 use dunlin_base::views::rollouts::BY;
@@ -19,6 +19,24 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
     let (caller, service, request) = (call.caller, call.target, call.body);
     let by = Some(format!("{BY}{}", caller.author()));
     if request.step == RolloutStep::Rollback {
+        let is_undone = |engine: &Engine, key: &ServiceKey| {
+            let rollout = &engine.desired().services.get(key)?.rollout;
+            Some(rollout.unattended && rollout.is_rollback)
+        };
+        let asked = service.clone();
+        if context
+            .engine
+            .ask(move |engine| is_undone(engine, &asked))
+            .await?
+            == Some(true)
+        {
+            return Err(Failure::new(
+                ErrorCode::Refused,
+                format!(
+                    "the previous revision of {service} is an automatic update that failed; choose one of `dunlin diff {service} --list` with --to"
+                ),
+            ));
+        }
         // Otherwise the next member would take the bad version as soon as this one is well again.
         let asked = service.clone();
         for service in context

@@ -285,7 +285,9 @@ fn closing(notice: &Notice, view: &ClusterView) -> Option<String> {
         }
         return (view.cluster.health(node) == NodeHealth::Alive).then(|| notice.text.clone());
     }
-    if !view.isolation.is_over() {
+    let is_own = [rule::DISK_FILLING, rule::DISK_FULL].contains(&rule)
+        && subject.split('/').next() == Some(&view.name(view.me()));
+    if !is_own && !view.isolation.is_over() {
         // The fault may go on where this node cannot see it.
         return None;
     }

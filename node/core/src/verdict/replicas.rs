@@ -83,6 +83,7 @@ impl Replica<'_> {
             .into_iter()
             .any(|phase| self.has_been(phase));
         let exit = claim.last_exit.as_ref().filter(|_| has_exited);
+        let has_run = claim.last_exit.is_some() || claim.started_at.is_some();
         let is_oom = exit.is_some_and(|exit| exit.oom);
         let how = is_oom.then(|| "it exceeds its memory limit".to_owned());
         let how = how.or_else(|| claim.message.clone());
@@ -93,7 +94,12 @@ impl Replica<'_> {
             Fault::of_service(rule::UNREADY, key, level, reason)
         };
         let mut fault = if self.has_been(Phase::CrashLoop) {
-            let reason = format!("it crashes again and again on node {node}: {how}");
+            let what = if has_run {
+                "crashes again and again"
+            } else {
+                "cannot be started"
+            };
+            let reason = format!("it {what} on node {node}: {how}");
             Fault::of_service(rule::CRASH_LOOP, key, level, reason).after(SOON_MS)
         } else if self.is_overdue(wall) {
             unready(level).after(0)
@@ -108,6 +114,7 @@ impl Replica<'_> {
             Phase::Failed => format!(
                 "its restart policy does not restart it: fix the cause, then `dunlin restart {key}`"
             ),
+            _ if !has_run => format!("read `dunlin explain {key}`"),
             _ => format!("read `dunlin logs {key}`"),
         })
     }

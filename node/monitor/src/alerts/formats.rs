@@ -43,6 +43,7 @@ impl Letter {
                     (0, solved) => format!("{solved} problems are solved"),
                     (1, 0) => "1 problem".to_owned(),
                     (wrong, 0) => format!("{wrong} problems"),
+                    (1, solved) => format!("1 problem, {solved} solved"),
                     (wrong, solved) => format!("{wrong} problems, {solved} solved"),
                 }
             }

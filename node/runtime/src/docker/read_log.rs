@@ -62,7 +62,13 @@ impl Inner {
         let known = engine.inspect(&container).await.map_err(unreadable)?;
         let all = query.attempt.is_none() || labelled.id == labelled.made_for;
         let begun = if all { 0 } else { begun(&known) };
-        let files = log_files::path(&known).filter(|_| !engine.remote);
+        // Podman's lines have whole seconds, and its `json-file` is no JSON.
+        let begun = if engine.is_podman {
+            (begun / SECOND * SECOND).saturating_sub(1)
+        } else {
+            begun
+        };
+        let files = log_files::path(&known).filter(|_| !engine.remote && !engine.is_podman);
         let piece = match in_files(files, query, begun).await {
             Some(piece) => piece,
             None => {
