@@ -24,6 +24,7 @@ use crate::cluster::liveness::NodeHealth;
 /// The rules that name findings and alerts.
 pub mod rule {
     pub const NODE_LOST: &str = "node-lost";
+    pub const ENGINE_LOST: &str = "engine-lost";
     pub const UNREADY: &str = "service-unready";
     pub const CRASH_LOOP: &str = "crash-loop";
     pub const REQUESTS: &str = "requests-failing";

@@ -10,6 +10,7 @@ use dunlin_state::model::{
 use super::{Fault, Faults, LATER_MS, add, rule, split};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
+use crate::placement::resolve_runtime;
 
 pub(super) fn faults(view: &ClusterView) -> Faults {
     let mut faults = Faults::new();
@@ -85,8 +86,34 @@ fn of_node(view: &ClusterView, node: NodeId, report: &NodeReport) -> Option<Faul
                 "free space on {name}; `dunlin image prune` removes unused images"
             )))
         }
+        NodeHealth::Alive => without_engine(view, report),
         _ => None,
     }
+}
+
+/// Containers may have ended unnoticed while their engine does not answer.
+fn without_engine(view: &ClusterView, report: &NodeReport) -> Option<Fault> {
+    let unseen = report.claims.iter().filter(|claim| {
+        let service = view.desired.services.get(&claim.slot.service);
+        let spec = service.and_then(|service| service.spec_of(&claim.revision));
+        !claim.phase.has_ended()
+            && spec.is_some_and(|spec| resolve_runtime(spec, &report.facts.runtimes).is_err())
+    });
+    let services: BTreeSet<_> = unseen.map(|claim| claim.slot.service.clone()).collect();
+    services.first()?;
+    let name = &report.name;
+    let title = format!("the container engine of node {name} does not answer");
+    let mut fault = Fault::new(
+        format!("{}/{name}", rule::ENGINE_LOST),
+        Level::Unknown,
+        title,
+    );
+    fault.finding.services = services.into_iter().collect();
+    Some(
+        fault
+            .after(LATER_MS)
+            .next(format!("restart Docker or Podman on {name}")),
+    )
 }
 
 /// Says what happens to the replicas of a lost node.
