@@ -61,7 +61,7 @@ pub(crate) struct Fault {
     pub(crate) namespace: Option<String>,
     /// Milliseconds for which it must last to raise an alert. With `None` it only keeps an alert open.
     pub(crate) after: Option<u64>,
-    /// For an outage: the service, the services that it needs, and the ids and names of their nodes.
+    /// For an outage: the service, the services that it needs, and their nodes as `ID`, `NAME` and `NAME/NAMESPACE`.
     pub(crate) upstream: BTreeSet<String>,
 }
 

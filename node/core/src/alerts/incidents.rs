@@ -254,9 +254,9 @@ fn continues(alert: &str, fault: &str) -> bool {
 /// The service or node of an alert that can make other services fail, as [`Fault::upstream`] names it.
 fn origin(alert: &str) -> Option<&str> {
     match split(alert) {
-        (rule::NODE_LOST | rule::DISK_FULL | rule::VOLUME_FULL, subject) => {
-            subject.split('/').next()
-        }
+        (rule::NODE_LOST | rule::DISK_FULL, node) => Some(node),
+        // Only its own project: otherwise it would hide every outage on the node.
+        (rule::VOLUME_FULL, subject) => subject.rsplit_once('/').map(|(place, _)| place),
         (rule, service) => rule::OUTAGES.contains(&rule).then_some(service),
     }
 }

@@ -34,11 +34,13 @@ pub(super) fn link(
         outage
             .upstream
             .extend(needed.iter().map(ToString::to_string));
-        outage.upstream.extend(
-            hosts
-                .iter()
-                .flat_map(|host| [host.node.to_string(), host.node_name.to_owned()]),
-        );
+        outage.upstream.extend(hosts.iter().flat_map(|host| {
+            [
+                host.node.to_string(),
+                host.node_name.to_owned(),
+                format!("{}/{}", host.node_name, key.namespace()),
+            ]
+        }));
         let is_stopped =
             |key: &&&ServiceKey| view.desired.services.get(**key).is_some_and(|s| !s.running);
         if let Some(stopped) = needed

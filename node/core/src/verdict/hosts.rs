@@ -97,7 +97,7 @@ fn without_engine(view: &ClusterView, report: &NodeReport) -> Option<Fault> {
         let service = view.desired.services.get(&claim.slot.service);
         let spec = service.and_then(|service| service.spec_of(&claim.revision));
         !claim.phase.has_ended()
-            && spec.is_some_and(|spec| resolve_runtime(spec, &report.facts.runtimes).is_err())
+            && spec.is_some_and(|spec| resolve_runtime(spec, &report.runtimes).is_err())
     });
     let services: BTreeSet<_> = unseen.map(|claim| claim.slot.service.clone()).collect();
     services.first()?;
