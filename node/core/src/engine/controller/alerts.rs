@@ -64,11 +64,13 @@ impl Controller {
                     &old.closed_ports,
                     &old.failed_starts,
                     &old.unchecked_tags,
+                    &old.runtimes,
                     old.disk_ok,
                 ) == (
                     &new.closed_ports,
                     &new.failed_starts,
                     &new.unchecked_tags,
+                    &new.runtimes,
                     new.disk_ok,
                 )
         });

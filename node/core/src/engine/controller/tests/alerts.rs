@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dunlin_state::desired::Item;
-use dunlin_state::model::{ContentId, ItemKey, NodeId, Problem, Receiver};
+use dunlin_state::model::{ContentId, ItemKey, Level, NodeId, Problem, Receiver};
 
 use super::test_cluster::{TestCluster, key, node_id, process_spec};
 use crate::alerts::Alert;
@@ -219,4 +219,30 @@ fn the_receivers_of_one_namespace_leave_room_for_other_alerts() {
     cluster.report_problems(node_id(0), (0..31).map(problem).collect());
     cluster.run(60_000);
     assert_eq!(sent(&cluster).last(), Some(&(problem(30).alert, false)));
+}
+
+#[test]
+fn a_full_volume_hides_no_outage_of_another_project() {
+    let mut cluster = cluster(1);
+    cluster.deploy("blog/web", process_spec(), 1);
+    let problem = |alert: &str, service, level| {
+        let problem = Problem {
+            alert: alert.to_owned(),
+            namespace: None,
+            text: "text".to_owned(),
+            impact: None,
+        };
+        vec![problem.affecting(vec![key(service)], level, "next")]
+    };
+    cluster.report_problems(
+        node_id(0),
+        problem("volume-full/n0/shop/data", "shop/db", Level::Degraded),
+    );
+    cluster.run(10_000);
+    cluster.report_problems(
+        node_id(0),
+        problem("requests-failing/blog/web", "blog/web", Level::Down),
+    );
+    cluster.run(45_000);
+    assert!(sent(&cluster).contains(&("requests-failing/blog/web".to_owned(), false)));
 }
