@@ -20,7 +20,7 @@ const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 /// Reports the URLs of the deployed services, and any problem that keeps the HTTP proxy from serving them.
 pub(super) async fn report(
     request: &DeployRequest,
-    failing: &[&ServiceKey],
+    fails_at: impl Fn(&ServiceKey, &str) -> bool,
     context: &mut Context,
 ) -> Result<(), Failure> {
     let named = request
@@ -49,7 +49,7 @@ pub(super) async fn report(
                 Some(known) => {
                     if let Some(url) = url(&shown, known) {
                         let text = match silence(&list, known) {
-                            None if failing.contains(&&known.service) => {
+                            None if fails_at(&known.service, &url) => {
                                 format!("{name} fails at {url}")
                             }
                             None => format!("{name} answers at {url}"),

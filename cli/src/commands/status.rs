@@ -6,6 +6,7 @@ use clap::Args;
 use dunlin_api::{
     ClusterStatus, ConvergenceQuery, DeployRequest, Exit, Finding, Level, ServiceVerdict,
 };
+use dunlin_state::model::ServiceKey;
 use tokio::time::{Instant, sleep};
 
 use crate::context::Context;
@@ -142,13 +143,16 @@ pub(super) async fn report(
         }
         fails |= finding.level == Level::Down && is_of_requests(finding);
     }
-    let down = verdicts.iter().filter(|verdict| {
-        verdict.findings.iter().any(|finding| {
-            finding.level == Level::Down && !finding.rule().starts_with("certificate-")
+    let fails_at = |service: &ServiceKey, url: &str| {
+        let own = verdicts
+            .iter()
+            .filter(|verdict| verdict.service == *service);
+        own.flat_map(|verdict| &verdict.findings).any(|finding| {
+            finding.level == Level::Down
+                && (url.starts_with("https:") || !finding.rule().starts_with("certificate-"))
         })
-    });
-    let failing: Vec<_> = down.map(|verdict| &verdict.service).collect();
-    super::http_proxy::report(request, &failing, context).await?;
+    };
+    super::http_proxy::report(request, fails_at, context).await?;
     Ok(match waited {
         Some(Exit::Ok) if fails => Exit::Failed,
         waited => waited.unwrap_or(Exit::Ok),
