@@ -274,7 +274,13 @@ fn disks(
         };
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
         let disk = Disk {
-            size: bytes(space.f_blocks),
+            // As for `df`, space that is reserved for root is neither used nor free.
+            size: bytes(
+                space
+                    .f_blocks
+                    .saturating_sub(space.f_bfree)
+                    .saturating_add(space.f_bavail),
+            ),
             free: bytes(space.f_bavail),
         };
         let soon = full_in.filter(|full| path == data_dir && *full < SOON_MS);
