@@ -18,7 +18,7 @@ use super::problems::problem;
 use crate::Monitor;
 use crate::operations::logs::last_lines;
 
-/// A visitor would have given up by then.
+/// A slower answer counts as a failure, because few clients wait longer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]

@@ -63,7 +63,7 @@ impl Certificates {
         else {
             return match (why.is_empty(), route.needs_tls()) {
                 (true, _) => fault(Level::Changing, false, "is being issued"),
-                // Its file asks for plain HTTP, and nobody has asked for a certificate.
+                // The route allows plain HTTP, and no node can order its certificate.
                 (false, false) if route.plain && is_unorderable => None,
                 (false, false) => fault(Level::Warning, false, "is not trusted by browsers"),
                 (false, true) => fault(Level::Down, false, "is not trusted by browsers"),
