@@ -278,6 +278,14 @@ class Host(Namespace):
     def ask(self, *words: str) -> str:
         return run(OPTIONS.binary, "--host", self.api, *words)
 
+    def refuses(self, expected: str, *words: str) -> None:
+        done = subprocess.run([OPTIONS.binary, "--host", self.api, *words], capture_output=True, text=True)
+        said = done.stdout + done.stderr
+        require(done.returncode != 0 and expected in said, f"`{' '.join(words)}` ended with {done.returncode}: {said}")
+
+    def log(self) -> str:
+        return str((OPTIONS.work / f"{self.name}.log").read_text())
+
     def nodes(self) -> dict[str, Any]:
         return {node["name"]: node for node in json.loads(self.ask("nodes", "--json"))}
 
@@ -370,3 +378,31 @@ def beside(first: Host, name: str) -> Host:
     host.router, host.uplink = first.router, first.uplink
     host.router.attach(host)
     return host
+
+
+def report(what: str, figure: str) -> None:
+    print(f"  {what:<66} {figure}", flush=True)
+
+
+def found(first: Host) -> str:
+    """Starts a cluster and returns its ticket."""
+    first.start()
+    until(f"{first.name} answers", first.nodes)
+    return first.ask("ticket", "--role", "admin", "--uses", "99").split()[-1]
+
+
+def all_alive(*hosts: Host) -> float:
+    names = {host.name for host in hosts}
+
+    def wait(host: Host) -> float:
+        return until(f"{host.name} sees all nodes alive", lambda: host.alive() >= names)
+
+    return sum(map(wait, hosts))
+
+
+def cluster(first: Host, *others: Host) -> str:
+    ticket = found(first)
+    for host in others:
+        host.start("--join", ticket)
+    all_alive(first, *others)
+    return ticket

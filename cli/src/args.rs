@@ -4,11 +4,11 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::commands::docker::{compose, images, port, service, stack, swarm};
 use crate::commands::{
-    add, alert, audit, backup, completions, context, cordon, cp, deploy, diff, doctor, down, drain,
-    events, exec, explain, history, https, image, inspect, item, job, join, label, leave, login,
-    logout, logs, ls, maintenance, man, metrics, namespace, nodes, panel, plan, ps, rebalance,
-    remove, restart, rm, rollout, routes, run, scale, ship, start, state, stats, status, stop,
-    ticket, token, user, version, volume, webhook,
+    add, address, admit, alert, audit, backup, completions, context, cordon, cp, deploy, diff,
+    doctor, down, drain, events, exec, explain, history, https, image, inspect, item, job, join,
+    label, leave, login, logout, logs, ls, maintenance, man, metrics, namespace, nodes, panel,
+    plan, ps, rebalance, remove, restart, rm, rollout, routes, run, scale, ship, start, state,
+    stats, status, stop, ticket, token, upgrade, user, version, volume, webhook,
 };
 #[cfg(feature = "daemon")]
 use crate::{
@@ -118,8 +118,14 @@ pub enum Command {
     Add(add::AddArgs),
     /// Join this host's daemon to a cluster; it must not run any services yet
     Join(join::JoinArgs),
-    /// Print a ticket that lets another host join
+    /// Let in hosts that wait on the LAN
+    Admit(admit::AdmitArgs),
+    /// Print a ticket that lets another host join; list and revoke tickets
     Ticket(ticket::TicketArgs),
+    /// Upgrade Dunlin on all nodes, one at a time
+    Upgrade(upgrade::UpgradeArgs),
+    /// Manage floating addresses, which move to another node when theirs fails
+    Address(address::AddressArgs),
     /// Add, list and remove the people who may use the cluster
     User(user::UserArgs),
     /// Create, list and remove tokens for pipelines and scripts

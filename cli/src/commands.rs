@@ -1,6 +1,8 @@
 //! The commands, one file each.
 
 pub mod add;
+pub mod address;
+pub mod admit;
 pub mod alert;
 pub mod audit;
 pub mod backup;
@@ -75,6 +77,7 @@ pub mod ticket;
 pub mod token;
 #[cfg(feature = "daemon")]
 pub mod up;
+pub mod upgrade;
 pub mod user;
 pub mod version;
 pub mod volume;
@@ -113,6 +116,9 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Add(args) => add::run(&args, context).await,
         Command::Join(args) => join::run(&args, context).await,
         Command::Ticket(args) => ticket::run(&args, context).await,
+        Command::Admit(args) => admit::run(args, context).await,
+        Command::Upgrade(args) => upgrade::run(&args, context).await,
+        Command::Address(args) => address::run(args, context).await,
         Command::User(args) => user::run(args, context).await,
         Command::Token(args) => token::run(args, context).await,
         #[cfg(feature = "daemon")]

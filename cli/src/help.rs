@@ -29,7 +29,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &[
             "nodes",
             "join",
+            "admit",
             "ticket",
+            "upgrade",
+            "address",
             "user",
             "token",
             "drain",

@@ -33,8 +33,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use self::control::{
-    Control, ControlEvent, MAX_MESSAGE, MAX_REQUEST, MAX_RESPONSE, MAX_RPC_TIME, PROBE_TIME,
-    PeerStream, Place, RpcError, StartError, reread_frames,
+    Control, ControlEvent, Lan, MAX_MESSAGE, MAX_REQUEST, MAX_RESPONSE, MAX_RPC_TIME, PROBE_TIME,
+    PeerStream, Place, RpcError, StartError, Visit, reread_frames,
 };
 pub use self::counters::{CounterValues, Counters};
 pub use self::datagram::{Datagram, DatagramSender};

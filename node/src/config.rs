@@ -5,8 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dunlin_core::hosts::lan::Consent;
 use dunlin_gossip::membership::Profile;
 use dunlin_ingress::http_proxy::HttpProxyConfig;
+use dunlin_members::upgrade;
 use dunlin_runtime::ImageSettings;
 use dunlin_state::model::{Cidr, RuntimeKind};
 
@@ -37,6 +39,9 @@ pub struct UpConfig {
     pub images: ImageSettings,
     /// A ticket, or the path of a file that holds one.
     pub join: Option<String>,
+    /// The clusters on the LAN that may take this host while it is alone and empty.
+    pub consent: Consent,
+    pub upgrades: upgrade::Mode,
     /// Runtimes to offer: one of them, or both when `Auto`.
     pub runtime: RuntimeKind,
     pub labels: BTreeMap<String, String>,

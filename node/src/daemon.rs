@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 use dunlin_base::events::record_event;
 use dunlin_base::host;
 use dunlin_base::identity::{Identity, IdentityError};
+use dunlin_core::hosts::lan::Consent;
 use dunlin_core::io::Effect;
 use dunlin_dns::{DnsServer, Suffix};
 use dunlin_gossip::net::{NetError, NetTasks};
@@ -37,7 +38,7 @@ use dunlin_ingress::vips::Vips;
 use dunlin_lb::Publisher;
 use dunlin_lb::proxy::node_link::NodeLinkTask;
 use dunlin_members::cluster::{Belonging, ClusterError};
-use dunlin_members::rejoin;
+use dunlin_members::{clones, rejoin};
 use dunlin_monitor::{Monitor, alerts};
 use dunlin_runtime::secrets::{KeyWriter, SecretVault};
 use dunlin_runtime::{OpenError, RuntimesError};
@@ -147,7 +148,9 @@ pub enum UpError {
 
 /// Runs a node until SIGTERM or SIGINT, or until it has left its cluster. Workloads keep running and are adopted at the
 /// next start, except after leaving. A node that switches to another cluster restarts in-process.
-pub async fn run(config: UpConfig) -> Result<(), UpError> {
+pub async fn run(mut config: UpConfig) -> Result<End, UpError> {
+    let inherited = clones::separate(&config.data_dir)?.filter(|_| config.consent == Consent::None);
+    config.join = config.join.or(inherited);
     loop {
         let mut config = config.clone();
         let data_dir = config.data_dir.clone();
@@ -158,15 +161,19 @@ pub async fn run(config: UpConfig) -> Result<(), UpError> {
         let is_planned = rejoin::is_planned(&data_dir);
         match ended {
             Ok(End::Left) if is_planned => {}
+            Ok(End::Renamed) => {}
             Err(error) if on_trial && is_planned => rejoin::go_back(&data_dir, &error)?,
-            ended => return ended.map(|_end| ()),
+            ended => return ended,
         }
     }
 }
 
-enum End {
+pub enum End {
     Asked,
     Left,
+    Renamed,
+    /// The caller must run the trial of the new program.
+    Upgrade,
 }
 
 /// Runs the node until it stops or leaves its cluster.
@@ -180,17 +187,21 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
     let refusal = parts.refusal.clone();
     let belonging = parts.writer.belonging.clone();
     let mut node = Node::start(parts, &data_dir);
-    let left = node.subjects.members.left.clone();
+    let members = &node.subjects.members;
+    let [left, renamed, upgrading] =
+        [&members.left, &members.renamed, &members.upgrading].map(Clone::clone);
     let result = tokio::select! {
-        _ = terminate.recv() => Ok("stop requested; workloads go on running"),
-        _ = interrupt.recv() => Ok("interrupted; workloads go on running"),
-        () = left.cancelled() => Ok("left the cluster"),
+        _ = terminate.recv() => Ok((End::Asked, "stop requested; workloads go on running")),
+        _ = interrupt.recv() => Ok((End::Asked, "interrupted; workloads go on running")),
+        () = left.cancelled() => Ok((End::Left, "left the cluster")),
+        () = renamed.cancelled() => Ok((End::Renamed, "the node takes another name")),
+        () = upgrading.cancelled() => Ok((End::Upgrade, "upgrading; workloads go on running")),
         reason = refused(refusal) => Err(UpError::NotLetIn(reason)),
         reason = rejoin::in_vain(on_trial, data_dir.clone(), belonging) => Err(UpError::NotLetIn(reason)),
         error = node.failed() => Err(error),
     };
     match &result {
-        Ok(reason) => tracing::info!("stopping: {reason}"),
+        Ok((_, reason)) => tracing::info!("stopping: {reason}"),
         // The CLI prints this error.
         Err(UpError::NotLetIn(_)) => {}
         Err(error) => tracing::error!(%error, "stopping"),
@@ -208,7 +219,7 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
         dunlin_runtime::forget_logs(&data_dir);
         SleepersPorts::forget(&data_dir);
     }
-    result.map(|_reason| if has_left { End::Left } else { End::Asked })
+    result.map(|(end, _)| if has_left { End::Left } else { end })
 }
 
 /// Waits until this node's ticket has been definitively refused.
@@ -364,6 +375,7 @@ fn run_subjects(
             stop.clone().run_until_cancelled_owned(resumed),
             services.data.run(queues.moves, stop.clone()),
             services.images.run(stop.clone()),
+            Box::pin(subjects.members.run(stop.clone())),
             tags::follow(services.clone(), stop.clone()),
             peers::serve(
                 Arc::clone(&subjects),

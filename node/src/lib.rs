@@ -10,12 +10,14 @@ mod seal;
 mod store;
 
 pub use config::{DnsChoice, UpConfig};
-pub use daemon::{UpError, run};
+pub use daemon::{End, UpError, run};
 pub use dunlin_base::identity::IdentityError;
+pub use dunlin_core::hosts::lan::Consent;
 pub use dunlin_gossip::membership::Profile;
 pub use dunlin_ingress::handover;
 pub use dunlin_ingress::http_proxy::{AccountBinding, AcmeConfig, HttpProxyConfig, ListenOn};
 pub use dunlin_ingress::vips::VipError;
 pub use dunlin_members::cluster::{ClusterError, ROOT_FILE, cluster_of, read_root, write_root};
+pub use dunlin_members::upgrade;
 pub use dunlin_runtime::{self as runtime, SecretVault, supervisor};
 pub use dunlin_services::projects::planner;

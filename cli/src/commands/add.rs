@@ -315,6 +315,7 @@ async fn ticket(role: &str, client: &Client) -> Result<Ticket, Failure> {
         ttl_ms: u64::try_from(TICKET_LIFETIME.as_millis()).ok(),
         role: Some(role.to_owned()),
         uses: Some(1),
+        ..TicketRequest::default()
     };
     let text = client.ticket(&request).await?.ticket;
     let ticket: Ticket = text

@@ -58,6 +58,12 @@ async fn empty(
         // Finished replicas stay listed only as a record.
         left.retain(|replica| !replica.phase.has_ended());
         if left.is_empty() {
+            for address in super::address::hand_over(&client, &args.node).await {
+                context.out.note(format!(
+                    "{} keeps the address {address}: no other node can take it",
+                    args.node
+                ))?;
+            }
             if !context.json {
                 context.out.line(format!("{} is empty", args.node))?;
             }

@@ -15,9 +15,9 @@ use clap::Args;
 use clap_complete::Shell;
 use dunlin_api::Exit;
 use dunlin_files::durable;
-use dunlin_trust::Ticket;
 
-use super::{completions, man, ticket};
+use super::join::Way;
+use super::{completions, man};
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -50,7 +50,8 @@ const COMPLETIONS: [(Shell, &str); 3] = [
   dunlin install --start --join TICKET       a host that joins
   dunlin install --root /mnt                 into the image of another host")]
 pub struct InstallArgs {
-    /// The cluster to join: a ticket, a file that holds it, or '-' for standard input
+    /// The cluster to join: a ticket, a file that holds it, or '-' for standard input; `auto` or `auto:CLUSTER`
+    /// for the one on this LAN, once it admits this host
     #[arg(
         long,
         value_name = "TICKET",
@@ -73,7 +74,7 @@ pub fn run(args: &InstallArgs, json: bool, out: &mut Output) -> Result<Exit, Fai
         source,
     })?;
     let join = args.join.as_deref().filter(|ticket| !ticket.is_empty());
-    let ticket = join.map(ticket::read).transpose()?;
+    let ticket = join.map(Way::read).transpose()?;
     if args.start {
         return start::run(&own, ticket.as_ref(), json, out);
     }
@@ -99,7 +100,7 @@ fn show(files: &[PathBuf], root: &Path, out: &mut Output) -> Result<(), Failure>
     Ok(())
 }
 
-fn install(root: &Path, ticket: Option<&Ticket>, own: &Path) -> Result<Vec<PathBuf>, Failure> {
+fn install(root: &Path, ticket: Option<&Way>, own: &Path) -> Result<Vec<PathBuf>, Failure> {
     if root.join(PACKAGED).exists() {
         return Err(Failure::Refused {
             message: "this host has dunlin as a package, which another copy would hide".to_owned(),

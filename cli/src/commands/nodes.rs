@@ -220,6 +220,10 @@ async fn list(quiet: bool, context: &mut Context) -> Result<Exit, Failure> {
                     .note(format!("No direct path to {}: {why}.", node.name))?;
             }
         }
+        // Older daemons and weaker roles have no such list.
+        if let Ok(lan) = context.client.lan().await {
+            super::admit::show(&lan, context)?;
+        }
         if context.client.node().await.is_ok_and(|node| node.removed) {
             let note = "This node was removed from its cluster by an admin: this is the last state that it knew.";
             context.out.note(note)?;

@@ -138,6 +138,7 @@ async fn stopping(context: &mut Context) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
     client.pause().await?;
+    super::address::hand_over(&client, &this.name).await;
     let node = this.id;
     let began = Instant::now();
     loop {

@@ -4,28 +4,97 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use dunlin_api::{Exit, TicketRequest};
-use dunlin_trust::{BadTicket, Ticket};
+use dunlin_trust::{BadTicket, InviteKey, Ticket};
 
 use super::context::io_ticket;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::output::{Cell, Table, to_the_second};
 use crate::words;
 
 /// Arguments of `dunlin ticket`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct TicketArgs {
     /// The new host's role: `node` only runs workloads; `operator`, or `operator:NAMESPACE[,…]`, may also deploy;
     /// `viewer` may read; `admin` may do everything. For people, see `dunlin user add`
     #[arg(long, default_value = "node", value_name = "ROLE")]
     pub role: String,
-    /// How long the ticket is valid [default: 1h]
-    #[arg(long, value_parser = words::duration, value_name = "DURATION")]
+    /// How long the ticket is valid: up to 30d, or 10y for the role node [default: 1h]
+    #[arg(long, value_parser = lifetime, value_name = "DURATION")]
     pub ttl: Option<Duration>,
     /// How many times the ticket may be used [default: unlimited for the role node, else once]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub uses: Option<u32>,
+    /// A label of the hosts that join with the ticket; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
+    pub label: Vec<(String, String)>,
+    #[command(subcommand)]
+    command: Option<TicketCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum TicketCommand {
+    /// List the tickets that can still be used
+    #[command(visible_alias = "list")]
+    Ls,
+    /// Revoke a ticket; hosts that have joined with it stay members
+    #[command(visible_alias = "revoke")]
+    Rm {
+        /// The ticket's id, the ticket itself, or a file that holds it
+        ticket: String,
+    },
+}
+
+fn lifetime(text: &str) -> Result<Duration, String> {
+    match text.strip_suffix('y').map(str::parse::<u32>) {
+        Some(Ok(years)) => Ok(Duration::from_secs(u64::from(years) * 365 * 86_400)),
+        _ => words::duration(text),
+    }
+}
+
+async fn list(context: &mut Context) -> Result<Exit, Failure> {
+    let tickets = context.client.tickets().await?.tickets;
+    let mut table = Table::new(["ID", "ROLE", "USED", "EXPIRES", "LABELS", "CREATED BY"]);
+    for ticket in &tickets {
+        let labels: Vec<_> = ticket
+            .labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
+        let used = match ticket.uses {
+            0 => ticket.used.to_string(),
+            uses => format!("{} of {uses}", ticket.used),
+        };
+        table.row(
+            [
+                format!("{:.10}", ticket.id),
+                ticket.role.clone(),
+                used,
+                to_the_second(ticket.expires_at),
+                labels.join(","),
+                ticket.created_by.clone(),
+            ]
+            .map(Cell::from),
+        );
+    }
+    match context.json {
+        true => context.out.json(&tickets)?,
+        false => context.out.table(&table)?,
+    }
+    Ok(Exit::Ok)
+}
+
+async fn revoke(text: &str, context: &mut Context) -> Result<Exit, Failure> {
+    let id = match text == "-" || text.starts_with("dunlin2-") || Path::new(text).is_file() {
+        true => InviteKey::of(&read(text)?.secret).id().short(),
+        false => text.to_owned(),
+    };
+    let answer = context.client.revoke_ticket(&id).await?;
+    super::user::report(context, &answer, &format!("The ticket {id} is revoked"))?;
+    Ok(Exit::Ok)
 }
 
 /// Reads a ticket given literally, as a file name, or as `-` for standard input.
@@ -56,6 +125,11 @@ pub(super) fn read(text: &str) -> Result<Ticket, Failure> {
 
 /// Prints only the ticket on standard output, so that it can be piped.
 pub async fn run(args: &TicketArgs, context: &mut Context) -> Result<Exit, Failure> {
+    match &args.command {
+        Some(TicketCommand::Ls) => return list(context).await,
+        Some(TicketCommand::Rm { ticket }) => return revoke(ticket, context).await,
+        None => {}
+    }
     let ttl_ms = args
         .ttl
         .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
@@ -63,6 +137,7 @@ pub async fn run(args: &TicketArgs, context: &mut Context) -> Result<Exit, Failu
         ttl_ms,
         role: Some(args.role.clone()),
         uses: args.uses,
+        labels: args.label.iter().cloned().collect(),
     };
     let ticket = context.client.ticket(&request).await?;
     if context.json {

@@ -12,7 +12,7 @@ use dunlin_api::Exit;
 use dunlin_api::client::Host;
 use dunlin_node::handover::{HOLD, MAX_HOLD};
 use dunlin_node::runtime::KEEP_LOGS;
-use dunlin_node::{ClusterError, DnsChoice, Profile, UpConfig, UpError};
+use dunlin_node::{ClusterError, Consent, DnsChoice, End, Profile, UpConfig, UpError};
 use dunlin_state::model::{Cidr, RuntimeKind};
 use dunlin_state::route::METERED_LABEL;
 use tracing_subscriber::EnvFilter;
@@ -27,6 +27,7 @@ use images::ImageArgs;
 
 mod http_proxy;
 mod images;
+mod trial;
 
 /// The daemon's worker threads. It mostly waits for the network and disks. Two let one thread serve while the other
 /// decides; more would only cost memory on small hosts.
@@ -72,7 +73,8 @@ pub struct UpArgs {
     /// Options for keeping and sharing images.
     #[command(flatten)]
     pub images: ImageArgs,
-    /// Join a cluster with this ticket: the ticket itself, a file that holds it, or `-` for standard input
+    /// Join a cluster with this ticket: the ticket itself, a file that holds it, or `-` for standard input. With
+    /// `auto` or `auto:CLUSTER`, an empty host joins the cluster on its LAN once that admits it
     #[arg(
         long,
         value_name = "TICKET",
@@ -92,6 +94,12 @@ pub struct UpArgs {
     /// Do not look for peers on the local network
     #[arg(long)]
     pub no_mdns: bool,
+    /// Do not let `dunlin upgrade` replace this host's program
+    #[arg(long, env = "DUNLIN_NO_UPGRADES", value_parser = clap::builder::FalseyValueParser::new())]
+    pub no_upgrades: bool,
+    /// The part of this process in the trial of a new program
+    #[arg(long, hide = true, value_enum)]
+    upgrade_role: Option<trial::Role>,
     /// This host pays for its traffic to other sites: probe less, relay nothing, and leave scheduled backups and standby
     /// copies for the night. Sets the label metered=true
     #[arg(long)]
@@ -204,7 +212,12 @@ pub fn run(args: UpArgs, global: &Global) -> Result<Exit, Failure> {
             "every local user can read the ticket on this daemon's command line: give it as a file (--join FILE), on standard input (--join -) or in DUNLIN_TICKET"
         );
     }
+    let watches = args.upgrade_role == Some(trial::Role::Watcher);
     let config = config(args, global)?;
+    trial::adopt_children();
+    if watches {
+        return trial::watch(&config);
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .enable_all()
@@ -214,8 +227,10 @@ pub fn run(args: UpArgs, global: &Global) -> Result<Exit, Failure> {
             source,
         })?;
     let ended = runtime.block_on(dunlin_node::run(config));
-    ended.map_err(failure)?;
-    Ok(Exit::Ok)
+    match ended.map_err(failure)? {
+        End::Upgrade => Err(trial::begin()),
+        End::Asked | End::Left | End::Renamed => Ok(Exit::Ok),
+    }
 }
 
 /// Whether the ticket itself, not a file name, appears on this process's command line.
@@ -243,7 +258,7 @@ fn failure(error: UpError) -> Failure {
     }
 }
 
-fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
+fn api_socket(args: &UpArgs, global: &Global) -> Result<PathBuf, Failure> {
     // `--host` means the same to the daemon as to other commands, so that one DUNLIN_HOST serves both.
     let api = match args.api.as_deref().map(str::parse).transpose()? {
         Some(Host::Tcp(_) | Host::Https(_) | Host::Ssh { .. }) => {
@@ -258,7 +273,7 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
             Some(Host::Tcp(_) | Host::Https(_) | Host::Ssh { .. }) | None => None,
         },
     };
-    let api = match api {
+    Ok(match api {
         Some(path) => path,
         None => match &args.data_dir {
             // A second daemon of the same user must not compete for the first daemon's socket.
@@ -270,12 +285,33 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
                 .join("api.sock"),
             Some(_) | None => default_socket(),
         },
-    };
-    let join = match args.join {
-        Some(dash) if dash == "-" => Some(read_ticket()?),
-        join => join.filter(|ticket| !ticket.is_empty()),
-    };
+    })
+}
+
+fn ticket_or_consent(args: &UpArgs) -> Result<(Option<String>, Consent), Failure> {
+    let is_hidden = args.no_mdns
+        || matches!(args.profile, ProfileChoice::Local)
+        || args.advertise.is_some_and(|ip| ip.is_loopback());
+    match args.join.as_deref() {
+        None | Some("" | "none") => Ok((None, Consent::None)),
+        Some("-") => Ok((Some(read_ticket()?), Consent::None)),
+        Some(ticket) if !Consent::is_meant(ticket) => Ok((Some(ticket.to_owned()), Consent::None)),
+        Some(_) if is_hidden => Err(Failure::usage(
+            "--join auto needs the LAN: leave out --no-mdns, --profile local and a loopback --advertise",
+        )),
+        Some(auto) => Ok((
+            None,
+            auto.parse()
+                .map_err(|bad| Failure::usage(format!("--join: {bad}")))?,
+        )),
+    }
+}
+
+fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
+    let (api, (join, consent)) = (api_socket(&args, global)?, ticket_or_consent(&args)?);
     Ok(UpConfig {
+        consent,
+        upgrades: trial::mode(&args),
         dns: args.dns.unwrap_or_default(),
         upstream_dns: args.upstream_dns,
         vip_cidr: args.vip_cidr,

@@ -12,6 +12,7 @@ mod constraint;
 mod container;
 mod depend;
 pub mod devices;
+mod floating;
 mod http;
 mod ids;
 mod image;
@@ -44,9 +45,11 @@ mod standby;
 mod template;
 mod text;
 mod traffic;
+mod upgrade;
 mod verdict;
 mod vip;
 mod volume;
+mod waiting;
 mod window;
 
 pub use acme::AcmeSetting;
@@ -65,6 +68,7 @@ pub use container::{
     Logging, MountOptions, NetworkMode, PullPolicy, TmpfsVolume, Ulimit, VolumeDriver,
 };
 pub use depend::{Condition, Dependency};
+pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use http::{
     BadHttpRoute, HttpAddress, HttpCertificate, HttpCondition, HttpPatterns, HttpRoute, HttpStep,
     MAX_HTTP_ROUTES, http_regex, http_statuses, is_costly_password, is_host,
@@ -117,10 +121,12 @@ pub use text::BadWord;
 pub use traffic::{
     BadCidr, Balance, Cidr, EndpointMode, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy,
 };
+pub use upgrade::{Upgrade, UpgradeFile, UpgradePhase, UpgradeReport};
 pub use verdict::{ClusterStatus, Finding, Level, ServiceVerdict};
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{
     BadVolumeName, Given, HeldVolume, MAX_VOLUME_NAME, MAX_VOLUMES, Succession, VolumeId,
     VolumeMount, VolumeScope, is_system_path, is_volume_name, overlap,
 };
+pub use waiting::WaitingHost;
 pub use window::{Opens, Window};

@@ -86,6 +86,12 @@ pub struct NodeReport {
     /// For strict singletons that run here: a voter that has left the cluster, and the node to take its place.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub nominees: BTreeMap<ServiceKey, (NodeId, NodeId)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waiting: Vec<super::WaitingHost>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub floating: Vec<super::FloatingReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<super::UpgradeReport>,
     /// The node's start time, in milliseconds since the Unix epoch by its own clock.
     pub started_at: u64,
 }

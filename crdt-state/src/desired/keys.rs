@@ -20,7 +20,8 @@
 //! | `trust/invite/<role>/<invite>` | a ticket for that role |
 //! | `trust/use/<invite>/<key>` | a key that was admitted with that ticket |
 //! | `trust/grant/<id>` | a user, a login or a token |
-//! | `trust/ended/<id>` | the end of that grant |
+//! | `trust/ended/<id>` | the end of that grant, or of a ticket |
+//! | `trust/setting/<name>/<version>` | an upgrade, a floating address, or the time until which all hosts are admitted |
 //! | `trust/keyring/<epoch>-<admission key>/<part>` | the members' shared keys, sealed to each member |
 //! | `meta/format` | written by genesis and by compaction, so that no document is empty |
 //!
@@ -125,6 +126,7 @@ pub(super) enum TrustKey {
     Use(PublicKey, PublicKey),
     Grant(PublicKey),
     Ended(PublicKey),
+    Setting(String, u64),
     /// One numbered part of a keyring.
     Keyring(KeyringOrder, u16),
 }
@@ -300,6 +302,7 @@ impl TrustKey {
             "role" => Self::Role(first.parse().ok()?),
             "grant" => Self::Grant(first.parse().ok()?),
             "ended" => Self::Ended(first.parse().ok()?),
+            "setting" => Self::Setting(first.to_owned(), parts.next()?.parse().ok()?),
             "kept" => {
                 let stamp = parse_stamp(parts.next()?)?;
                 Self::Kept(first.parse().ok()?, stamp, parts.next()?.parse().ok()?)
@@ -331,6 +334,7 @@ impl fmt::Display for TrustKey {
             }
             Self::Grant(id) => write!(f, "trust/grant/{id}"),
             Self::Ended(id) => write!(f, "trust/ended/{id}"),
+            Self::Setting(name, version) => write!(f, "trust/setting/{name}/{version}"),
             Self::Role(key) => write!(f, "trust/role/{key}"),
             Self::Kept(key, Stamp { counter, actor }, part) => {
                 write!(f, "trust/kept/{key}/{counter:016x}-{actor}/{part}")

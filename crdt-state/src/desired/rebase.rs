@@ -225,6 +225,7 @@ fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeM
     let horizon = newest_time.saturating_sub(TOMBSTONE_AGE_MS);
     drop_tickets(&mut registers, voids, horizon);
     drop_grants(&mut registers, horizon);
+    drop_settings(&mut registers);
     // Only keys that this version understands are judged.
     registers.retain(|text, chosen| {
         let old = chosen.register.as_ref();
@@ -417,5 +418,23 @@ fn drop_grants(registers: &mut BTreeMap<String, Chosen>, horizon: u64) {
     });
     for id in grants.obsolete(horizon) {
         registers.remove(&TrustKey::Grant(id).to_string());
+    }
+}
+
+/// Drops all but the newest versions of each setting. Some stay, in case the newest ones become void.
+fn drop_settings(registers: &mut BTreeMap<String, Chosen>) {
+    let mut versions: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
+    for text in registers
+        .keys()
+        .filter(|text| text.starts_with("trust/setting/"))
+    {
+        if let Some(Key::Trust(TrustKey::Setting(name, version))) = Key::parse(text) {
+            versions.entry(name).or_default().insert(version);
+        }
+    }
+    for (name, versions) in versions {
+        for version in versions.into_iter().rev().skip(MAX_REVISIONS) {
+            registers.remove(&TrustKey::Setting(name.clone(), version).to_string());
+        }
     }
 }

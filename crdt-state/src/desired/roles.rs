@@ -78,6 +78,7 @@ impl Roles {
             | TrustKey::Invite(..)
             | TrustKey::Grant(_)
             | TrustKey::Ended(_)
+            | TrustKey::Setting(..)
             | TrustKey::Keyring(..) => {}
         }
     }

@@ -17,6 +17,7 @@ mod quotas;
 mod rebasing;
 mod refused;
 mod roles;
+mod settings;
 mod sharing;
 mod signed;
 mod unattended;

@@ -16,6 +16,7 @@ use super::keys::{Key, TrustKey};
 use super::register::{Register, Stamp, newest};
 use super::roles::{RoleRecord, Roles};
 use super::rules::{Voids, author, chain_of};
+use super::settings::{Setting, Settings};
 
 /// Maximum number of boxes in one register: 200 take 33 KB of its 64.
 pub(super) const MAX_BOXES: usize = 200;
@@ -40,7 +41,14 @@ pub enum TrustCommand {
         not_after: u64,
         /// 0 means any number of times.
         uses: u32,
+        #[serde(default)]
+        labels: BTreeMap<String, String>,
     },
+    /// End a ticket for good.
+    RevokeInvite {
+        invite: String,
+    },
+    Set(Setting),
     /// Record that a node joined with a ticket.
     Use {
         invite: String,
@@ -55,7 +63,10 @@ pub enum TrustCommand {
         root: Option<u64>,
     },
     /// End a member's role, for certificates that became valid up to `until`, in seconds.
-    Lower { key: String, until: u64 },
+    Lower {
+        key: String,
+        until: u64,
+    },
     /// Record the role of a member.
     Role {
         key: String,
@@ -66,9 +77,14 @@ pub enum TrustCommand {
         has_root: bool,
     },
     /// Record a user, a login or a token. An id that is known already keeps its grant.
-    Grant { id: String, grant: Box<Grant> },
+    Grant {
+        id: String,
+        grant: Box<Grant>,
+    },
     /// End a grant for good.
-    End { id: String },
+    End {
+        id: String,
+    },
     /// Replace the keyring.
     Keyring {
         /// A keyring with a higher epoch replaces earlier ones.
@@ -90,6 +106,7 @@ pub struct InviteRecord {
     /// 0 means any number of times.
     pub uses: u32,
     pub author: String,
+    pub labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,12 +127,15 @@ pub struct TrustRecords {
     pub uses: BTreeMap<PublicKey, BTreeSet<PublicKey>>,
     /// Keys in `uses` that belong to nodes.
     pub hosts: BTreeSet<PublicKey>,
+    /// The order in which those nodes first joined.
+    pub joined: BTreeMap<PublicKey, Stamp>,
     pub keyrings: BTreeMap<KeyringOrder, KeyringRecord>,
     /// Members that may do more than run workloads.
     pub roles: BTreeMap<PublicKey, RoleRecord>,
     /// The orders that limit certificates: removals and lowered roles.
     pub orders: Arc<Orders>,
     pub grants: Grants,
+    pub settings: Settings,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -164,6 +184,14 @@ impl TrustRecords {
         self.revoked.keys().filter(move |key| !is_person(key))
     }
 
+    /// The tickets that can still be used at `now`, in seconds since the Unix epoch.
+    pub fn open_invites(&self, now: u64) -> impl Iterator<Item = (&PublicKey, &InviteRecord)> {
+        self.invites.iter().filter(move |(id, invite)| {
+            let used = self.uses.get(*id).map_or(0, BTreeSet::len);
+            now <= invite.not_after && (invite.uses == 0 || used < invite.uses as usize)
+        })
+    }
+
     /// Members that may do everything.
     pub fn admins(&self) -> impl Iterator<Item = &PublicKey> {
         let admins = self.roles.iter();
@@ -185,6 +213,7 @@ impl TrustRecords {
                 TrustKey::Invite(..)
                 | TrustKey::Use(..)
                 | TrustKey::Role(_)
+                | TrustKey::Setting(..)
                 | TrustKey::Grant(_)
                 | TrustKey::Keyring(..) => voids.sift(all.values(&text)),
             };
@@ -206,6 +235,12 @@ impl TrustRecords {
             }
         }
         records.roles = roles.finish(&records.orders);
+        // Any node may write the record of a ticket anew, so its end has a record of its own.
+        for (id, invite) in &mut records.invites {
+            if records.grants.has_ended(id) {
+                invite.not_after = 0;
+            }
+        }
         (records, void.len())
     }
 
@@ -226,10 +261,12 @@ impl TrustRecords {
             TrustKey::Kept(..) | TrustKey::Lowered(..) | TrustKey::Role(_) => {}
             TrustKey::Grant(id) => self.grants.add(id, register),
             TrustKey::Ended(id) => self.grants.end(id, register),
+            TrustKey::Setting(name, version) => self.settings.add(name, version, &register.value),
             TrustKey::Invite(role, invite) => {
                 let record = InviteRecord {
                     author: register.author.clone(),
                     role,
+                    labels: BTreeMap::deserialize(&register.value["labels"]).unwrap_or_default(),
                     not_after: number("not_after").unwrap_or(0),
                     // An unreadable number must not allow unlimited uses.
                     uses: number("uses").map_or(1, |n| u32::try_from(n).unwrap_or(1)),
@@ -240,6 +277,8 @@ impl TrustRecords {
                 self.uses.entry(invite).or_default().insert(node);
                 if text("role").is_some_and(|role| !role.starts_with(PERSON)) {
                     self.hosts.insert(node);
+                    let first = self.joined.entry(node).or_insert(register.stamp);
+                    *first = register.stamp.min(*first);
                 }
                 // Any node may record a use, and a certificate without a grant ends with its issuer.
                 let is_admin = |by: Chain| {
@@ -295,6 +334,7 @@ pub(super) fn void_records<'a>(
             | TrustKey::Role(_)
             | TrustKey::Kept(..)
             | TrustKey::Grant(_)
+            | TrustKey::Setting(..)
             | TrustKey::Ended(_)
             | TrustKey::Keyring(..) => {}
         }

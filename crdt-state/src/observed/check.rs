@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 
 use crate::model::{
-    Claim, Impact, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS, MAX_FAILED_STARTS,
-    MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS, MAX_LAST_WORDS_BYTES, MAX_NOTICES,
-    MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS, MAX_SCALED, MAX_VOLUMES,
-    NodeRegister, NodeReport, OwnAddress, PacketFacts, ScaleDecision, ScaleStamp, Season,
-    UncheckedTag, VolumeId,
+    Claim, FloatingAddress, Impact, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS,
+    MAX_FAILED_STARTS, MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS,
+    MAX_LAST_WORDS_BYTES, MAX_NOTICES, MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS,
+    MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport, OwnAddress, PacketFacts, ScaleDecision,
+    ScaleStamp, Season, UncheckedTag, VolumeId, WaitingHost,
 };
 
 /// Maximum number of claims in one register: ten times as many as a host can sensibly run.
@@ -89,9 +89,9 @@ pub fn check(register: &NodeRegister) -> Result<(), BadRegister> {
         text("a revision", &start.revision, MAX_TEXT)?;
         text("a reason", &start.reason, MAX_FAILURE_BYTES)?;
     }
-    check_tags(&report.unchecked_tags)?;
     check_alerts(report)?;
     check_packets(report)?;
+    check_host_tasks(report)?;
     list("the list of labels", report.labels.len(), MAX_LIST)?;
     list("the list of runtimes", report.runtimes.len(), MAX_LIST)?;
     let facts = &report.facts;
@@ -159,6 +159,26 @@ fn check_alerts(report: &NodeReport) -> Result<(), BadRegister> {
     }
     let mut namespaces = report.problems.iter().filter_map(|p| p.namespace.as_ref());
     namespaces.try_for_each(|namespace| text("a namespace", namespace, MAX_TEXT))
+}
+
+fn check_host_tasks(report: &NodeReport) -> Result<(), BadRegister> {
+    check_tags(&report.unchecked_tags)?;
+    list(
+        "the list of waiting hosts",
+        report.waiting.len(),
+        WaitingHost::MAX,
+    )?;
+    list(
+        "the list of floating addresses",
+        report.floating.len(),
+        FloatingAddress::MAX,
+    )?;
+    for host in &report.waiting {
+        text("the name of a host", &host.name, 63)?;
+        text("the key of a ticket", &host.invite, 52)?;
+    }
+    let mut upgrade = report.upgrade.iter();
+    upgrade.try_for_each(|upgrade| text("a reason", &upgrade.reason, MAX_ALERT_TEXT))
 }
 
 fn check_packets(report: &NodeReport) -> Result<(), BadRegister> {
@@ -274,6 +294,9 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         unchecked_tags: report.unchecked_tags.clone(),
         kept: report.kept.clone(),
         nominees: report.nominees.clone(),
+        waiting: report.waiting.clone(),
+        floating: report.floating.clone(),
+        upgrade: report.upgrade.clone(),
         started_at: report.started_at,
     }
 }
@@ -408,6 +431,8 @@ pub fn size(register: &NodeRegister) -> usize {
         + size_of_alerts(report)
         + size_of_volumes(report)
         + size_of_addresses(report)
+        + MAX_TEXT
+            * (report.waiting.len() + report.floating.len() + 2 * report.upgrade.iter().len())
         + (CLOSED_PORT + MAX_ALERT_TEXT) * report.unchecked_tags.len()
         + runtimes.sum::<usize>()
         + claims.sum::<usize>()

@@ -421,6 +421,9 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         unchecked_tags,
         kept,
         nominees,
+        waiting,
+        floating,
+        upgrade,
         started_at,
     } = a;
     *name == b.name
@@ -436,6 +439,9 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *unchecked_tags == b.unchecked_tags
         && *kept == b.kept
         && *nominees == b.nominees
+        && *waiting == b.waiting
+        && *floating == b.floating
+        && *upgrade == b.upgrade
         && *closed_ports == b.closed_ports
         && *failed_starts == b.failed_starts
         && *problems == b.problems

@@ -57,6 +57,7 @@ pub enum Admission {
 pub struct Invite {
     /// Role that the newcomer gets in addition to node.
     pub role: Role,
+    /// 0 if the ticket was revoked.
     pub not_after: Seconds,
     /// How many hosts may use it; 0 is any number.
     pub uses: u32,
@@ -320,6 +321,9 @@ impl Gatekeeper {
         let known = known.ok_or(Refusal::UnknownTicket)?;
         if !InviteKey::is_proven(invite, cluster, from, &self.key.public(), proof) {
             return Err(Refusal::BadProof);
+        }
+        if known.not_after == 0 {
+            return Err(Refusal::RevokedTicket);
         }
         if now > known.not_after {
             return Err(Refusal::ExpiredTicket(now - known.not_after));

@@ -125,6 +125,17 @@ impl fmt::Display for ClusterId {
     }
 }
 
+impl FromStr for ClusterId {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        let bytes = data_encoding::BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes());
+        let id = bytes.ok().and_then(|bytes| bytes.try_into().ok());
+        id.map(Self)
+            .ok_or(Malformed("a cluster's id is 26 characters of a-z and 2-7"))
+    }
+}
+
 impl fmt::Debug for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ClusterId({self})")

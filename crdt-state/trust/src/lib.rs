@@ -54,7 +54,7 @@ pub use power::{BadRole, Namespaces, Power, Role};
 pub use sealed::{BOX_OVERHEAD, BoxError, PassphraseError, SealedFile, open_box, seal_box};
 pub use secret::{BadSecret, ContentKey, SECRET_OVERHEAD, SealedKey};
 pub use statement::{Seal, Signed, StatementError, sign, sign_all};
-pub use ticket::{BadTicket, InviteKey, MAX_ADDRESSES, Ticket};
+pub use ticket::{BadTicket, InviteKey, MAX_ADDRESSES, MAX_TICKET_LABELS, Ticket};
 pub use token::Token;
 
 /// Seconds since the Unix epoch.

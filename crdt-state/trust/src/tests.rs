@@ -242,6 +242,7 @@ fn an_invite_is_proven_to_one_member_for_one_newcomer() {
 fn ticket() -> Ticket {
     Ticket {
         cluster: cluster(),
+        labels: Default::default(),
         secret: [9; 16],
         addresses: vec![
             "10.0.0.1:7400".parse().unwrap(),
@@ -325,4 +326,15 @@ proptest! {
         let keyring = Keyring::decode(&noise).is_ok_and(|k| k.verify_at(&root(), NOW).is_ok());
         prop_assert!(!chain && !signed && !keyring);
     }
+}
+
+#[test]
+fn a_ticket_carries_labels() {
+    let mut labelled = ticket();
+    labelled.labels = [
+        ("rack".into(), "a=1".into()),
+        ("note".into(), "x".repeat(380)),
+    ]
+    .into();
+    assert_eq!(labelled.to_string().parse::<Ticket>().unwrap(), labelled);
 }

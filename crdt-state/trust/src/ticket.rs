@@ -5,6 +5,7 @@
 //! of the invite key with its role, expiry and uses. A ticket therefore stays short, its uses can be counted, it can be
 //! revoked, and it grants nothing by itself.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -17,8 +18,12 @@ const PREFIX: &str = "dunlin2-";
 /// More addresses than this do not help a newcomer.
 pub const MAX_ADDRESSES: usize = 8;
 const CHECKSUM: usize = 4;
-/// The longest text worth decoding: 16 + 16 bytes, 8 IPv6 addresses and a checksum, in base32.
-const MAX_TEXT: usize = 512;
+/// Bytes of all labels of a ticket as `KEY=VALUE`. The ticket's record must fit into one write of a plain node.
+pub const MAX_TICKET_LABELS: usize = 400;
+/// Stands in the place of an address family. The rest of the ticket is its labels, one `KEY=VALUE` on each line.
+const LABELS: u8 = 0;
+/// The longest text worth decoding: 16 + 16 bytes, 8 IPv6 addresses, labels and a checksum, in base32.
+const MAX_TEXT: usize = 1_024;
 
 const INVITE_CONTEXT: &str = "dunlin 2026 invite key";
 const PROOF: &[u8] = b"dunlin invite proof 1\0";
@@ -30,6 +35,8 @@ pub struct Ticket {
     pub secret: [u8; 16],
     /// Membership addresses of some members.
     pub addresses: Vec<SocketAddr>,
+    /// Labels that the newcomer has from its first moment, before it can win a replica.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// The signing key that is derived from a ticket's secret.
@@ -103,6 +110,12 @@ impl fmt::Display for Ticket {
             }
             bytes.extend_from_slice(&address.port().to_be_bytes());
         }
+        if !self.labels.is_empty() {
+            bytes.push(LABELS);
+        }
+        for (key, value) in &self.labels {
+            bytes.extend_from_slice(format!("{key}={value}\n").as_bytes());
+        }
         let sum = checksum(&bytes);
         bytes.extend_from_slice(&sum);
         let text = data_encoding::BASE32_NOPAD
@@ -157,7 +170,15 @@ fn parse(content: &[u8]) -> Option<Ticket> {
     let (cluster, rest) = content.split_first_chunk::<16>()?;
     let (secret, mut rest) = rest.split_first_chunk::<16>()?;
     let mut addresses = Vec::new();
+    let mut labels = BTreeMap::new();
     while let Some((family, after)) = rest.split_first() {
+        if *family == LABELS {
+            for line in std::str::from_utf8(after).ok()?.split_terminator('\n') {
+                let (key, value) = line.split_once('=')?;
+                labels.insert(key.to_owned(), value.to_owned());
+            }
+            break;
+        }
         let (ip, after): (IpAddr, &[u8]) = match family {
             4 => after
                 .split_first_chunk::<4>()
@@ -178,6 +199,7 @@ fn parse(content: &[u8]) -> Option<Ticket> {
         cluster: ClusterId(*cluster),
         secret: *secret,
         addresses,
+        labels,
     })
 }
 

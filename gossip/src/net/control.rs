@@ -12,6 +12,7 @@ mod admission;
 mod frames;
 mod gate;
 mod identity;
+mod lan;
 mod messages;
 mod peers;
 mod rpc;
@@ -37,6 +38,7 @@ use tokio::time::timeout;
 use super::counters::Counters;
 
 pub use self::frames::reread as reread_frames;
+pub use self::lan::{Lan, Visit};
 pub use self::messages::{MAX_MESSAGE, Place};
 pub use self::rpc::{MAX_REQUEST, MAX_RESPONSE, MAX_RPC_TIME, PROBE_TIME};
 pub use self::streams::PeerStream;
@@ -176,6 +178,7 @@ enum Command {
 /// the next port.
 #[derive(Debug, Clone)]
 pub struct Control {
+    pub lan: Arc<Lan>,
     commands: mpsc::Sender<Command>,
     counters: Arc<Counters>,
 }
@@ -235,6 +238,23 @@ impl Control {
             reply,
         });
         matches!(timeout(PROBE_TIME, answer).await, Ok(Ok(true)))
+    }
+
+    /// Closes the connections with a node that has restarted, if one of them still leads to its previous daemon. It
+    /// would otherwise swallow messages until it times out.
+    pub async fn drop_dead(&self, node: NodeId, address: SocketAddr) {
+        for _ in 0..2 {
+            // Requests use a peer's connections in turn.
+            let probes = (0..transport::MAX_PER_PEER).map(|_| self.probe(node, address));
+            let answers = futures::future::join_all(probes).await;
+            match (answers.contains(&false), answers.contains(&true)) {
+                (false, _) => return,
+                (true, true) => break,
+                // The new daemon may only be busy.
+                (true, false) => {}
+            }
+        }
+        self.expel(node);
     }
 
     /// Sends a request to `node` and waits for the answer, at most `deadline` (and [`MAX_RPC_TIME`]).

@@ -289,6 +289,9 @@ pub struct TicketRequest {
     /// How often the ticket can be used; 0 for unlimited. Defaults to unlimited for the role `node` and to 1 for other
     /// roles.
     pub uses: Option<u32>,
+    /// Labels of the hosts that join with it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A ticket with which another host may join. It is a secret.

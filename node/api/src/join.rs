@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JoinRequest {
-    /// A ticket of that cluster.
+    /// A ticket of that cluster. `auto` or `auto:CLUSTER` agrees to join a cluster on the LAN that admits the node, and
+    /// `none` withdraws that.
     pub ticket: String,
 }
 

@@ -25,6 +25,7 @@ mod error;
 mod exec;
 #[cfg(feature = "fake")]
 pub mod fake;
+mod hosts;
 mod http_proxy;
 mod image;
 mod insight;
@@ -78,11 +79,18 @@ pub use cluster::{
     RedeemRequest, RemovalResponse, RemoveQuery, Ticket, TicketRequest, VersionInfo,
 };
 pub use difference::{Difference, differences};
-pub use dunlin_model::{ClusterStatus, Finding, Level, PortProblem, ServiceVerdict};
+pub use dunlin_model::{
+    ClusterStatus, Finding, Level, PortProblem, ServiceVerdict, Upgrade, UpgradeFile, UpgradePhase,
+    WaitingHost,
+};
 pub use error::{ErrorBody, ErrorCode, Exit};
 pub use exec::{
     BadFrame, EXEC_TYPE, ExecFrame, ExecStart, ExecStarted, FileAct, FrameReader, MAX_FRAME,
     PING_EVERY, SILENCE, TerminalSize,
+};
+pub use hosts::{
+    AddressList, AddressStatus, AdmitRequest, AdmittedHosts, FILE_TYPE, LanCluster, LanSearch,
+    LanStatus, NodeUpgrade, TicketList, TicketSummary, UpgradeStatus,
 };
 pub use http_proxy::{HttpCertificate, HttpPort, HttpProxyRoute, HttpProxyStatus};
 pub use image::{

@@ -103,6 +103,7 @@ impl Document {
             operation["parameters"] = parameters.into();
         }
         let body = match row.transport {
+            "file" => Some(content(FILE_TYPE, self.schema::<String>())),
             "tar" => Some(content(ARCHIVE_TYPE, self.schema::<String>())),
             _ => row.body.map(|schema| content(JSON, schema)),
         };

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | `json` | JSON | JSON |
 //! | `tar` | an archive | JSON |
+//! | `file` | any bytes | JSON |
 //! | `lines` | | a stream with one JSON record per line |
 //! | `text` | | Prometheus text |
 //! | `frames` | a stream of [frames](crate::ExecFrame) | a concurrent stream of frames |
@@ -537,7 +538,62 @@ macro_rules! operations { ($consumer:ident) => { $consumer! {
     /// Creates a ticket that admits a host or a person.
     Ticket: POST "/v1/ticket" in "nodes" needs Admin,
         json(body TicketRequest) -> Ticket,
-        by dunlin_members::trust::ticket, client ticket;
+        by dunlin_members::tickets::create, client ticket;
+
+    /// Lists the tickets that can still be used.
+    Tickets: GET "/v1/tickets" in "nodes" needs Admin,
+        json() -> TicketList,
+        by dunlin_members::tickets::list, client tickets;
+
+    /// Revokes a ticket by its id, or the beginning of that. Hosts that have joined with it stay members.
+    RevokeTicket: DELETE "/v1/tickets/{name}" in "nodes" needs Admin,
+        json(target String) -> ChangeResponse,
+        by dunlin_members::tickets::revoke, client revoke_ticket;
+
+    /// Lists the hosts that wait on the members' LANs, and the clusters that an empty node has found.
+    Lan: GET "/v1/lan" in "nodes" needs ReadAll,
+        json() -> LanStatus,
+        by dunlin_members::lan::status, client lan;
+
+    /// Admits waiting hosts. Each joins once it has agreed itself.
+    Admit: POST "/v1/lan/admissions" in "nodes" needs Admin,
+        json(body AdmitRequest) -> AdmittedHosts,
+        by dunlin_members::lan::admit, client admit;
+
+    /// Stores a program or a package on the answering node, for an upgrade. Returns its digest and size.
+    UploadProgram: POST "/v1/upgrade/files" in "nodes" needs Admin,
+        file() -> UpgradeFile,
+        by dunlin_members::upgrade::upload;
+
+    /// Upgrades all nodes, one at a time, to files that the answering node has stored.
+    StartUpgrade: POST "/v1/upgrade" in "nodes" needs Admin,
+        json(body Upgrade) -> UpgradeStatus,
+        by dunlin_members::upgrade::start, client start_upgrade;
+
+    /// Returns the progress of the last upgrade.
+    UpgradeProgress: GET "/v1/upgrade" in "nodes" needs ReadAll,
+        json() -> UpgradeStatus,
+        by dunlin_members::upgrade::status, client upgrade;
+
+    /// Lets no further node upgrade.
+    CancelUpgrade: DELETE "/v1/upgrade" in "nodes" needs Admin,
+        json() -> ChangeResponse,
+        by dunlin_members::upgrade::cancel, client cancel_upgrade;
+
+    /// Lists the floating addresses with their holders.
+    Addresses: GET "/v1/addresses" in "nodes" needs Read,
+        json() -> AddressList,
+        by dunlin_members::addresses::list, client addresses;
+
+    /// Adds a floating address. Refused if no node is in its subnet, or another device uses it.
+    AddAddress: PUT "/v1/addresses/{name}" in "nodes" needs Admin,
+        json(target String) -> ChangeResponse,
+        by dunlin_members::addresses::add, client add_address;
+
+    /// Removes a floating address.
+    RemoveAddress: DELETE "/v1/addresses/{name}" in "nodes" needs Admin,
+        json(target String) -> ChangeResponse,
+        by dunlin_members::addresses::remove, client remove_address;
 
     /// Returns the node's cluster and the result of its last attempt to join another.
     JoinStatus: GET "/v1/join" in "nodes" needs Admin,

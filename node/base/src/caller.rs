@@ -193,6 +193,11 @@ impl Caller {
                 Command::Trust(TrustCommand::End { .. } | TrustCommand::Use { .. }),
                 Rights::Login,
             ) => return Ok(()),
+            (Command::Trust(TrustCommand::Invite { role, .. }), Rights::Role(Role::Node))
+                if self.key.is_none() && role == "node" =>
+            {
+                return Ok(());
+            }
             _ => {}
         }
         match command {

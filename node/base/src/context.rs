@@ -7,13 +7,14 @@ use std::time::Instant;
 
 use dunlin_api::{ChangeResponse, DnsStatus};
 use dunlin_core::engine::Engine;
+use dunlin_core::io::Event;
 use dunlin_gossip::net::{Counters, Tunnel};
 use dunlin_runtime::{RuntimesHandle, SecretVault};
 use dunlin_state::desired::Command;
 use dunlin_state::model::{NodeId, ServiceKey};
 use dunlin_trust::ClusterId;
 
-use crate::events::EventLog;
+use crate::events::{EventLog, record_event};
 use crate::failure::Answer;
 use crate::gate::GateAuthority;
 use crate::handle::EngineHandle;
@@ -72,6 +73,19 @@ impl Context {
             question(engine, &service).ok_or_else(|| Failure::no_such_service(&service))
         };
         self.engine.ask(ask).await?
+    }
+
+    /// Records an event of this node.
+    pub fn record(&self, warning: bool, text: String) {
+        record_event(
+            &self.events,
+            Event {
+                warning,
+                text,
+                slot: None,
+                node: None,
+            },
+        );
     }
 
     pub async fn change(&self, caller: &Caller, command: Command) -> Answer<ChangeResponse> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_api::{DeployRequest, ErrorBody, KnownProject};
 use dunlin_core::engine::Engine;
 use dunlin_core::handover::Change;
-use dunlin_core::io::VolumeEvent;
+use dunlin_core::io::{ReportPart, VolumeEvent};
 use dunlin_runtime::MemberAddresses;
 use dunlin_state::desired::{Command, Desired, Rejection, check_commands};
 use dunlin_state::model::{Load, Problem, ServiceKey, StandbyCopy, UncheckedTag};
@@ -45,7 +45,7 @@ pub enum Request {
     Volume(VolumeEvent),
     Handover(Change),
     Copies(Vec<StandbyCopy>),
-    UncheckedTags(Vec<UncheckedTag>),
+    Report(ReportPart),
     /// Measured load of autoscaled services.
     Measured(BTreeMap<ServiceKey, Load>),
     /// The problems that this node has detected on its own host.
@@ -256,7 +256,11 @@ impl EngineHandle {
     }
 
     pub fn unchecked_tags(&self, tags: Vec<UncheckedTag>) -> Result<(), Unanswered> {
-        self.send(Request::UncheckedTags(tags))
+        self.report(ReportPart::UncheckedTags(tags))
+    }
+
+    pub fn report(&self, part: ReportPart) -> Result<(), Unanswered> {
+        self.send(Request::Report(part))
     }
 
     pub fn measured(&self, samples: BTreeMap<ServiceKey, Load>) -> Result<(), Unanswered> {

@@ -4,6 +4,7 @@ pub mod addresses;
 pub mod devices;
 pub mod listen;
 pub mod night;
+pub mod subnets;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -39,6 +39,8 @@ pub enum Question {
     LastUse,
     /// The address of `--api-listen`.
     ApiAddress,
+    /// Whether the node could hold a floating address.
+    FloatingAddress,
 }
 
 #[derive(Debug, Error)]

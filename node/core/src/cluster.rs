@@ -153,6 +153,10 @@ impl Cluster {
         self.me
     }
 
+    pub(crate) fn has(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node)
+    }
+
     pub(crate) fn health(&self, node: NodeId) -> NodeHealth {
         self.nodes
             .get(&node)

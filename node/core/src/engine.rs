@@ -140,7 +140,8 @@ impl Engine {
             desired_known,
             peers_known: !recovered.peers.is_empty(),
         };
-        let (controller, requests) = Controller::new(&config, start, now);
+        let (mut controller, requests) = Controller::new(&config, start, now);
+        controller.recover_nodes(recovered.nodes, now);
         let replication = Replication::new(
             member.node,
             member.boot,

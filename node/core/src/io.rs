@@ -11,9 +11,9 @@ use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_gossip::replication::{PersistId, ProposalId};
 use dunlin_state::desired::{Command, Rejection, Rules};
 use dunlin_state::model::{
-    BackupMark, Claim, ClosedPort, Facts, HeldVolume, KeptData, Lineage, Load, NodeId, NodeReport,
-    Notice, PacketFacts, Problem, Resources, ServiceKey, SlotId, StandbyCopy, UncheckedTag,
-    VipRange, VolumeId,
+    BackupMark, Claim, ClosedPort, Facts, FloatingReport, HeldVolume, KeptData, Lineage, Load,
+    NodeId, NodeReport, Notice, PacketFacts, Problem, Resources, ServiceKey, SlotId, StandbyCopy,
+    UncheckedTag, UpgradeReport, VipRange, VolumeId, WaitingHost,
 };
 
 use crate::cluster::liveness::NodeHealth;
@@ -63,6 +63,7 @@ pub struct Recovered {
     pub notices: Vec<Notice>,
     /// Membership addresses of other nodes.
     pub peers: Vec<SocketAddr>,
+    pub nodes: KnownNodes,
     /// The trust rules, and the identity that this node writes as. A daemon always has rules; an engine without them
     /// trusts every writer.
     pub rules: Option<Rules>,
@@ -160,8 +161,7 @@ pub enum Input {
     /// The draining replicas ([`crate::engine::Engine::draining`]) that still have connections. Send this before
     /// [`Input::Timeout`], which is what stops them. Without this input they count as idle.
     InUse(BTreeSet<SlotId>),
-    /// The followed tags that this node polls without success.
-    UncheckedTags(Vec<UncheckedTag>),
+    Report(ReportPart),
     /// The published ports that this node cannot open.
     ClosedPorts(Vec<ClosedPort>),
     /// Problems that this node has detected locally, for the node that sends alerts.
@@ -272,6 +272,7 @@ pub enum Write {
     Claims(Vec<Claim>),
     /// Replace the known membership addresses. Nothing waits for this one.
     Peers(Vec<SocketAddr>),
+    Nodes(KnownNodes),
     /// Replace the list of volumes that this node has data of.
     Volumes(Vec<HeldVolume>),
     /// Whether the volume list is incomplete until peers have been asked.
@@ -402,3 +403,16 @@ impl IntoIterator for Outbox {
         self.requests.into_iter()
     }
 }
+
+/// A part of this node's report that a task of the daemon keeps up to date.
+#[derive(Debug, Clone)]
+pub enum ReportPart {
+    /// The followed tags that this node polls without success.
+    UncheckedTags(Vec<UncheckedTag>),
+    Waiting(Vec<WaitingHost>),
+    Floating(Vec<FloatingReport>),
+    Upgrade(Option<UpgradeReport>),
+}
+
+/// Other nodes, each with the time since which it has been missing, in milliseconds since the Unix epoch.
+pub type KnownNodes = BTreeMap<NodeId, Option<u64>>;

@@ -13,6 +13,7 @@ pub mod data;
 pub mod engine;
 pub mod handover;
 mod hashing;
+pub mod hosts;
 pub mod images;
 pub mod io;
 pub mod placement;

@@ -9,6 +9,7 @@ mod hosts;
 pub(crate) mod ports;
 mod replicas;
 pub mod requests;
+mod settings;
 mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,8 @@ use crate::cluster::liveness::NodeHealth;
 pub mod rule {
     pub const NODE_LOST: &str = "node-lost";
     pub const ENGINE_LOST: &str = "engine-lost";
+    pub const ADDRESS_LOST: &str = "address-lost";
+    pub const UPGRADE_FAILED: &str = "upgrade-failed";
     pub const UNREADY: &str = "service-unready";
     pub const CRASH_LOOP: &str = "crash-loop";
     pub const REQUESTS: &str = "requests-failing";
@@ -133,6 +136,9 @@ fn services<'a>(
 
 pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     let mut faults = hosts::faults(view);
+    for fault in settings::faults(view) {
+        add(&mut faults, fault);
+    }
     let mut replicas = Replicas::new(view, now.wall);
     let mut outages = BTreeMap::new();
     for (key, service) in services(view, scope).filter(|(_, service)| service.running) {

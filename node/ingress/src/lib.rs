@@ -1,6 +1,7 @@
 //! How traffic enters a node: the HTTP proxy and its certificates, virtual addresses, and sockets that outlive a daemon.
 
 pub mod carriers;
+pub mod floating;
 pub mod handover;
 pub mod http_proxy;
 pub mod vips;

@@ -17,7 +17,7 @@ use dunlin_lb::publish::Sockets;
 use dunlin_state::model::{Cidr, NodeId, VipRange};
 use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol, RouteScope, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
-use rustix::net::{AddressFamily, SocketAddrUnix, SocketType, bind, socket};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, socket_with};
 use thiserror::Error;
 use tokio::task::JoinHandle;
 
@@ -256,7 +256,13 @@ fn guard(range: Cidr, inherited: &mut Sockets) -> Option<OwnedFd> {
     }
     let name = format!("dunlin/vips/{range}");
     let address = SocketAddrUnix::new_abstract_name(name.as_bytes()).ok()?;
-    let holder = socket(AddressFamily::UNIX, SocketType::DGRAM, None).ok()?;
+    let holder = socket_with(
+        AddressFamily::UNIX,
+        SocketType::DGRAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )
+    .ok()?;
     bind(&holder, &address).ok()?;
     Some(holder)
 }

@@ -156,12 +156,8 @@ fn end_tickets_by(view: &AccessView, name: &str) -> Vec<TrustCommand> {
         .invites
         .iter()
         .filter(|(_, ticket)| is_theirs(&ticket.author) && ticket.not_after >= now);
-    // Nodes of every release heed an expiry. It lies back further than their clocks may differ.
-    let expired = of_hosts.map(|(id, ticket)| TrustCommand::Invite {
+    let expired = of_hosts.map(|(id, _)| TrustCommand::RevokeInvite {
         invite: id.to_string(),
-        role: ticket.role.clone(),
-        not_after: now.saturating_sub(DAY_MS / 1_000),
-        uses: ticket.uses,
     });
     of_users
         .map(|(id, record)| end(id, &record.grant))

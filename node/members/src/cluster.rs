@@ -347,6 +347,7 @@ impl Belonging {
             let kept = dir.join(format!("root-{}.key", ClusterId::of(&root.public())));
             fs::rename(&path, &kept).map_err(io_error("rename", &path))?;
         }
+        let _none = fs::remove_file(dir.join(crate::lan::CONSENT_FILE));
         let path = dir.join(CLUSTER_FILE);
         fs::remove_file(&path).map_err(io_error("remove", &path))
     }
@@ -385,6 +386,10 @@ pub fn cluster_of(dir: &Path) -> Result<Option<ClusterId>, ClusterError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(io_error("read", &path)(source).into()),
     }
+}
+
+pub(crate) fn ticket_of(dir: &Path) -> Option<String> {
+    file::ticket(&fs::read(dir.join(CLUSTER_FILE)).ok()?)
 }
 
 fn random(path: &Path) -> Result<[u8; 32], IdentityError> {

@@ -6,10 +6,11 @@ use dunlin_api::{ChangeResponse, ErrorBody, ErrorCode, JoinStatus, NodeState, op
 use dunlin_base::rights::role_command;
 use dunlin_base::{Answer, Call, Failure, nodes, views};
 use dunlin_core::engine::Engine;
+use dunlin_core::hosts::lan::Consent;
 use dunlin_state::model::ProjectFiles;
 use dunlin_trust::{BadTicket, InviteKey, PublicKey, Role, Ticket};
 
-use crate::{Members, rejoin};
+use crate::{Members, lan, rejoin};
 
 /// Maximum names listed in a refusal.
 const NAMED: usize = 5;
@@ -30,6 +31,9 @@ pub async fn status(context: &Members, _call: Call<op::JoinStatus>) -> Answer<Jo
 /// Joins the ticket's cluster, unless that would lose data.
 pub async fn ask(context: &Members, call: Call<op::Join>) -> Answer<ChangeResponse> {
     let request = call.body;
+    if Consent::is_meant(&request.ticket) {
+        return lan::set_consent(context, &request.ticket).await;
+    }
     let ticket: Ticket = request
         .ticket
         .parse()
@@ -73,7 +77,7 @@ fn other_role(engine: &Engine, invite: &PublicKey) -> Option<ErrorBody> {
 }
 
 /// Refuses a join that would lose services or leave other nodes behind.
-fn obstacle(engine: &Engine) -> Option<ErrorBody> {
+pub(crate) fn obstacle(engine: &Engine) -> Option<ErrorBody> {
     let refuse = |message, hint: &str| {
         let body = ErrorBody::new(ErrorCode::Refused, message);
         Some(body.with_hint(hint))

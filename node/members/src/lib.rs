@@ -1,10 +1,13 @@
-//! The members of a cluster: joining and leaving, roles, tickets, maintenance, and the checks of `dunlin doctor`.
+//! The members of a cluster: joining and leaving, roles, tickets, upgrades, maintenance, and the checks of `dunlin doctor`.
 
 pub mod access;
+pub mod addresses;
+pub mod clones;
 pub mod cluster;
 mod clustered;
 mod incidents;
 pub mod join;
+pub mod lan;
 pub mod maintenance;
 pub mod node;
 pub mod nodes;
@@ -15,15 +18,33 @@ pub mod rebalance;
 pub mod redeem;
 pub mod rejoin;
 pub mod roles;
+pub mod tickets;
 pub mod trust;
+pub mod upgrade;
 
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use dunlin_base::Context;
+use dunlin_base::{Answer, Context};
+use dunlin_core::hosts::lan::Consent;
 use dunlin_ingress::carriers::Carriers;
 use dunlin_monitor::Monitor;
+use dunlin_trust::{PublicKey, Role};
 use tokio_util::sync::CancellationToken;
+
+/// What the host's owner has chosen, and how this daemon was started.
+pub struct HostOptions {
+    /// Whether the daemon looks for others on its LAN.
+    pub lan: bool,
+    pub consent: Consent,
+    /// The ticket with which this node has joined.
+    pub invite: Option<PublicKey>,
+    /// Whether its name is only the host's name, which clones share.
+    pub may_rename: bool,
+    pub publish_ip: IpAddr,
+    pub upgrades: upgrade::Mode,
+}
 
 #[derive(Clone)]
 pub struct Members {
@@ -33,6 +54,12 @@ pub struct Members {
     pub left: CancellationToken,
     /// Cancelled when an admin has removed the node.
     removed: CancellationToken,
+    /// Cancelled when the node should start again under another name.
+    pub renamed: CancellationToken,
+    /// Cancelled when the node should stop for the trial of a new program.
+    pub upgrading: CancellationToken,
+    host: Arc<HostOptions>,
+    search: Arc<lan::SearchState>,
     /// Held while the role of a member is changed.
     roles: Arc<tokio::sync::Mutex<()>>,
     /// Held from the check of a name, a limit or a ticket until the grant is written.
@@ -53,8 +80,13 @@ impl Members {
         carriers: Arc<Carriers>,
         left: CancellationToken,
         removed: CancellationToken,
+        host: HostOptions,
     ) -> Self {
         Self {
+            renamed: CancellationToken::new(),
+            upgrading: CancellationToken::new(),
+            host: Arc::new(host),
+            search: Arc::default(),
             monitor,
             carriers,
             left,
@@ -62,5 +94,31 @@ impl Members {
             roles: Arc::default(),
             grants: Arc::default(),
         }
+    }
+
+    /// Refuses before slow work begins, if this node could not sign the setting at its end.
+    async fn require_admin(&self) -> Answer<()> {
+        match self.engine.ask(dunlin_base::nodes::own_role).await? == Role::Admin.to_string() {
+            true => Ok(()),
+            false => Err(self
+                .engine
+                .not_allowed("trust/setting".to_owned())
+                .await
+                .into()),
+        }
+    }
+
+    /// Runs the background tasks until `stop`. A removed node holds no address and takes no upgrade.
+    pub async fn run(&self, stop: CancellationToken) {
+        let tasks = async {
+            tokio::join!(
+                lan::run(self),
+                clones::run(self),
+                upgrade::run(self),
+                addresses::run(self)
+            )
+        };
+        stop.run_until_cancelled(self.removed.run_until_cancelled(tasks))
+            .await;
     }
 }

@@ -1,79 +1,15 @@
-//! Membership: tickets, node removal and the audit log.
+//! Membership: node removal and the audit log.
 
-use std::time::Duration;
+use dunlin_api::{AuditEntry, AuditList, ErrorCode, RemovalResponse, op};
 
-use dunlin_api::{
-    AuditEntry, AuditList, ErrorCode, NodeState, RemovalResponse, Ticket as TicketAnswer, op,
-};
-use dunlin_base::clock::wall_millis;
-use dunlin_base::{Answer, Call, Failure, nodes, views};
+use dunlin_base::{Answer, Call, Failure, nodes};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, TrustCommand};
 use dunlin_state::model::NodeId;
-use dunlin_trust::{InviteKey, MAX_ADDRESSES, PublicKey, Role, Ticket};
+use dunlin_trust::PublicKey;
 
 use crate::Members;
 use crate::access::{upkeep, users};
-
-/// Default lifetime of a ticket.
-const TTL: Duration = Duration::from_secs(3_600);
-/// Maximum lifetime of a ticket. A ticket that lies around longer is likely to leak.
-const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
-
-pub async fn ticket(context: &Members, call: Call<op::Ticket>) -> Answer<TicketAnswer> {
-    let (caller, request) = (call.caller, call.body);
-    let ttl = request.ttl_ms.map_or(TTL, Duration::from_millis);
-    if ttl > MAX_TTL || ttl.is_zero() {
-        let text = format!(
-            "--ttl must be between 1 s and {} days",
-            MAX_TTL.as_secs() / 86_400
-        );
-        return Err(Failure::new(ErrorCode::BadRequest, text));
-    }
-    let role = request.role.as_deref().unwrap_or("node");
-    let role: Role = role
-        .parse()
-        .map_err(|e| Failure::new(ErrorCode::Invalid, format!("--role: {e}")))?;
-    let mut secret = [0; 16];
-    getrandom::fill(&mut secret)
-        .map_err(|e| Failure::new(ErrorCode::Internal, format!("no randomness: {e}")))?;
-    let not_after = wall_millis() / 1_000 + ttl.as_secs().max(1);
-    let command = TrustCommand::Invite {
-        invite: InviteKey::of(&secret).id().to_string(),
-        role: role.to_string(),
-        not_after,
-        uses: request
-            .uses
-            .unwrap_or(if role == Role::Node { 0 } else { 1 }),
-    };
-    let commands = vec![Command::Trust(command)];
-    context.engine.propose(&caller, commands).await?;
-    context.carriers.invite(ttl);
-    let ticket = Ticket {
-        cluster: context.info.cluster,
-        secret,
-        addresses: addresses(context).await?,
-    };
-    Ok(TicketAnswer {
-        ticket: ticket.to_string(),
-        expires_at: Some(not_after * 1_000),
-        role: role.to_string(),
-    })
-}
-
-/// Member addresses for a ticket; this node's first, since it knows the ticket.
-async fn addresses(context: &Members) -> Result<Vec<std::net::SocketAddr>, Failure> {
-    let addresses = context.engine.ask(move |engine| {
-        let own = engine.me().address;
-        let others = engine
-            .members()
-            .into_iter()
-            .filter(|m| views::node_state(m.state) == NodeState::Alive && m.id.address != own);
-        let others = others.map(|m| m.id.address).take(MAX_ADDRESSES - 1);
-        std::iter::once(own).chain(others).collect()
-    });
-    Ok(addresses.await?)
-}
 
 pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<RemovalResponse> {
     let (caller, word, query) = (call.caller, call.target, call.query);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::{Node, NodeState, Replica};
+use dunlin_api::{LanStatus, Node, NodeState, Replica};
 use dunlin_model::{Availability, NodeId, ServiceKey, SlotId};
 use maud::{Markup, html};
 
@@ -26,6 +26,8 @@ pub struct Nodes {
     pub nodes: Vec<Node>,
     pub replicas: Vec<Replica>,
     pub vacant: Vec<SlotId>,
+    pub lan: LanStatus,
+    pub may_admit: bool,
     /// The name of the node that is shown in detail.
     pub chosen: Option<String>,
 }
@@ -55,6 +57,7 @@ impl Nodes {
             h1 { (title) }
             p.lead { (self.lead()) }
             (self.table(frame))
+            (self.waiting(frame))
             div.cols.half {
                 @if let Some(chosen) = chosen { (self.one(chosen, frame)) } @else { (self.map()) }
                 div {
@@ -109,6 +112,43 @@ impl Nodes {
                     tbody { @for node in &self.nodes { (self.row(node, frame)) } }
                 }
                 p.note.soft { "“Drain” does the same as " (command("dunlin drain NODE")) ": it hands the node’s replicas to others and gives it no new ones." }
+            }
+        }
+    }
+
+    fn waiting(&self, frame: &Frame) -> Markup {
+        html! {
+            @if !self.lan.waiting.is_empty() {
+                section aria-labelledby="waiting" {
+                    div.bar { h2 #waiting { "Waiting hosts" } " " (command("dunlin admit CODE")) }
+                    table.list {
+                        thead { tr {
+                            th scope="col" { "Host" }
+                            th scope="col" { "Code" }
+                            th scope="col" { "State" }
+                            th scope="col" { span.hide { "Action" } }
+                        } }
+                        tbody {
+                            @for host in &self.lan.waiting {
+                                @let (name, code) = (words::plain(&host.name), host.code());
+                                tr {
+                                    th scope="row" { (name) small { (host.address) } }
+                                    td { code { (code) } }
+                                    td { (status(State::Wait, self.lan.state_of(host).replace('`', ""))) }
+                                    td.act {
+                                        @if self.may_admit && !self.lan.admitted.contains(&code) {
+                                            form method="post" action="/nodes" {
+                                                (frame.token())
+                                                input type="hidden" name="node" value=(host.invite);
+                                                (confirmed("Admit", "admit", &format!("Does {name} show the code {code}? It will run replicas and get their secrets.")))
+                                            }
+                                        }
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
             }
         }
     }

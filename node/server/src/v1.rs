@@ -10,7 +10,8 @@ use axum::routing::{MethodFilter, MethodRouter, get, on};
 use axum::{Extension, Json, RequestExt as _, Router};
 use dunlin_api::routes::{self, Target};
 use dunlin_api::{
-    ARCHIVE_TYPE, EXEC_TYPE, Empty, ErrorCode, LINES_TYPE, METRICS_TYPE, Operation, Right, op,
+    ARCHIVE_TYPE, EXEC_TYPE, Empty, ErrorCode, FILE_TYPE, LINES_TYPE, METRICS_TYPE, Operation,
+    Right, op,
 };
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure};
 use futures::TryStreamExt as _;
@@ -63,7 +64,10 @@ macro_rules! read {
         (upload($request), ())
     };
     ($head:ident $request:ident tar) => {
-        check_type(&$request, &$head.caller).map(|()| (upload($request), ()))?
+        check_type(&$request, &$head.caller, ARCHIVE_TYPE).map(|()| (upload($request), ()))?
+    };
+    ($head:ident $request:ident file) => {
+        check_type(&$request, &$head.caller, FILE_TYPE).map(|()| (upload($request), ()))?
     };
     ($head:ident $request:ident json ReplaceRequest) => {
         body::read($request, &$head.caller, MAX_REPLACEMENT).await?
@@ -173,12 +177,12 @@ impl Head {
 
 /// Refuses content types that a web page can send without a CORS preflight. Browsers cannot reach the Unix socket, so
 /// local callers are exempt.
-fn check_type(request: &Request, caller: &Caller) -> Result<(), Failure> {
+fn check_type(request: &Request, caller: &Caller, expected: &str) -> Result<(), Failure> {
     let kind = request.headers().get(header::CONTENT_TYPE);
-    if caller.is_local() || kind.is_some_and(|kind| kind == ARCHIVE_TYPE) {
+    if caller.is_local() || kind.is_some_and(|kind| kind == expected) {
         return Ok(());
     }
-    let text = format!("the request needs the header `Content-Type: {ARCHIVE_TYPE}`");
+    let text = format!("the request needs the header `Content-Type: {expected}`");
     Err(Failure::new(ErrorCode::BadRequest, text))
 }
 

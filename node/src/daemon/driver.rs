@@ -348,7 +348,7 @@ impl Driver {
             }
             Request::Volume(event) => self.input(Input::Volume(event)),
             Request::Handover(change) => self.input(Input::Handover(change)),
-            Request::UncheckedTags(tags) => self.input(Input::UncheckedTags(tags)),
+            Request::Report(part) => self.input(Input::Report(part)),
             Request::Copies(copies) => self.input(Input::Copies(copies)),
             Request::Measured(samples) => self.input(Input::Measured(samples)),
             Request::Problems(problems) => self.input(Input::Problems(problems)),

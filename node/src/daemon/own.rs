@@ -10,7 +10,8 @@ use dunlin_base::identity::{Identity, IdentityError, io_error};
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_lb::proxy::node_link::PORT_OFFSET;
 use dunlin_members::cluster::Belonging;
-use dunlin_trust::{SecretKey, Ticket};
+use dunlin_members::{HostOptions, clones};
+use dunlin_trust::{InviteKey, SecretKey, Ticket};
 
 use super::{UpError, publishing};
 use crate::config::UpConfig;
@@ -41,6 +42,10 @@ pub(super) fn settle(
     let key = SecretKey::from_seed(seed);
     let now = wall_millis() / 1_000;
     let belonging = Belonging::settle(&config.data_dir, invitation, &key, now)?;
+    let name = match may_rename(config) {
+        true => clones::name(&config.data_dir, &name, belonging.membership.is_none())?,
+        false => name,
+    };
     let (membership, address) = bind_membership(config, found)?;
     let member = MemberId {
         node: identity.node(),
@@ -70,6 +75,25 @@ pub(super) fn settle(
         },
         membership,
     ))
+}
+
+fn may_rename(config: &UpConfig) -> bool {
+    config.name.is_none() && !of_this_host_only(config)
+}
+
+pub(super) fn host_options(config: &UpConfig, me: &Own) -> HostOptions {
+    HostOptions {
+        lan: config.mdns && !of_this_host_only(config),
+        consent: config.consent,
+        invite: me
+            .belonging
+            .ticket
+            .as_ref()
+            .map(|ticket| InviteKey::of(&ticket.secret).id()),
+        may_rename: may_rename(config),
+        publish_ip: me.publish_ip,
+        upgrades: config.upgrades.clone(),
+    }
 }
 
 /// Whether all peers must be on this host, so that discovery on the network would only find unrelated nodes.

@@ -76,12 +76,17 @@ fn engine(
         packets: offer.packets,
         ..host::facts(&config.data_dir)
     };
+    let of_ticket = me
+        .belonging
+        .ticket
+        .iter()
+        .flat_map(|ticket| ticket.labels.clone());
     let node = NodeConfig {
         member: me.member,
         name: me.name.clone(),
         profile: config.profile,
         seed: seed(me.member.node, me.member.boot),
-        labels: config.labels.clone(),
+        labels: of_ticket.chain(config.labels.clone()).collect(),
         capacity: host::capacity(&facts),
         facts,
         runtimes: offer.runtimes,

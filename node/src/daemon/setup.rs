@@ -226,6 +226,7 @@ fn assemble(
     invitation: Option<&Ticket>,
 ) -> Result<BuiltNode, UpError> {
     let (me, net, mut succession) = (built.me, built.net, built.succession);
+    let host = super::own::host_options(config, &me);
     let ((engine, first), (runtimes, runtimes_handle)) = (built.engine, built.runtimes);
     let (vault, key_writer) = built.secrets;
     let (node, dir) = (me.member.node, info.data_dir.clone());
@@ -307,7 +308,7 @@ fn assemble(
         handover: succession.handover,
         subjects: Arc::new(Subjects {
             services: Services::new(context),
-            members: Members::new(monitor.clone(), carriers, ends.1, ends.0),
+            members: Members::new(monitor.clone(), carriers, ends.1, ends.0, host),
             monitor,
             certificates,
         }),

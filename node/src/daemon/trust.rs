@@ -320,7 +320,8 @@ impl TrustManager {
 /// trusted only from an address in the ticket: the local network may have nodes of other clusters, which do not know
 /// the ticket.
 fn is_final(refusal: &str, at: Option<SocketAddr>, members: &[SocketAddr]) -> bool {
-    const WORDS: [&str; 3] = [
+    const WORDS: [&str; 4] = [
+        "the ticket was revoked",
         "the ticket has been used",
         "the ticket expired",
         "the ticket's proof is wrong",

@@ -26,6 +26,7 @@ const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
 const DOCUMENT: &str = "document";
 const CLAIMS: &str = "claims";
 const PEERS: &str = "peers";
+const NODES: &str = "nodes";
 const VOLUMES: &str = "volumes";
 const PARTS: &str = "parts";
 const FORGOT: &str = "forgot";
@@ -105,7 +106,9 @@ impl Database {
             for entry in transaction.open_table(HOLDERS)?.iter()? {
                 holders.push(entry?.1.value().to_vec());
             }
-            let names = [DOCUMENT, CLAIMS, PEERS, VOLUMES, PARTS, FORGOT, NOTICES];
+            let names = [
+                DOCUMENT, CLAIMS, PEERS, VOLUMES, PARTS, FORGOT, NOTICES, NODES,
+            ];
             let values = names
                 .map(value)
                 .into_iter()
@@ -133,6 +136,7 @@ impl Database {
             document,
             claims: self.unseal_json::<Vec<Claim>>(CLAIMS, claims)?,
             peers: self.unseal_json::<Vec<SocketAddr>>(PEERS, peers)?,
+            nodes: self.unseal_json(NODES, next())?,
             volumes: self.unseal_json::<Vec<HeldVolume>>(VOLUMES, volumes)?,
             parts: self.unseal_json::<Memory>(PARTS, parts)?,
             notices: self.unseal_json::<Vec<Notice>>(NOTICES, notices)?,
@@ -186,6 +190,9 @@ impl Database {
                     }
                     Write::Peers(peers) => {
                         values.insert(PEERS, &*seal(&json(peers)))?;
+                    }
+                    Write::Nodes(nodes) => {
+                        values.insert(NODES, &*seal(&json(nodes)))?;
                     }
                     Write::Volumes(volumes) => {
                         values.insert(VOLUMES, &*seal(&json(volumes)))?;

@@ -174,6 +174,7 @@ impl Entry {
             }
             Write::Peers(addresses) => self.kind("peers").value(addresses),
             Write::Volumes(volumes) => self.kind("volumes").value(volumes),
+            Write::Nodes(nodes) => self.kind("nodes").value(nodes),
             Write::Forgot(forgot) => self.kind("forgot").value(forgot),
             Write::Parts(parts) => self.kind("parts").value(parts),
             Write::Notices(notices) => self.kind("notices").value(notices),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use dunlin_core::io::{Recovered, Write};
+use dunlin_core::io::{KnownNodes, Recovered, Write};
 use dunlin_core::lease::Memory;
 use dunlin_gossip::replication::PersistId;
 use dunlin_state::model::{Claim, HeldVolume, NodeId, Notice};
@@ -15,6 +15,7 @@ pub struct Disk {
     changes: Vec<Bytes>,
     claims: Vec<Claim>,
     peers: Vec<SocketAddr>,
+    nodes: KnownNodes,
     volumes: Vec<HeldVolume>,
     forgot: Option<bool>,
     parts: Memory,
@@ -88,6 +89,7 @@ impl Disk {
             document,
             claims: self.claims.clone(),
             peers: self.peers.clone(),
+            nodes: self.nodes.clone(),
             volumes: self.volumes.clone(),
             parts: self.parts.clone(),
             notices: self.notices.clone(),
@@ -105,6 +107,7 @@ impl Disk {
             Write::Change(change) => self.changes.push(change),
             Write::Claims(claims) => self.claims = claims,
             Write::Peers(peers) => self.peers = peers,
+            Write::Nodes(nodes) => self.nodes = nodes,
             Write::Volumes(volumes) => self.volumes = volumes,
             Write::Forgot(forgot) => self.forgot = Some(forgot),
             Write::Parts(parts) => self.parts = parts,

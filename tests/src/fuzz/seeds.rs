@@ -363,6 +363,7 @@ fn of_ticket() -> Vec<Vec<u8>> {
     let cluster = ClusterId::of(&founding().root.public());
     let tickets = [1, 2].map(|count| Ticket {
         cluster,
+        labels: Default::default(),
         secret: [9; 16],
         addresses: (1..=count).map(|n| member(n).address).collect(),
     });

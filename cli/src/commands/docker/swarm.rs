@@ -73,6 +73,7 @@ pub async fn run(args: &SwarmArgs, context: &mut Context) -> Result<Exit, Failur
         SwarmCommand::Join(join) => {
             let args = join::JoinArgs {
                 ticket: join.token.clone(),
+                cluster: None,
             };
             join::run(&args, context).await
         }

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use dunlin_api::client::{Client, Host};
 use dunlin_api::{Exit, NodeStatus};
-use dunlin_trust::Ticket;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tokio::time::{Instant, sleep};
 
 use super::{PACKAGED, PROGRAM, UNIT_FILE, install};
-use crate::commands::join::{self, Joined};
+use crate::commands::join::{self, Outcome, Way};
 use crate::context::{default_data_dir, default_socket};
 use crate::entry;
 use crate::failure::Failure;
@@ -33,7 +32,7 @@ const SYSTEMD: &str = "/run/systemd/system";
 /// Installs and starts the daemon, and joins a cluster if there is a ticket.
 pub(super) fn run(
     own: &Path,
-    ticket: Option<&Ticket>,
+    ticket: Option<&Way>,
     json: bool,
     out: &mut Output,
 ) -> Result<Exit, Failure> {
@@ -64,7 +63,8 @@ pub(super) fn run(
     } else {
         let name = &node.node.name;
         let text = match &joined {
-            Some(joined) => {
+            Some(Outcome::Waits(search)) => search.summary.clone(),
+            Some(Outcome::Joined(joined)) => {
                 let with = joined.company();
                 format!("{name} runs, and is in cluster {}{with}", joined.cluster)
             }
@@ -156,9 +156,9 @@ impl Before {
     }
 }
 
-type Started = (NodeStatus, Option<Joined>);
+type Started = (NodeStatus, Option<Outcome>);
 
-async fn start(before: &Before, ticket: Option<&Ticket>) -> Result<Started, Failure> {
+async fn start(before: &Before, ticket: Option<&Way>) -> Result<Started, Failure> {
     if Path::new(SYSTEMD).exists() {
         systemctl(&["daemon-reload"])?;
         systemctl(&["enable", "--quiet", "dunlin.service"])?;
@@ -181,7 +181,7 @@ async fn start(before: &Before, ticket: Option<&Ticket>) -> Result<Started, Fail
         sleep(ASK_EVERY).await;
     }
     let joined = match ticket {
-        Some(ticket) => Some(join::go_over(&client, ticket).await?),
+        Some(ticket) => Some(join::join(&client, ticket).await?),
         None => None,
     };
     Ok((client.node().await?, joined))

@@ -3,7 +3,7 @@ use std::process::Command;
 
 use super::*;
 
-fn installed(ticket: Option<&Ticket>) -> (tempfile::TempDir, Vec<PathBuf>) {
+fn installed(ticket: Option<&Way>) -> (tempfile::TempDir, Vec<PathBuf>) {
     let root = tempfile::tempdir().unwrap();
     let own = root.path().join("built");
     fs::write(&own, "#!/bin/sh\n").unwrap();
@@ -13,12 +13,13 @@ fn installed(ticket: Option<&Ticket>) -> (tempfile::TempDir, Vec<PathBuf>) {
     (root, files)
 }
 
-fn invitation() -> Ticket {
-    Ticket {
+fn invitation() -> Way {
+    Way::Ticket(dunlin_trust::Ticket {
         cluster: dunlin_trust::ClusterId([7; 16]),
         secret: [8; 16],
         addresses: vec![([10, 0, 0, 1], 7400).into()],
-    }
+        labels: Default::default(),
+    })
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_trust::{KeyringOrder, PublicKey, Role};
 
 use super::Draft;
+use crate::desired::Setting;
 use crate::desired::access::Grant;
 use crate::desired::document::cut;
 use crate::desired::keys::{Key, TrustKey};
@@ -23,14 +24,14 @@ impl Draft {
                 role,
                 not_after,
                 uses,
+                labels,
             } => {
                 let role: Role = role.parse().map_err(|_bad| bad_trust(role))?;
                 let key = TrustKey::Invite(role.to_string(), parse_key(invite)?);
-                (
-                    key,
-                    serde_json::json!({"not_after": not_after, "uses": uses}),
-                )
+                (key, invite_record(*not_after, *uses, labels))
             }
+            TrustCommand::RevokeInvite { invite } => return self.revoke_invite(parse_key(invite)?),
+            TrustCommand::Set(setting) => return self.set(setting),
             TrustCommand::Use { invite, node, role } => {
                 let (invite, node) = (parse_key(invite)?, parse_key(node)?);
                 if records.uses.get(&invite).is_some_and(|u| u.contains(&node)) {
@@ -74,15 +75,38 @@ impl Draft {
                 admission,
                 boxes,
                 without,
-            } => {
-                let order = KeyringOrder {
-                    epoch: *epoch,
-                    admission: parse_key(admission)?,
-                };
-                return self.keyring(order, boxes, without);
-            }
+            } => return self.keyring(*epoch, admission, boxes, without),
         };
         self.writes.insert(Key::Trust(key), value);
+        Ok(())
+    }
+
+    fn revoke_invite(&mut self, id: PublicKey) -> Result<(), Rejection> {
+        let invite = self.desired.trust.invites.get(&id);
+        let invite = invite.ok_or_else(|| bad_trust(&id.to_string()))?;
+        if invite.not_after > 0 {
+            let end = serde_json::json!({ "until": invite.not_after.saturating_mul(1_000) });
+            self.writes.insert(Key::Trust(TrustKey::Ended(id)), end);
+            // Earlier releases read only this record.
+            let key = Key::Trust(TrustKey::Invite(invite.role.clone(), id));
+            self.writes
+                .insert(key, invite_record(0, invite.uses, &invite.labels));
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, setting: &Setting) -> Result<(), Rejection> {
+        let (settings, name) = (&self.desired.trust.settings, setting.name());
+        if settings.get(&name) != Some(setting) {
+            let version = settings
+                .version(&name)
+                .checked_add(1)
+                .ok_or_else(|| bad_trust(&name))?;
+            self.writes.insert(
+                Key::Trust(TrustKey::Setting(name, version)),
+                super::json(setting),
+            );
+        }
         Ok(())
     }
 
@@ -110,10 +134,13 @@ impl Draft {
 
     fn keyring(
         &mut self,
-        order: KeyringOrder,
+        epoch: u64,
+        admission: &str,
         boxes: &BTreeMap<String, String>,
         without: &BTreeSet<String>,
     ) -> Result<(), Rejection> {
+        let admission = parse_key(admission)?;
+        let order = KeyringOrder { epoch, admission };
         let all: Vec<_> = boxes.iter().collect();
         for (part, boxes) in all.chunks(MAX_BOXES).enumerate() {
             let part = u16::try_from(part).map_err(|_many| bad_trust("keyring"))?;
@@ -135,4 +162,16 @@ fn bad_trust(text: &str) -> Rejection {
 
 fn parse_key(text: &str) -> Result<PublicKey, Rejection> {
     text.parse().map_err(|_malformed| bad_trust(text))
+}
+
+fn invite_record(
+    not_after: u64,
+    uses: u32,
+    labels: &BTreeMap<String, String>,
+) -> serde_json::Value {
+    let mut value = serde_json::json!({"not_after": not_after, "uses": uses});
+    if !labels.is_empty() {
+        value["labels"] = serde_json::json!(labels);
+    }
+    value
 }

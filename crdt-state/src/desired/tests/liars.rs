@@ -58,6 +58,7 @@ fn honest_documents_ask_for_far_less_than_a_peer_may() {
 
 fn invite(n: u32, not_after: u64) -> Command {
     Command::Trust(TrustCommand::Invite {
+        labels: Default::default(),
         invite: numbered(n),
         role: "node".to_owned(),
         not_after,

@@ -232,14 +232,24 @@ fn anti_entropy_cuts_a_long_history_into_steps() {
 }
 
 #[test]
-fn fifty_thousand_changes_are_compacted() {
-    const CHANGES: u32 = 50_000;
+fn five_thousand_changes_are_compacted() {
+    compact_after(5_000);
+}
+
+mod long {
+    #[test]
+    fn fifty_thousand_changes_are_compacted() {
+        super::compact_after(50_000);
+    }
+}
+
+fn compact_after(changes: u32) {
     let mut a = Document::new(actor(1));
     for n in 0..10 {
         write(&mut a, deploy(&format!("s{n}"), spec("x:1")), 1);
     }
     let start = Instant::now();
-    for n in 0..CHANGES {
+    for n in 0..changes {
         write(&mut a, scale(&format!("s{}", n % 10), 2 + n / 10), 2);
     }
     let written = start.elapsed();

@@ -353,6 +353,7 @@ fn tickets_are_known_by_all_counted_and_void_when_their_maker_is_removed() {
     let mut maker = signed(1, with_role(4, "node"));
     let invite = |role: &str| {
         Command::Trust(TrustCommand::Invite {
+            labels: Default::default(),
             invite: secret(20).public().to_string(),
             role: role.to_owned(),
             not_after: NOW / 1_000 + 60,

@@ -20,6 +20,8 @@ pub enum Refusal {
     BadProof,
     #[error("the ticket expired {0} s ago: make a new one with `dunlin ticket`")]
     ExpiredTicket(Seconds),
+    #[error("the ticket was revoked: make a new one with `dunlin ticket`")]
+    RevokedTicket,
     #[error(
         "the ticket has been used as often as it was made for ({0}): make a new one with `dunlin ticket`"
     )]

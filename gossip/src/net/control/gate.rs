@@ -24,6 +24,7 @@ use thiserror::Error;
 use tokio::time::Instant;
 
 use super::identity;
+use super::lan::{self, Lan};
 use super::warnings::WarningLimiter;
 use crate::net::counters::Counters;
 use crate::net::trust::{Trust, TrustEvent, public, wall_seconds};
@@ -40,6 +41,8 @@ pub(crate) enum GateError {
     KeyType(PeerId),
     #[error("{0} did not prove its membership within {DEADLINE:?}")]
     TimedOut(NodeId),
+    #[error("{0} has only visited")]
+    Visited(NodeId),
     #[error("the connection with {node} broke while proving membership: {source}")]
     Io { node: NodeId, source: io::Error },
 }
@@ -47,6 +50,7 @@ pub(crate) enum GateError {
 /// Proves this node's membership and checks the other side's.
 #[derive(Clone)]
 pub(crate) struct Gate {
+    pub(super) lan: Arc<Lan>,
     trust: Trust,
     counters: Arc<Counters>,
     warnings: Arc<Mutex<WarningLimiter>>,
@@ -58,6 +62,7 @@ impl Gate {
             trust,
             counters,
             warnings: Arc::default(),
+            lan: Arc::default(),
         }
     }
 
@@ -68,7 +73,7 @@ impl Gate {
         connection: StreamMuxerBox,
         point: ConnectedPoint,
     ) -> Result<(PeerId, StreamMuxerBox), GateError> {
-        let admitted = self.exchange(peer, connection, point.is_dialer()).await;
+        let admitted = self.exchange(peer, connection, &point).await;
         if let Err(error) = &admitted {
             self.report(error, &point);
         }
@@ -93,7 +98,7 @@ impl Gate {
                 }
             },
             GateError::KeyType(_) => self.counters.outsiders_refused.add_one(),
-            GateError::TimedOut(_) | GateError::Io { .. } => {
+            GateError::TimedOut(_) | GateError::Visited(_) | GateError::Io { .. } => {
                 tracing::debug!(%address, "{error}");
                 return;
             }
@@ -110,8 +115,9 @@ impl Gate {
         &self,
         peer: PeerId,
         mut connection: StreamMuxerBox,
-        dialer: bool,
+        point: &ConnectedPoint,
     ) -> Result<StreamMuxerBox, GateError> {
+        let dialer = point.is_dialer();
         let node = identity::node_id(&peer).ok_or(GateError::KeyType(peer))?;
         let exchange = async {
             let mut stream = future::poll_fn(|cx| {
@@ -124,7 +130,7 @@ impl Gate {
             .await
             .map_err(|source| GateError::Io { node, source })?;
             let spoken = {
-                let speak = std::pin::pin!(self.speak(node, &mut stream, dialer));
+                let speak = std::pin::pin!(self.speak(node, &mut stream, point));
                 match future::select(speak, drive(&mut connection)).await {
                     Either::Left((spoken, _)) => spoken,
                     Either::Right((source, _)) => Err(GateError::Io { node, source }),
@@ -144,12 +150,17 @@ impl Gate {
         }
     }
 
-    async fn speak<S>(&self, node: NodeId, stream: &mut S, dialer: bool) -> Result<(), GateError>
+    async fn speak<S>(
+        &self,
+        node: NodeId,
+        stream: &mut S,
+        point: &ConnectedPoint,
+    ) -> Result<(), GateError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let broke = |source| GateError::Io { node, source };
-        if dialer {
+        if point.is_dialer() {
             let hello = self.trust.lock().hello(&public(&node));
             write(stream, &hello).await.map_err(broke)?;
             let answer = read(stream).await.map_err(broke)?;
@@ -157,6 +168,15 @@ impl Gate {
         } else {
             let hello = read(stream).await.map_err(broke)?;
             let hello = hello.unwrap_or_default();
+            if let Some(message) = hello.strip_prefix(lan::MAGIC) {
+                let from = identity::socket_address(point.get_remote_address());
+                let from = from.and_then(|(from, is_tcp)| is_tcp.then(|| from.ip().to_canonical()));
+                let answer = self.lan.answer(node, from, message).await;
+                write(stream, &answer.unwrap_or_default())
+                    .await
+                    .map_err(broke)?;
+                return Err(GateError::Visited(node));
+            }
             let heard = self
                 .trust
                 .lock()
@@ -196,7 +216,7 @@ impl Gate {
     }
 }
 
-async fn write<S: AsyncWrite + Unpin>(stream: &mut S, message: &[u8]) -> io::Result<()> {
+pub(super) async fn write<S: AsyncWrite + Unpin>(stream: &mut S, message: &[u8]) -> io::Result<()> {
     let len = u32::try_from(message.len()).unwrap_or(u32::MAX);
     stream.write_all(&len.to_be_bytes()).await?;
     stream.write_all(message).await?;
@@ -204,7 +224,7 @@ async fn write<S: AsyncWrite + Unpin>(stream: &mut S, message: &[u8]) -> io::Res
 }
 
 /// Reads a message. Returns `None`, without reading the body, if it is too long.
-async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<Option<Vec<u8>>> {
+pub(super) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<Option<Vec<u8>>> {
     let mut len = [0; 4];
     stream.read_exact(&mut len).await?;
     let len = usize::try_from(u32::from_be_bytes(len)).unwrap_or(usize::MAX);
@@ -218,7 +238,7 @@ async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<Option<Vec<u8>
 
 /// Polls a connection until it breaks. yamux moves data only while the whole connection is polled; QUIC does so by
 /// itself.
-fn drive(connection: &mut StreamMuxerBox) -> impl Future<Output = io::Error> + Unpin {
+pub(super) fn drive(connection: &mut StreamMuxerBox) -> impl Future<Output = io::Error> + Unpin {
     future::poll_fn(|cx| {
         loop {
             match connection.poll_unpin(cx) {

@@ -62,6 +62,7 @@ pub(in crate::net) struct ControlTask {
     events: mpsc::Sender<ControlEvent>,
     outbox: VecDeque<ControlEvent>,
     peers: Peers,
+    lan: Arc<super::Lan>,
     tunnel: Tunnel,
     reaches: watch::Receiver<Reaches>,
     /// The connections with members through the tunnel.
@@ -87,6 +88,7 @@ impl ControlTask {
         let keypair = identity::keypair(seed);
         let node = super::node_of(seed);
         let gate = Gate::new(trust, Arc::clone(&counters));
+        let lan = Arc::clone(&gate.lan);
         let tasks = TaskTracker::new();
         let behaviour = Behaviour::new(node, mdns, Arc::clone(&counters));
         let (lane, is_connected) = ((tunnel.clone(), socket), Arc::default());
@@ -97,10 +99,12 @@ impl ControlTask {
         let (command_sender, commands) = mpsc::channel(COMMANDS);
         let (events, event_receiver) = mpsc::channel(EVENTS);
         let control = Control {
+            lan: Arc::clone(&lan),
             commands: command_sender,
             counters: Arc::clone(&counters),
         };
         let task = Self {
+            lan,
             swarm,
             tasks,
             listen,
@@ -415,7 +419,15 @@ impl ControlTask {
             BehaviourEvent::Mdns(libp2p::mdns::Event::Discovered(found)) => {
                 self.on_discovered(&found);
             }
-            BehaviourEvent::Mdns(libp2p::mdns::Event::Expired(_)) => {}
+            BehaviourEvent::Mdns(libp2p::mdns::Event::Expired(gone)) => {
+                for (peer, address) in &gone {
+                    if let (Some(node), Some((control, false))) =
+                        (identity::node_id(peer), identity::socket_address(address))
+                    {
+                        self.lan.forget(node, control);
+                    }
+                }
+            }
         }
     }
 
@@ -427,6 +439,7 @@ impl ControlTask {
             let (Some(node), Some((control, _))) = (node, quic) else {
                 continue;
             };
+            self.lan.note(node, control);
             if self.outbox.len() < OUTBOX / 2 {
                 let seen = ControlEvent::Discovered { node, control };
                 self.outbox.push_back(seen);

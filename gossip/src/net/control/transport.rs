@@ -49,7 +49,7 @@ const MAX_INCOMING: u32 = 256;
 
 /// Connections with one peer: two when both dial at once, and one more when the peer has lost those
 /// and dials again.
-const MAX_PER_PEER: u32 = 3;
+pub(super) const MAX_PER_PEER: u32 = 3;
 
 #[derive(NetworkBehaviour)]
 #[behaviour(prelude = "libp2p::swarm::derive_prelude")]

@@ -47,6 +47,12 @@ impl Client {
         serde_json::from_slice(&answer).map_err(|error| self.garbled(&error))
     }
 
+    pub async fn upload_program(&self, file: Vec<u8>) -> Result<UpgradeFile, ClientError> {
+        let call = connection::upload(self, op::UploadProgram::PATH, FILE_TYPE, file);
+        let answer = self.within(self.timeout, call).await?;
+        serde_json::from_slice(&answer).map_err(|error| self.garbled(&error))
+    }
+
     pub async fn namespaces(&self) -> Result<Vec<NamespaceSummary>, ClientError> {
         let list = self.json::<op::Namespaces>(&(), NONE, NONE).await?;
         Ok(list.namespaces)

@@ -73,14 +73,23 @@ pub async fn find(now: Option<IpAddr>, members: &[IpAddr]) -> Option<Found> {
     }
 }
 
+pub(super) fn is_inner(device: &str) -> bool {
+    INNER.iter().any(|name| device.starts_with(name))
+}
+
+pub(super) fn outer_devices() -> BTreeSet<String> {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    ways_out(&read("/proc/net/route"), &read("/proc/net/ipv6_route"))
+}
+
 fn choose(all: &[Candidate], now: Option<IpAddr>) -> Option<Found> {
     let rank = |c: &Candidate| {
         let stays = Some(c.ip) == now;
         let family = c.ip.is_ipv4();
         (c.linked, c.to_members, c.leads_out, stays, c.usual, family)
     };
-    let inner = |c: &Candidate| INNER.iter().any(|name| c.device.starts_with(name));
-    let all = all.iter().filter(|c| c.leads_out || !inner(c));
+
+    let all = all.iter().filter(|c| c.leads_out || !is_inner(&c.device));
     let best = all.min_by_key(|c| Reverse(rank(c)))?;
     let (ip, linked) = (best.ip, best.linked);
     Some(Found { ip, linked })
@@ -146,8 +155,7 @@ async fn candidates(members: &[IpAddr]) -> io::Result<Vec<Candidate>> {
         links.extend(found.as_ref().and_then(link));
     }
     connection.abort();
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let out = ways_out(&read("/proc/net/route"), &read("/proc/net/ipv6_route"));
+    let out = outer_devices();
     let usual = [
         usual(Ipv4Addr::UNSPECIFIED.into()),
         usual(Ipv6Addr::UNSPECIFIED.into()),
@@ -171,7 +179,7 @@ async fn candidates(members: &[IpAddr]) -> io::Result<Vec<Candidate>> {
 }
 
 /// The name of an interface that is up, and whether it has a carrier. Loopback is skipped, because peers cannot use it.
-fn link(message: &LinkMessage) -> Option<(u32, (String, bool))> {
+pub(super) fn link(message: &LinkMessage) -> Option<(u32, (String, bool))> {
     let flags = message.header.flags;
     if flags.contains(LinkFlags::Loopback) || !flags.contains(LinkFlags::Up) {
         return None;
@@ -187,7 +195,7 @@ fn link(message: &LinkMessage) -> Option<(u32, (String, bool))> {
 }
 
 /// The address in a netlink message, if it is global and not temporary.
-fn lasting(message: &AddressMessage) -> Option<IpAddr> {
+pub(super) fn lasting(message: &AddressMessage) -> Option<IpAddr> {
     let (mut flags, mut local, mut address) = (AddressFlags::empty(), None, None);
     for attribute in &message.attributes {
         match attribute {

@@ -66,6 +66,11 @@ pub enum StreamRequest {
         service: ServiceKey,
     },
     Certificate(CertificateRequest),
+    /// A file of the present upgrade, from an offset on.
+    Program {
+        digest: String,
+        offset: u64,
+    },
     /// Older releases close the stream.
     Backup(BackupRequest),
     /// Move a volume to another node, together with the replicas that use it.
@@ -246,6 +251,7 @@ impl StreamRequest {
             | Self::DescribeImage { .. }
             | Self::HasImage { .. }
             | Self::Copy { .. }
+            | Self::Program { .. }
             | Self::Certificate(_) => Member,
         }
     }

@@ -12,7 +12,9 @@
 #[cfg(test)]
 mod tests;
 
-use dunlin_state::model::Policy;
+use std::collections::BTreeMap;
+
+use dunlin_state::model::{NodeId, Policy};
 
 /// Milliseconds after reconnecting in which a node learns which of its slots were taken over. Registers arrive with the
 /// first connection, and old ones are distrusted for the same time.
@@ -31,6 +33,9 @@ pub(crate) struct Isolation {
     /// Until when this node waits for updates after reconnecting.
     settling: Option<u64>,
     look_at: Option<u64>,
+    /// Nodes from before the restart that no peer has mentioned since, each with the wall time since which it is missing.
+    /// Without them, nodes that restart together while cut off would take themselves for the whole cluster.
+    pub(crate) absent: BTreeMap<NodeId, u64>,
 }
 
 impl Isolation {
@@ -40,6 +45,7 @@ impl Isolation {
             since: peers_known.then_some(now),
             settling: None,
             look_at: None,
+            absent: BTreeMap::new(),
         }
     }
 
@@ -47,7 +53,7 @@ impl Isolation {
     /// changed.
     pub(crate) fn observe(&mut self, alive: usize, known: usize, now: u64) -> bool {
         self.alone &= known <= 1;
-        let cut_off = self.alone || alive.saturating_mul(2) < known;
+        let cut_off = self.alone || alive.saturating_mul(2) < known + self.absent.len();
         match (self.since, cut_off) {
             (None, true) => {
                 self.since = Some(now);

@@ -29,6 +29,10 @@ mod tests;
 /// of a healthy host, and short compared with the seconds that a start elsewhere takes.
 pub const SILENCE_MS: u64 = 2_000;
 
+/// The same for a node that has announced its turn to upgrade. Its replicas keep running while a new daemon fails to
+/// start and the previous one returns.
+const UPGRADE_SILENCE_MS: u64 = 45_000;
+
 /// Milliseconds for the answer of a node that was suspended for all of `SILENCE_MS`: a round trip within a site.
 /// Membership allows for the path to another site before it reports a suspect.
 const ANSWER_MS: u64 = 50;
@@ -125,6 +129,8 @@ struct Entry {
     unreachable: bool,
     /// When the last probe was sent, if any since membership last reported the node alive.
     last_probe: Option<u64>,
+    /// The silence after which the node may be marked gone.
+    patience: u64,
     due: Option<u64>,
 }
 
@@ -269,6 +275,16 @@ impl Liveness {
             .collect()
     }
 
+    pub fn expect_restart(&mut self, node: NodeId, is_expected: bool) {
+        if let Some(entry) = self.nodes.get_mut(&node) {
+            entry.patience = if is_expected {
+                UPGRADE_SILENCE_MS
+            } else {
+                SILENCE_MS
+            };
+        }
+    }
+
     pub fn forget(&mut self, node: NodeId) {
         self.nodes.remove(&node);
     }
@@ -344,6 +360,7 @@ impl Entry {
             probing: None,
             unreachable: false,
             last_probe: None,
+            patience: SILENCE_MS,
             due: None,
         }
     }
@@ -382,7 +399,7 @@ impl Entry {
 
     /// When the suspected node will have been silent for long enough.
     fn silent_at(&self) -> u64 {
-        self.heard.max(self.asked).saturating_add(SILENCE_MS)
+        self.heard.max(self.asked).saturating_add(self.patience)
     }
 
     fn probe_interval(&self) -> u64 {

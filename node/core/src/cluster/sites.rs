@@ -46,6 +46,10 @@ impl Sites {
         self.remote = remote;
     }
 
+    pub(crate) fn is_remote(&self, node: NodeId) -> bool {
+        self.remote.contains(&node)
+    }
+
     pub(crate) fn measured(&mut self, node: NodeId, is_near: bool) {
         let (into, out_of) = match is_near {
             true => (&mut self.fast, &mut self.slow),

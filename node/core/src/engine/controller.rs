@@ -20,13 +20,14 @@ use dunlin_state::desired::Desired;
 use dunlin_state::model::{
     Claim, HeldVolume, Mode, NodeId, NodeRegister, NodeReport, Notice, ServiceKey, Version,
 };
+use dunlin_trust::PublicKey;
 
 use crate::alerts::Alerts;
 use crate::auction::{Auctioneer, Bidder};
 use crate::cluster::liveness::{self, Heard, Liveness, NodeHealth};
 use crate::cluster::{ClusterView, addresses, volumes};
 use crate::commitments::lease::Memory;
-use crate::io::{NodeConfig, Outbox, Request, Write};
+use crate::io::{KnownNodes, NodeConfig, Outbox, Request, Write};
 use crate::planning::prediction::Predictor;
 use crate::planning::rebalance::Rebalancer;
 use crate::replicas::Reconciler;
@@ -183,6 +184,7 @@ impl Controller {
         }
         self.replicas.keys_due(&self.view, now, &mut out);
         if self.view.isolation.handle_timeout(now.mono) {
+            self.count_seen(now);
             self.review_isolated();
         }
         self.rebalancer.handle_timeout(&self.view, now, &mut out);
@@ -451,8 +453,43 @@ impl Controller {
         }
     }
 
+    pub(super) fn recover_nodes(&mut self, nodes: KnownNodes, now: Now) {
+        let nodes = nodes
+            .into_iter()
+            .map(|(node, since)| (node, since.unwrap_or(now.wall).min(now.wall)));
+        self.view.isolation.absent = nodes.collect();
+    }
+
+    pub(super) fn known_nodes(&self) -> KnownNodes {
+        let cluster = &self.view.cluster;
+        let absent = self
+            .view
+            .isolation
+            .absent
+            .iter()
+            .map(|(node, since)| (*node, Some(*since)));
+        let others = cluster
+            .nodes()
+            .filter(|(id, node)| *id != cluster.me() && node.health != NodeHealth::Left);
+        let others = others.map(|(id, node)| {
+            (
+                id,
+                cluster
+                    .silent_since(id)
+                    .filter(|_| node.health == NodeHealth::Gone),
+            )
+        });
+        absent.chain(others).collect()
+    }
+
     fn count_seen(&mut self, now: Now) {
         let cluster = &self.view.cluster;
+        let removed = &self.view.desired.trust.revoked;
+        self.view.isolation.absent.retain(|node, since| {
+            now.wall.saturating_sub(*since) < super::FORGET_GONE_MS
+                && !cluster.has(*node)
+                && !removed.contains_key(&PublicKey(*node.as_bytes()))
+        });
         let seen = match self.liveness.is_alone() {
             true => 1,
             false => cluster.alive().len(),
@@ -501,6 +538,9 @@ fn host(config: &NodeConfig, now: Now) -> NodeReport {
     NodeReport {
         kept: Vec::new(),
         unchecked_tags: Vec::new(),
+        waiting: Vec::new(),
+        floating: Vec::new(),
+        upgrade: None,
         nominees: BTreeMap::new(),
         name: config.name.clone(),
         dunlin_version: config.dunlin_version.clone(),

@@ -7,13 +7,13 @@ use dunlin_gossip::membership::{self, MemberEvent};
 use dunlin_gossip::{overlay, replication};
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Rules};
-use dunlin_state::model::{ClosedPort, Load, NodeId, ServiceKey, StandbyCopy, UncheckedTag};
+use dunlin_state::model::{ClosedPort, Load, NodeId, ServiceKey, StandbyCopy};
 
 use super::{Engine, FORGET_GONE_MS, FORGET_LEFT_MS, OWN_PERSIST, STALL_MS, note};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::voters;
 use crate::handover;
-use crate::io::{Effect, Input, VolumeEvent, Write};
+use crate::io::{Effect, Input, ReportPart, VolumeEvent, Write};
 use crate::secrets::Answer;
 use crate::wire::{PeerMessage, decode};
 
@@ -72,7 +72,7 @@ impl Engine {
             | Input::Devices(_)
             | Input::Packets(_)
             | Input::Measured(_)
-            | Input::UncheckedTags(_)
+            | Input::Report(_)
             | Input::InUse(_)
             | Input::ClosedPorts(_)
             | Input::Problems(_)
@@ -135,7 +135,7 @@ impl Engine {
                 let requests = self.controller.host_changed(runtimes, disk_ok, engine, now);
                 self.carry_out(requests, out);
             }
-            Input::UncheckedTags(tags) => self.on_unchecked_tags(tags, out),
+            Input::Report(part) => self.on_report(part, out),
             Input::Devices(devices) => self.on_devices(devices, out),
             Input::Packets(facts) => {
                 let requests = self.controller.packets_changed(facts, now);
@@ -153,8 +153,8 @@ impl Engine {
         }
     }
 
-    fn on_unchecked_tags(&mut self, tags: Vec<UncheckedTag>, out: &mut Vec<Effect>) {
-        let requests = self.controller.tags_unchecked(tags, self.now);
+    fn on_report(&mut self, part: ReportPart, out: &mut Vec<Effect>) {
+        let requests = self.controller.report_part(part, self.now);
         self.carry_out(requests, out);
     }
 
@@ -324,7 +324,8 @@ impl Engine {
             self.peers.due = None;
             self.peers.last = Some(now.mono);
             let addresses = self.peers.addresses.iter().copied().collect();
-            self.persist(vec![Write::Peers(addresses)], out);
+            let nodes = Write::Nodes(self.controller.known_nodes());
+            self.persist(vec![Write::Peers(addresses), nodes], out);
         }
         self.end_recall(out);
         self.write_holders(out);
@@ -457,6 +458,9 @@ impl Engine {
 
     /// Schedules forgetting a departed node, and cancels that when it returns.
     pub(super) fn note_health(&mut self, node: NodeId, health: NodeHealth) {
+        if !health.holds_claims() || self.forget.contains_key(&node) {
+            self.save_peers_soon();
+        }
         let after = match health {
             NodeHealth::Alive | NodeHealth::Suspect => {
                 self.forget.remove(&node);

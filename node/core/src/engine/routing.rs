@@ -85,7 +85,9 @@ impl Engine {
         if matches!(event, MemberEvent::Alive(_)) {
             self.remember_peer(id.address);
         }
-        self.addresses.insert(id.node, id.address);
+        if self.addresses.insert(id.node, id.address).is_none() {
+            self.save_peers_soon();
+        }
         self.changed.members = true;
         self.overlay_input(input, out);
         let heard = |n| self.membership.last_heard(n);
@@ -105,6 +107,10 @@ impl Engine {
                 known.remove(&other);
             }
         }
+        self.save_peers_soon();
+    }
+
+    pub(super) fn save_peers_soon(&mut self) {
         if self.peers.due.is_none() {
             let earliest = self.peers.last.map_or(0, |at| at + PEERS_INTERVAL_MS);
             self.peers.due = Some(earliest.max(self.now.mono));

@@ -46,6 +46,11 @@ impl Engine {
         self.sites.distances.of.get(&node).copied()
     }
 
+    /// Whether a router with NAT lies between this node and the member.
+    pub fn is_remote(&self, node: NodeId) -> bool {
+        self.sites.is_remote(node)
+    }
+
     /// Whether this node pays for its traffic to other sites.
     pub fn is_metered(&self) -> bool {
         let own = self.replication.observed().get(self.config.member.node);

@@ -5,6 +5,7 @@ mod moved;
 mod net;
 mod ports;
 mod recall;
+mod restarts;
 
 use std::collections::BTreeSet;
 

@@ -51,6 +51,11 @@ impl Engine {
         self.controller.are_volumes_saved()
     }
 
+    /// Whether the registers of the other nodes have arrived, and this node is not cut off.
+    pub fn knows_cluster(&self) -> bool {
+        self.controller.knows_cluster(self.now)
+    }
+
     pub fn config(&self) -> &NodeConfig {
         &self.config
     }

@@ -218,6 +218,7 @@ pub async fn ticket(context: &Members, call: Call<op::UserTicket>) -> Answer<dun
     }
     let ticket = Ticket {
         cluster: context.info.cluster,
+        labels: Default::default(),
         secret: random()?,
         addresses: Vec::new(),
     };

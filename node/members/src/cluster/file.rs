@@ -76,7 +76,7 @@ pub(super) fn decode(bytes: &[u8], key: &SecretKey) -> Option<Belonging> {
     };
     Some(Belonging {
         key: key.clone(),
-        cluster: parse_cluster(&file.cluster)?,
+        cluster: file.cluster.parse().ok()?,
         membership,
         ticket,
         removed: file.removed,
@@ -85,17 +85,16 @@ pub(super) fn decode(bytes: &[u8], key: &SecretKey) -> Option<Belonging> {
 }
 
 pub(super) fn cluster(bytes: &[u8]) -> Option<ClusterId> {
-    parse_cluster(&read(bytes)?.cluster)
+    read(bytes)?.cluster.parse().ok()
+}
+
+pub(super) fn ticket(bytes: &[u8]) -> Option<String> {
+    read(bytes)?.ticket
 }
 
 fn read(bytes: &[u8]) -> Option<File> {
     let file: File = serde_json::from_slice(bytes).ok()?;
     (file.version == VERSION).then_some(file)
-}
-
-fn parse_cluster(text: &str) -> Option<ClusterId> {
-    let bytes = data_encoding::BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes());
-    Some(ClusterId(bytes.ok()?.try_into().ok()?))
 }
 
 fn base64(text: &str) -> Option<Vec<u8>> {

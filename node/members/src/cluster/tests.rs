@@ -13,6 +13,7 @@ fn settle(dir: &Path, ticket: Option<&Ticket>) -> Result<Belonging, ClusterError
 fn ticket(cluster: u8) -> Ticket {
     Ticket {
         cluster: ClusterId([cluster; 16]),
+        labels: Default::default(),
         secret: [2; 16],
         addresses: Vec::new(),
     }

@@ -5,6 +5,7 @@ use super::*;
 fn ticket() -> Ticket {
     Ticket {
         cluster: ClusterId([7; 16]),
+        labels: Default::default(),
         secret: [8; 16],
         addresses: vec![([10, 0, 0, 1], 7400).into()],
     }

@@ -7,10 +7,10 @@ use axum::Form;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use dunlin_api::{
-    AvailabilityRequest, BackupOrder, ChangeResponse, DeployReport, ErrorBody, ErrorCode,
-    ImageList, ImageLook, ImageQuestion, ImagesRequest, RestoreOrder, RolloutRequest, RolloutStep,
-    ScaleRequest, ServiceChange, ServiceList, SilenceRequest, UpdateRequest, VolumePromoted,
-    VolumeTarget, op, routes,
+    AdmitRequest, AdmittedHosts, AvailabilityRequest, BackupOrder, ChangeResponse, DeployReport,
+    ErrorBody, ErrorCode, ImageList, ImageLook, ImageQuestion, ImagesRequest, RestoreOrder,
+    RolloutRequest, RolloutStep, ScaleRequest, ServiceChange, ServiceList, SilenceRequest,
+    UpdateRequest, VolumePromoted, VolumeTarget, op, routes,
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_panel::Found;
@@ -189,6 +189,16 @@ async fn look(api: &Api) -> Result<Found, ErrorBody> {
 pub(super) async fn node(reader: Reader, Form(form): Form<Pressed>) -> Answer<Response> {
     reader.check(&form.token)?;
     let availability = match form.act.as_str() {
+        "admit" => {
+            let request = AdmitRequest {
+                hosts: vec![form.node],
+                ..AdmitRequest::default()
+            };
+            let admitted: Result<AdmittedHosts, _> =
+                reader.api.post(op::Admit::PATH, &request).await;
+            admitted.map_err(|error| reader.trouble(error))?;
+            return Ok(back("/nodes").into_response());
+        }
         "drain" => Availability::Drained,
         "activate" => Availability::Active,
         other => return Err(reader.trouble(unknown(other))),

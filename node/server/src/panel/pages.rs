@@ -6,7 +6,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::IntoResponse;
 use dunlin_api::{
     AlertList, BackupList, BackupTargetList, ClusterStatus, Convergence, ErrorBody, EventQuery,
-    Explanation, History, LogQuery, Node, NodeList, NodeQuery, ReplicaList, RevisionList,
+    Explanation, History, LogQuery, Node, NodeList, NodeQuery, ReplicaList, RevisionList, Right,
     RouteList, RouteQuery, ServiceDetail, ServiceList, StatsQuery, StatsRecord, VolumeList, op,
     routes,
 };
@@ -151,6 +151,8 @@ pub(super) async fn nodes(reader: Reader, Query(asked): Query<Asked>) -> Answer<
     let screen = Nodes {
         nodes: reader.or_trouble(nodes)?,
         replicas: replicas.replicas,
+        lan: reader.api.get(op::Lan::PATH).await.unwrap_or_default(),
+        may_admit: reader.api.caller().check(Right::Admin, None).is_ok(),
         vacant: replicas.vacant,
         chosen: asked.node,
     };

@@ -54,6 +54,9 @@ async fn answer(subjects: &Subjects, request: &[u8]) -> serde_json::Result<Bytes
                 .await
                 .map_err(|failure| failure.0),
         ),
+        Question::FloatingAddress => {
+            done(dunlin_members::addresses::check(members, from_value(query)?).await)
+        }
         Question::LastUse => done(own_last_uses(members)),
         Question::ApiAddress => line(
             &people

@@ -123,6 +123,9 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
         StreamRequest::LookAtTag { service } => {
             tags::look_at_tag(services, stream, service, caller.author()).await;
         }
+        StreamRequest::Program { digest, offset } => {
+            dunlin_members::upgrade::serve(&subjects.members, stream, &digest, offset).await;
+        }
         StreamRequest::HasImage { image } => image::find(images, stream, &image).await,
         StreamRequest::Certificate(asked) => {
             http_proxy::serve(&subjects.certificates, (stream, from), asked).await

@@ -203,6 +203,7 @@ async fn a_ticket_becomes_a_role_once_it_is_proven() {
     let bare = || Credentials::bare(key(9), cluster.id()).unwrap();
     let ticket = |secret| Ticket {
         cluster: cluster.id(),
+        labels: Default::default(),
         secret,
         addresses: Vec::new(),
     };

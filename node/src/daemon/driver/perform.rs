@@ -88,6 +88,9 @@ impl Driver {
             }
             Effect::Changed(changed) => {
                 self.look |= changed.desired;
+                if changed.members {
+                    self.sources.note_boots(&self.engine, &out.control);
+                }
                 if changed.desired {
                     let followed = measuring::followed(&self.engine);
                     out.followed.send_if_modified(|old| {

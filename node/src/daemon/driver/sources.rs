@@ -1,9 +1,12 @@
 //! Tracks the source address of each member's datagrams. When it changes, as when a router assigns a new address,
-//! connections to that member may be dead, and neither side would notice for seconds.
+//! connections to that member may be dead, and neither side would notice for seconds. The same holds when a member
+//! restarts.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use dunlin_base::sources::KnownSources;
+use dunlin_core::engine::{Engine, Member};
 use dunlin_gossip::net::Control;
 use dunlin_state::model::NodeId;
 use tokio::task::JoinSet;
@@ -13,6 +16,7 @@ pub(super) struct Sources {
     known: KnownSources,
     checks: JoinSet<NodeId>,
     checked: Vec<NodeId>,
+    boots: BTreeMap<NodeId, u64>,
 }
 
 impl Sources {
@@ -20,6 +24,26 @@ impl Sources {
         Self {
             known,
             ..Self::default()
+        }
+    }
+
+    /// Checks the connections with members that have restarted.
+    pub(super) fn note_boots(&mut self, engine: &Engine, control: &Control) {
+        let before = std::mem::take(&mut self.boots);
+        for Member { id, .. } in engine.members() {
+            self.boots.insert(id.node, id.boot);
+            let has_restarted = before.get(&id.node).is_some_and(|boot| *boot < id.boot);
+            if has_restarted
+                && !self.checked.contains(&id.node)
+                && engine.connected().contains(&id.node)
+            {
+                self.checked.push(id.node);
+                let control = control.clone();
+                self.checks.spawn(async move {
+                    control.drop_dead(id.node, id.address).await;
+                    id.node
+                });
+            }
         }
     }
 

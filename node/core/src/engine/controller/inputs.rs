@@ -19,7 +19,7 @@ use super::Controller;
 use crate::auction::Message;
 use crate::cluster::liveness::Heard;
 use crate::commitments::lease;
-use crate::io::{Effect, Event, Outbox, RuntimeEvent};
+use crate::io::{Effect, Event, Outbox, ReportPart, RuntimeEvent};
 use crate::placement::Reason;
 use crate::{handover, secrets};
 
@@ -158,6 +158,11 @@ impl Controller {
                 let effects = self.liveness.registered(register.node, address, now.mono);
                 self.on_liveness(effects, now, &mut out);
             }
+            let upgrade = register.report.upgrade.as_ref();
+            self.liveness.expect_restart(
+                register.node,
+                upgrade.is_some_and(|upgrade| upgrade.phase.has_turn()),
+            );
             self.view.startup.heard_register(now.mono);
         }
         if rescaled {
@@ -304,10 +309,18 @@ impl Controller {
         out
     }
 
-    pub fn tags_unchecked(&mut self, mut tags: Vec<UncheckedTag>, now: Now) -> Outbox {
+    pub fn report_part(&mut self, part: ReportPart, now: Now) -> Outbox {
         let mut out = self.outbox();
-        tags.truncate(UncheckedTag::MAX);
-        self.view.host.unchecked_tags = tags;
+        let host = &mut self.view.host;
+        match part {
+            ReportPart::UncheckedTags(mut tags) => {
+                tags.truncate(UncheckedTag::MAX);
+                host.unchecked_tags = tags;
+            }
+            ReportPart::Waiting(hosts) => host.waiting = hosts,
+            ReportPart::Floating(addresses) => host.floating = addresses,
+            ReportPart::Upgrade(upgrade) => host.upgrade = upgrade,
+        }
         self.publish_own(now);
         self.settle(now, &mut out);
         out

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dunlin_state::Now;
 use dunlin_state::desired::{Command, Desired, Rejection};
 use dunlin_state::model::{
     BackupPolicy, Claim, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport, Resources,
@@ -35,6 +36,10 @@ pub struct VolumeCopy {
 }
 
 impl Controller {
+    pub(crate) fn knows_cluster(&self, now: Now) -> bool {
+        self.view.is_whole(now)
+    }
+
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.view.cluster
     }

@@ -358,6 +358,7 @@ impl Net {
                 Write::Claims(claims) => host.recovered.claims = claims,
                 Write::Notices(notices) => host.recovered.notices = notices,
                 Write::Peers(peers) => host.recovered.peers = peers,
+                Write::Nodes(nodes) => host.recovered.nodes = nodes,
                 Write::Volumes(volumes) => host.recovered.volumes = volumes,
                 Write::Forgot(forgot) => host.recovered.forgot = forgot,
                 Write::Parts(parts) => host.recovered.parts = parts,

@@ -1,0 +1,116 @@
+//! The Ethernet and Wi-Fi networks of this host. Those of its containers and of VPNs are left out.
+
+use std::io;
+use std::net::IpAddr;
+
+use futures::TryStreamExt;
+use rtnetlink::packet_route::address::AddressMessage;
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
+
+use super::addresses::{is_inner, lasting, link, outer_devices};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Subnet {
+    /// This host's address in it.
+    pub own: IpAddr,
+    pub prefix: u8,
+    pub interface: u32,
+    pub hardware: [u8; 6],
+}
+
+impl Subnet {
+    /// Whether a host of the subnet can have the address. The first and the last one are reserved.
+    pub fn has_host(&self, address: IpAddr) -> bool {
+        let (own, other, width) = match (self.own, address) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => {
+                (own.to_bits().into(), other.to_bits().into(), 32)
+            }
+            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits(), other.to_bits(), 128),
+            _ => return false,
+        };
+        let hosts = u128::MAX
+            .checked_shr(128 - width + u32::from(self.prefix))
+            .unwrap_or(0);
+        (own ^ other) & !hosts == 0 && ![0, hosts].contains(&(other & hosts))
+    }
+}
+
+/// The subnets of the interfaces that have a carrier.
+pub async fn list() -> io::Result<Vec<Subnet>> {
+    with_netlink(async |handle| {
+        let addresses: Vec<AddressMessage> = handle.address().get().execute().try_collect().await?;
+        let (outer, mut subnets) = (outer_devices(), Vec::new());
+        for message in &addresses {
+            let Some(own) = lasting(message) else {
+                continue;
+            };
+            let mut asked = handle
+                .link()
+                .get()
+                .match_index(message.header.index)
+                .execute();
+            if let Ok(Some(device)) = asked.try_next().await
+                && let Some((interface, (name, true))) = link(&device)
+                && (outer.contains(&name) || !is_inner(&name))
+                && !device.header.flags.contains(LinkFlags::Noarp)
+            {
+                let prefix = message.header.prefix_len;
+                subnets.extend(
+                    device
+                        .attributes
+                        .iter()
+                        .find_map(|attribute| match attribute {
+                            LinkAttribute::Address(bytes) => Some(Subnet {
+                                own,
+                                prefix,
+                                interface,
+                                hardware: bytes[..].try_into().ok()?,
+                            }),
+                            _ => None,
+                        }),
+                );
+            }
+        }
+        Ok(subnets)
+    })
+    .await
+}
+
+pub async fn with_netlink<T>(
+    work: impl AsyncFnOnce(rtnetlink::Handle) -> Result<T, rtnetlink::Error>,
+) -> io::Result<T> {
+    let (connection, handle, _messages) = rtnetlink::new_connection()?;
+    let _connection = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
+    work(handle).await.map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_of_a_subnet() {
+        for (own, prefix, other, expected) in [
+            ("192.0.2.7", 24, "192.0.2.50", true),
+            ("192.0.2.7", 24, "192.0.3.50", false),
+            ("192.0.2.7", 24, "192.0.2.255", false),
+            ("192.0.2.7", 24, "192.0.2.0", false),
+            ("192.0.2.7", 23, "192.0.2.255", true),
+            ("192.0.2.7", 32, "192.0.2.8", false),
+            ("2001:db8::1", 64, "2001:db8::50", true),
+            ("2001:db8::1", 64, "192.0.2.50", false),
+        ] {
+            let subnet = Subnet {
+                own: own.parse().unwrap(),
+                prefix,
+                interface: 2,
+                hardware: [0; 6],
+            };
+            assert_eq!(
+                subnet.has_host(other.parse().unwrap()),
+                expected,
+                "{other} in {own}/{prefix}"
+            );
+        }
+    }
+}

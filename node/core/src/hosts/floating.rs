@@ -1,0 +1,146 @@
+//! Decides which node holds a floating address.
+//!
+//! The link itself confirms a failure: the successor asks for the address by ARP or neighbour discovery as soon as the
+//! holder is suspected, and takes it only if no device answers. So a false suspicion moves nothing, and there is no
+//! need to wait until the holder is marked down.
+
+use std::net::IpAddr;
+
+use dunlin_state::model::{Availability, FloatingAddress, FloatingReport, NodeId};
+
+use crate::engine::Engine;
+use crate::hashing::{mix, node_hash, text_hash};
+use crate::liveness::NodeHealth;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Another node holds the address or is about to.
+    Release,
+    /// Take the address unless a device answers for it.
+    Probe,
+    /// With `contested`, another node has announced the address too, and the caches of clients may lead there.
+    Hold { contested: bool },
+}
+
+/// The other nodes' reports on one address.
+#[derive(Debug, Clone)]
+pub struct Peers {
+    me: NodeId,
+    address: IpAddr,
+    /// Whether this node should give the address away.
+    pub yields: bool,
+    reports: Vec<(NodeId, NodeHealth, FloatingReport)>,
+}
+
+impl Peers {
+    /// `None` if the address belongs to another site.
+    pub fn of(engine: &Engine, address: IpAddr, floating: FloatingAddress) -> Option<Self> {
+        let me = engine.me().node;
+        let others = engine
+            .observed()
+            .filter(|other| other.node != me && !engine.is_remote(other.node));
+        let reports = others.filter_map(|other| {
+            let report = other
+                .report
+                .floating
+                .iter()
+                .find(|report| report.address == address)?;
+            Some((other.node, engine.health(other.node), report.clone()))
+        });
+        let intent = engine.desired().nodes.get(&me);
+        let yields = engine.is_pausing()
+            || intent.is_some_and(|intent| intent.availability == Availability::Drained);
+        (!engine.is_remote(floating.beside)).then(|| Self {
+            me,
+            address,
+            yields,
+            reports: reports.collect(),
+        })
+    }
+
+    /// A holder keeps the address when a node with a better rank returns: each move resets the open connections.
+    pub fn step(&self, holds: bool) -> Step {
+        let address = text_hash(&self.address.to_string());
+        let rank = |node, yields| (yields, mix(address, node_hash(node)));
+        let mine = rank(self.me, self.yields);
+        let alive = self
+            .reports
+            .iter()
+            .filter(|(_, health, _)| *health == NodeHealth::Alive);
+        let mut ranks = alive.map(|(node, _, report)| (rank(*node, report.yields), report.holds));
+        let holder = ranks
+            .clone()
+            .filter_map(|(rank, holds)| holds.then_some(rank))
+            .min();
+        match holder {
+            Some(theirs) if theirs < mine => Step::Release,
+            _ if holds => Step::Hold {
+                contested: holder.is_some(),
+            },
+            _ if ranks.any(|(theirs, _)| theirs < mine) => Step::Release,
+            Some((true, _)) if !self.yields => Step::Hold { contested: true },
+            Some(_) => Step::Release,
+            None => Step::Probe,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The step of a node among four. Each set has one bit for each node.
+    fn step(me: u8, holders: u8, drained: u8, silent: u8) -> Step {
+        let address = IpAddr::from([192, 0, 2, 50]);
+        let has = |set: u8, node: u8| set & (1 << node) != 0;
+        let reports = (0..4).filter(|node| *node != me).map(|node| {
+            let health = if has(silent, node) {
+                NodeHealth::Suspect
+            } else {
+                NodeHealth::Alive
+            };
+            let report = FloatingReport {
+                address,
+                holds: has(holders, node),
+                yields: has(drained, node),
+                conflict: None,
+            };
+            (NodeId::from_bytes([node; 32]), health, report)
+        });
+        let peers = Peers {
+            me: NodeId::from_bytes([me; 32]),
+            address,
+            yields: has(drained, me),
+            reports: reports.collect(),
+        };
+        peers.step(has(holders, me))
+    }
+
+    #[test]
+    fn every_state_leads_to_one_holder_in_two_rounds() {
+        for state in 0..0xf00_u16 {
+            let [first, drained, silent] = [0, 4, 8].map(|shift| (state >> shift) as u8 & 15);
+            let round = |holders: u8| -> u8 {
+                let alive = (0..4).filter(|node| silent & (1 << node) == 0);
+                let holding = alive.filter(|node| {
+                    step(*node, holders | (first & silent), drained, silent) != Step::Release
+                });
+                holding.map(|node| 1 << node).sum()
+            };
+            assert_ne!(round(first), 0, "{state:x}");
+            let last = round(round(first));
+            assert_eq!((last.count_ones(), round(last)), (1, last), "{state:x}");
+            assert!(last & drained == 0 || drained | silent == 15, "{state:x}");
+            if first.count_ones() == 1 && first & (drained | silent) == 0 {
+                assert_eq!(last, first, "{state:x}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_address_of_a_suspect_is_not_taken_without_a_probe() {
+        let mut steps: Vec<_> = (1..4).map(|me| step(me, 1, 0, 1)).collect();
+        steps.retain(|step| *step != Step::Release);
+        assert_eq!(steps, [Step::Probe]);
+    }
+}

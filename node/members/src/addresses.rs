@@ -1,0 +1,192 @@
+//! Adds, lists and removes floating addresses.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use dunlin_api::{AddressList, AddressStatus, ChangeResponse, ErrorBody, ErrorCode, op};
+use dunlin_base::questions::Question;
+use dunlin_base::streams::Destination;
+use dunlin_base::{Answer, Call, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_ingress::floating::{self, Check};
+use dunlin_state::desired::{Command, Setting, TrustCommand};
+use dunlin_state::model::{FloatingAddress, NodeId, hardware_address};
+use futures::StreamExt;
+
+use crate::Members;
+
+const ASKING: Duration = Duration::from_secs(4);
+const AT_ONCE: usize = 8;
+
+pub(crate) async fn run(context: &Members) {
+    if floating::obstacle(context.host.publish_ip).is_none() {
+        floating::run(context).await;
+    }
+}
+
+pub async fn check(context: &Members, address: IpAddr) -> Check {
+    floating::check(address, context.host.publish_ip)
+        .await
+        .unwrap_or_else(|error| Check::Unable(error.to_string()))
+}
+
+pub async fn list(context: &Members, _call: Call<op::Addresses>) -> Answer<AddressList> {
+    let list = |engine: &Engine| {
+        engine
+            .desired()
+            .trust
+            .settings
+            .addresses()
+            .map(|(address, _)| status(engine, address))
+            .collect()
+    };
+    Ok(AddressList {
+        addresses: context.engine.ask(list).await?,
+    })
+}
+
+fn status(engine: &Engine, address: IpAddr) -> AddressStatus {
+    let mut status = AddressStatus {
+        address: address.to_string(),
+        ..AddressStatus::default()
+    };
+    for node in engine.reachable().map(|register| &register.report) {
+        for report in node
+            .floating
+            .iter()
+            .filter(|report| report.address == address)
+        {
+            let names = if report.holds {
+                &mut status.holders
+            } else {
+                &mut status.standbys
+            };
+            names.push(node.name.clone());
+            status.conflict = report
+                .conflict
+                .map(hardware_address)
+                .or(status.conflict.take());
+        }
+    }
+    status.standbys.sort();
+    status
+}
+
+/// The address, and whether the cluster has it.
+fn parse(context: &Members, text: &str) -> Answer<(IpAddr, bool)> {
+    let bad = |_bad| {
+        Failure::new(
+            ErrorCode::BadRequest,
+            format!(
+                "'{text:.60}' is not an address such as 192.0.2.50 or 2001:db8::50, without a prefix length"
+            ),
+        )
+    };
+    let address = text.parse::<IpAddr>().map_err(bad)?.to_canonical();
+    Ok((
+        address,
+        context
+            .access()
+            .trust
+            .settings
+            .addresses()
+            .any(|(known, _)| known == address),
+    ))
+}
+
+fn command(address: IpAddr, floating: Option<FloatingAddress>) -> Command {
+    Command::Trust(TrustCommand::Set(Setting::Address(address, floating)))
+}
+
+pub async fn add(context: &Members, call: Call<op::AddAddress>) -> Answer<ChangeResponse> {
+    let (address, false) = parse(context, &call.target)? else {
+        return Ok(ChangeResponse { changed: false });
+    };
+    context.require_admin().await?;
+    let beside = find_site(context, address).await?;
+    let _alone = context.grants.lock().await;
+    if context.access().trust.settings.addresses().count() >= FloatingAddress::MAX {
+        return Err(Failure::new(
+            ErrorCode::Refused,
+            format!(
+                "a cluster has at most {} floating addresses",
+                FloatingAddress::MAX
+            ),
+        ));
+    }
+    context
+        .change(
+            &call.caller,
+            command(address, Some(FloatingAddress { beside })),
+        )
+        .await
+}
+
+/// A node that finds the address free. This one is asked first, since several sites may have the subnet.
+async fn find_site(context: &Members, address: IpAddr) -> Answer<NodeId> {
+    let refuse = |code, message, hint| Failure(ErrorBody::new(code, message).with_hint(hint));
+    let used = |by: String| {
+        refuse(
+            ErrorCode::Conflict,
+            format!("{address} is in use by {by}"),
+            "choose a free address outside the range of the DHCP server",
+        )
+    };
+    let members = context.engine.ask(dunlin_base::nodes::members).await?;
+    if let Some((owner, _)) = members
+        .iter()
+        .find(|(node, _)| node.address.is_some_and(|own| own.ip() == address))
+    {
+        return Err(used(format!("node {}", owner.name)));
+    }
+    let alive = members
+        .into_iter()
+        .filter(|(_, state)| *state == dunlin_api::NodeState::Alive);
+    let mut nodes: Vec<Destination> = alive.map(|(node, _)| node).collect();
+    nodes.sort_by_key(|to| to.node != context.node);
+    let ask = |to: Destination| async move {
+        let answer = match to.node == context.node {
+            true => Ok(check(context, address).await),
+            false => {
+                context
+                    .streams
+                    .ask(
+                        to.node,
+                        to.address,
+                        Question::FloatingAddress,
+                        &address,
+                        ASKING,
+                    )
+                    .await
+            }
+        };
+        (to, answer)
+    };
+    let mut answers = futures::stream::iter(nodes).map(ask).buffered(AT_ONCE);
+    let mut why = "no live node has it in a subnet".to_owned();
+    while let Some((to, answer)) = answers.next().await {
+        match answer {
+            Ok(Check::Free) => return Ok(to.node),
+            Ok(Check::Used(device)) => return Err(used(format!("the device {device}"))),
+            Ok(Check::Unable(reason)) => {
+                why = format!("{} is in its subnet, but {reason}", to.name)
+            }
+            Ok(Check::OtherSubnet) | Err(_) => {}
+        }
+    }
+    Err(refuse(
+        ErrorCode::Refused,
+        format!("{address} cannot be held: {why}"),
+        "on rented servers, use the provider's load balancer or one DNS record for each host",
+    ))
+}
+
+pub async fn remove(context: &Members, call: Call<op::RemoveAddress>) -> Answer<ChangeResponse> {
+    match parse(context, &call.target)? {
+        (address, true) => context.change(&call.caller, command(address, None)).await,
+        (address, false) => Err(Failure::new(
+            ErrorCode::NoSuchItem,
+            format!("{address} is not a floating address: `dunlin address ls` lists them"),
+        )),
+    }
+}

@@ -1,0 +1,120 @@
+"""The scenarios of `scripts/sites` in which hosts join on a LAN, or from one disk image."""
+
+import json
+import shutil
+import time
+import uuid
+from pathlib import Path
+from typing import Any
+
+from internet import OPTIONS, Host, beside, home, report, require, run, until
+
+EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
+
+
+def lan(*names: str) -> list[Host]:
+    first = home(names[0], "port-restricted")
+    return [first, *(beside(first, name) for name in names[1:])]
+
+
+def boot(host: Host, *flags: str, hostname: str = "", environment: str = "DUNLIN_TICKET=") -> None:
+    """Starts a daemon with mDNS, and with a host name and a machine id of its own."""
+    etc = OPTIONS.work / f"{host.name}-etc"
+    etc.mkdir(exist_ok=True)
+    (etc / "machine-id").write_text(uuid.uuid5(uuid.NAMESPACE_DNS, host.name).hex)
+    script = f'hostname {hostname or host.name}; mount -t overlay -o lowerdir={etc}:/etc etc /etc; exec "$@"'
+    daemon = [host.binary, "up", "--data-dir", str(OPTIONS.work / host.name), "--runtime", "process", *flags]
+    apart = ["unshare", "--uts", "--mount", "sh", "-ec", script, "sh"]
+    host.daemon = host.spawn(host.name, *apart, "env", environment, *daemon)
+
+
+def listing(host: Host) -> dict[str, Any]:
+    return dict(json.loads(host.ask("admit", "--json")))
+
+
+def waiting(host: Host) -> dict[str, Any]:
+    return {each["name"]: each for each in listing(host)["waiting"]}
+
+
+def rack() -> None:
+    """five empty hosts with --join auto become members by one command"""
+    first, *others = lan("first", "a", "b", "c", "d", "e")
+    boot(first)
+    for host in others:
+        boot(host, "--join", "auto")
+    until("all five wait", lambda: len(waiting(first)) == 5)
+    require(first.alive() == {"first"}, "a host has joined without being admitted")
+    code = listing(others[0])["search"]["code"]
+    require(code in first.ask("nodes"), "the two sides show different codes")
+    begun = time.monotonic()
+    first.ask("admit", "--all", "--for", "10m")
+    until("all are members", lambda: len(first.alive()) == 6)
+    report("from the command until five hosts are members", f"{time.monotonic() - begun:.1f} s")
+    require(first.nodes()["a"]["role"] == "node" and not waiting(first), "they wait on, or may do too much")
+    others[0].refuses("may not admit", "admit", "--all", "--for", "1h")
+    boot(beside(first, "late"), "--join", "auto", hostname="a")
+    until("a late host joins under a name of its own", lambda: len(first.alive()) == 7)
+
+
+def consent() -> None:
+    """no host joins without both consents, or with two clusters in sight"""
+    ours, theirs, new = lan("ours", "theirs", "new")
+    boot(ours)
+    boot(new)
+    until("two plain daemons list each other", lambda: "new" in waiting(ours) and "ours" in waiting(new))
+    until("the new one says so", lambda: "dunlin join auto" in new.log())
+    ours.refuses("no waiting host has agreed", "admit", "--all")
+    ours.ask("admit", "new")
+
+    def seen() -> list[dict[str, Any]]:
+        return list(listing(new)["search"]["clusters"])
+
+    until("it knows that it is admitted", lambda: seen()[0]["admits"])
+    chosen = seen()[0]["id"]
+    boot(theirs)
+    until("the other cluster admits all", lambda: theirs.ask("admit", "--all", "--for", "1m"))
+    until("both clusters are in sight", lambda: len(seen()) == 2)
+    require("joins none of the 2" in new.ask("join", "auto"), "it does not say that it must be told")
+    require(ours.alive() == {"ours"} and theirs.alive() == {"theirs"}, "it has joined")
+    require("has joined" in new.ask("join", "auto", chosen), "it has not joined the chosen cluster")
+    require(ours.alive() == {"ours", "new"}, "it has joined the wrong cluster")
+    ours.refuses("belongs to a cluster", "join", "auto")
+
+
+def clones() -> None:
+    """clones of a disk image get keys and names of their own, also if the image has run; a revoked ticket is refused"""
+    first, one, two, copy, late = lan("first", "one", "two", "copy", "late")
+    boot(first)
+    until("the first host answers", first.nodes)
+    image, tools = OPTIONS.work / "image", OPTIONS.work / "bin"
+    for folder in image / "etc", tools:
+        folder.mkdir(parents=True)
+    (tools / "dunlin").symlink_to(OPTIONS.binary)
+    admin = ["env", f"DUNLIN_HOST={first.api}", f"PATH={tools}:/usr/bin:/bin"]
+    run(*admin, str(EXAMPLES / "disk-image/prepare"), str(image), "--label", "kind=kiosk")
+
+    def start(host: Host) -> None:
+        host.binary = str(image / "usr/local/bin/dunlin")
+        boot(host, hostname="pi", environment=(image / "etc/dunlin/environment").read_text().strip())
+
+    start(one)
+    start(two)
+    until("both have names of their own", lambda: len(first.alive()) == 3)
+    until("the original has recorded its hardware", (OPTIONS.work / "one/hardware").exists)
+    before = {name: node["id"] for name, node in first.nodes().items()}
+    one.daemon.terminate()
+    one.daemon.wait()
+    shutil.copytree(OPTIONS.work / "one", OPTIONS.work / "copy", ignore=shutil.ignore_patterns("*.sock"))
+    start(one)
+    start(copy)
+    until("the copy is a node of its own", lambda: len(first.alive()) == 4)
+    nodes = first.nodes()
+    require(all(nodes[name]["id"] == key for name, key in before.items()), "a restart has changed a name or a key")
+    require(sum(node["labels"].get("kind") == "kiosk" for node in nodes.values()) == 3, "labels are missing")
+    [ticket] = json.loads(first.ask("ticket", "ls", "--json"))
+    require(ticket["used"] == 3 and ticket["expires_at"] / 1000 > time.time() + 4 * 365 * 86400, f"it is {ticket}")
+    first.refuses("30 days", "ticket", "--role", "admin", "--ttl", "1y")
+    first.ask("ticket", "rm", ticket["id"][:10])
+    start(late)
+    until("the revoked ticket is refused", lambda: late.daemon.poll() and "was revoked" in late.log())
+    require(len(first.alive()) == 4, "the revocation has changed the members")

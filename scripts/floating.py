@@ -1,0 +1,115 @@
+"""The scenarios of `scripts/sites` with floating addresses."""
+
+import json
+import random
+import statistics
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from internet import OPTIONS, POWER_OFF, Host, all_alive, answering_node, beside, cluster, home, report, until
+
+V4, V6, VRRP = "192.168.1.50", "2001:db8::50", "192.168.1.60"
+KEEPALIVED = """vrrp_instance one {
+  interface wan
+  virtual_router_id 51
+  priority 100
+  virtual_ipaddress {
+    %s/24
+  }
+}
+"""
+
+
+def form() -> tuple[list[Host], Host, int]:
+    """Three nodes with a replica each, a client, and the published port."""
+    first = home("a", "port-restricted")
+    *hosts, client = first, beside(first, "b"), beside(first, "c"), beside(first, "client")
+    for number, host in enumerate([*hosts, client], 1):
+        host.ip(f"addr add 2001:db8::{number}/64 dev wan")
+    cluster(*hosts)
+    port = first.deploy("web", "--mode", "global")
+    until("the service runs", lambda: len(first.replicas()) == 3)
+    return hosts, client, port
+
+
+def holders(hosts: list[Host], address: str) -> list[Host]:
+    return [host for host in hosts if f" {address}/" in host.sh("ip addr show dev wan")]
+
+
+def serves(client: Host, address: str, port: int) -> str:
+    with client.connect(port, address, 0.1) as connection:
+        return answering_node(connection, "localhost")
+
+
+def address() -> None:
+    """one node holds an address through a drain, a partition and a dead daemon; an address in use is refused"""
+    hosts, client, port = form()
+    first = hosts[0]
+    for wrong, why in ("192.168.1.13", "in use by the device"), ("2001:db8::4", "in use by the device"):
+        first.refuses(why, "address", "add", wrong)
+    first.refuses("in use by node b", "address", "add", "192.168.1.11")
+    first.refuses("no live node", "address", "add", "192.168.2.50")
+    for each in V4, V6:
+        first.ask("address", "add", each)
+
+    def settled(what: str, without: Host | None = None) -> Host:
+        def holds(each: str) -> bool:
+            found = holders(hosts, each)
+            return len(found) == 1 and found != [without] and bool(serves(client, each, port))
+
+        report(f"one holder serves {what} after", f"{until(what, lambda: holds(V4) and holds(V6), 20):.1f} s")
+        return holders(hosts, V4)[0]
+
+    old = settled("the new addresses")
+    first.ask("drain", old.name)
+    settled("in a drain", without=old)
+    first.ask("uncordon", old.name)
+    [old] = holders(hosts, V6)
+    port_of = f"link set port{10 + hosts.index(old)}"
+    first.router.ip(f"{port_of} nomaster")
+    until("both sides hold it", lambda: len(holders(hosts, V6)) == 2 and serves(client, V6, port))
+    first.router.ip(f"{port_of} master lan")
+    all_alive(*hosts)
+    old = settled("when the partition has healed")
+    old.daemon.kill()
+    new = settled("when the daemon is dead", without=old)
+    until("the list agrees", lambda: json.loads(new.ask("address", "ls", "--json"))[0]["holders"] == [new.name])
+    new.ask("address", "rm", V4)
+    until("the address is released", lambda: not holders(hosts, V4))
+
+
+def keepalived() -> None:
+    """the gap when the holder loses power, beside keepalived with its defaults on the same hosts"""
+    hosts, client, port = form()
+    hosts[0].ask("address", "add", V4)
+
+    def start_peer(host: Host) -> None:
+        base = OPTIONS.work / f"keepalived-{host.name}-{time.monotonic_ns()}"
+        base.write_text(KEEPALIVED % VRRP)
+        host.spawn("keepalived", "keepalived", "-nlP", "-f", str(base), "-p", f"{base}.pid", "-r", f"{base}.vrrp")
+
+    def lose(address: str) -> float:
+        until("one host has the address", lambda: len(holders(hosts, address)) == 1 and serves(client, address, port))
+        time.sleep(6 + random.random())
+        [old] = holders(hosts, address)
+        # The other hosts keep their carrier, and nothing says goodbye.
+        old.nft(POWER_OFF)
+        begun = time.monotonic()
+        old.router.ip(f"link set port{10 + hosts.index(old)} nomaster")
+        with ThreadPoolExecutor() as pool:
+            pool.submit(old.power_off)
+            until("another host serves", lambda: serves(client, address, port))
+            gap = time.monotonic() - begun
+        old.sh(f"ip addr flush dev wan to {V4}; ip addr flush dev wan to {VRRP}")
+        old.router.ip(f"link set port{10 + hosts.index(old)} master lan")
+        old.start()
+        start_peer(old)
+        all_alive(*hosts)
+        return gap
+
+    for host in hosts:
+        start_peer(host)
+    rounds = [(lose(V4), lose(VRRP)) for _ in range(7)]
+    for name, gaps in zip(("Dunlin", "keepalived"), zip(*rounds, strict=True), strict=True):
+        figures = f"{statistics.median(gaps):.2f} s ({min(gaps):.2f} to {max(gaps):.2f})"
+        report(f"{name}: median of {len(gaps)} gaps until a request is answered", figures)
