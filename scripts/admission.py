@@ -77,7 +77,7 @@ def consent() -> None:
     require("joins none of the 2" in new.ask("join", "auto"), "it does not say that it must be told")
     require(ours.alive() == {"ours"} and theirs.alive() == {"theirs"}, "it has joined")
     require("has joined" in new.ask("join", "auto", chosen), "it has not joined the chosen cluster")
-    require(ours.alive() == {"ours", "new"}, "it has joined the wrong cluster")
+    until("that cluster lists it", lambda: ours.alive() == {"ours", "new"})
     ours.refuses("belongs to a cluster", "join", "auto")
 
 

@@ -27,7 +27,7 @@ def form() -> tuple[list[Host], Host, int]:
     for number, host in enumerate([*hosts, client], 1):
         host.ip(f"addr add 2001:db8::{number}/64 dev wan")
     cluster(*hosts)
-    port = first.deploy("web", "--mode", "global")
+    port = first.deploy("web", "--global")
     until("the service runs", lambda: len(first.replicas()) == 3)
     return hosts, client, port
 

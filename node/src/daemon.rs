@@ -147,31 +147,31 @@ pub enum UpError {
 }
 
 /// Runs a node until SIGTERM or SIGINT, or until it has left its cluster. Workloads keep running and are adopted at the
-/// next start, except after leaving. A node that switches to another cluster restarts in-process.
+/// next start, except after leaving.
 pub async fn run(mut config: UpConfig) -> Result<End, UpError> {
     let inherited = clones::separate(&config.data_dir)?.filter(|_| config.consent == Consent::None);
-    config.join = config.join.or(inherited);
-    loop {
-        let mut config = config.clone();
-        let data_dir = config.data_dir.clone();
-        let ticket = rejoin::prepare(&data_dir)?;
-        let on_trial = ticket.is_some();
-        config.join = ticket.or(config.join);
-        let ended = live(config, on_trial).await;
-        let is_planned = rejoin::is_planned(&data_dir);
-        match ended {
-            Ok(End::Left) if is_planned => {}
-            Ok(End::Renamed) => {}
-            Err(error) if on_trial && is_planned => rejoin::go_back(&data_dir, &error)?,
-            ended => return ended,
+    let data_dir = config.data_dir.clone();
+    let ticket = rejoin::prepare(&data_dir)?;
+    let on_trial = ticket.is_some();
+    config.join = ticket.or(config.join).or(inherited);
+    let ended = live(config, on_trial).await;
+    let is_planned = rejoin::is_planned(&data_dir);
+    match ended {
+        Ok(End::Left) if is_planned => Ok(End::Restart),
+        Err(error) if on_trial && is_planned => {
+            rejoin::go_back(&data_dir, &error)?;
+            Ok(End::Restart)
         }
+        ended => ended,
     }
 }
 
 pub enum End {
     Asked,
     Left,
-    Renamed,
+    /// The caller must start the daemon again, for another cluster or name. That needs `exec`: connections that were
+    /// being set up keep the ports of this process for seconds.
+    Restart,
     /// The caller must run the trial of the new program.
     Upgrade,
 }
@@ -194,7 +194,7 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
         _ = terminate.recv() => Ok((End::Asked, "stop requested; workloads go on running")),
         _ = interrupt.recv() => Ok((End::Asked, "interrupted; workloads go on running")),
         () = left.cancelled() => Ok((End::Left, "left the cluster")),
-        () = renamed.cancelled() => Ok((End::Renamed, "the node takes another name")),
+        () = renamed.cancelled() => Ok((End::Restart, "the node takes another name")),
         () = upgrading.cancelled() => Ok((End::Upgrade, "upgrading; workloads go on running")),
         reason = refused(refusal) => Err(UpError::NotLetIn(reason)),
         reason = rejoin::in_vain(on_trial, data_dir.clone(), belonging) => Err(UpError::NotLetIn(reason)),

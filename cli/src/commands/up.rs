@@ -25,6 +25,7 @@ use crate::words;
 use http_proxy::HttpProxyArgs;
 use images::ImageArgs;
 
+mod again;
 mod http_proxy;
 mod images;
 mod trial;
@@ -214,7 +215,7 @@ pub fn run(args: UpArgs, global: &Global) -> Result<Exit, Failure> {
     }
     let watches = args.upgrade_role == Some(trial::Role::Watcher);
     let config = config(args, global)?;
-    trial::adopt_children();
+    again::adopt_children();
     if watches {
         return trial::watch(&config);
     }
@@ -229,7 +230,8 @@ pub fn run(args: UpArgs, global: &Global) -> Result<Exit, Failure> {
     let ended = runtime.block_on(dunlin_node::run(config));
     match ended.map_err(failure)? {
         End::Upgrade => Err(trial::begin()),
-        End::Asked | End::Left | End::Renamed => Ok(Exit::Ok),
+        End::Restart => Err(again::restart(&std::env::current_exe().unwrap_or_default())),
+        End::Asked | End::Left => Ok(Exit::Ok),
     }
 }
 

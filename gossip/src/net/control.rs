@@ -156,6 +156,7 @@ enum Command {
     Knock(SocketAddr),
     Renew,
     Expel(NodeId),
+    CloseSilent(NodeId, tokio::time::Instant),
     Probe {
         node: NodeId,
         address: SocketAddr,
@@ -240,9 +241,10 @@ impl Control {
         matches!(timeout(PROBE_TIME, answer).await, Ok(Ok(true)))
     }
 
-    /// Closes the connections with a node that has restarted, if one of them still leads to its previous daemon. It
-    /// would otherwise swallow messages until it times out.
+    /// Closes those connections with a restarted node that still lead to its previous daemon. They would otherwise
+    /// swallow messages until they time out.
     pub async fn drop_dead(&self, node: NodeId, address: SocketAddr) {
+        let since = tokio::time::Instant::now();
         for _ in 0..2 {
             // Requests use a peer's connections in turn.
             let probes = (0..transport::MAX_PER_PEER).map(|_| self.probe(node, address));
@@ -254,7 +256,7 @@ impl Control {
                 (true, false) => {}
             }
         }
-        self.expel(node);
+        self.command(Command::CloseSilent(node, since));
     }
 
     /// Sends a request to `node` and waits for the answer, at most `deadline` (and [`MAX_RPC_TIME`]).

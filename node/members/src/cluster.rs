@@ -347,7 +347,9 @@ impl Belonging {
             let kept = dir.join(format!("root-{}.key", ClusterId::of(&root.public())));
             fs::rename(&path, &kept).map_err(io_error("rename", &path))?;
         }
-        let _none = fs::remove_file(dir.join(crate::lan::CONSENT_FILE));
+        for file in [crate::lan::CONSENT_FILE, crate::rejoin::FIRST] {
+            let _none = fs::remove_file(dir.join(file));
+        }
         let path = dir.join(CLUSTER_FILE);
         fs::remove_file(&path).map_err(io_error("remove", &path))
     }

@@ -23,6 +23,8 @@ const FOLDER: &str = "join";
 const TICKET: &str = "ticket";
 const BEFORE: &str = "before";
 const FAILED: &str = "failed";
+/// Marks the first cluster of a node. No other cluster can remember such a node, so a join need not ask for that.
+pub(crate) const FIRST: &str = "first-cluster";
 
 /// Files that belong to the node and survive a change of cluster.
 const OWN: [&str; 3] = ["node.key", "boot", "lock"];
@@ -47,7 +49,18 @@ pub fn is_planned(data_dir: &Path) -> bool {
 /// cluster.
 pub fn returns(data_dir: &Path, invited: bool) -> bool {
     let [key, ..] = OWN;
-    data_dir.join(key).exists() && (invited || matches!(cluster_of(data_dir), Ok(Some(_))))
+    data_dir.join(key).exists()
+        && !data_dir.join(FOLDER).join(BEFORE).join(FIRST).exists()
+        && (invited || matches!(cluster_of(data_dir), Ok(Some(_))))
+}
+
+/// Whether no daemon has used the data directory yet.
+pub fn is_new(data_dir: &Path) -> bool {
+    !data_dir.join(OWN[0]).exists()
+}
+
+pub fn mark_first(data_dir: &Path) {
+    let _only_saves_time = write_durably(&data_dir.join(FIRST), b"");
 }
 
 /// Why the last move to another cluster failed.

@@ -10,7 +10,7 @@ use dunlin_base::identity::{Identity, IdentityError, io_error};
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_lb::proxy::node_link::PORT_OFFSET;
 use dunlin_members::cluster::Belonging;
-use dunlin_members::{HostOptions, clones};
+use dunlin_members::{HostOptions, clones, rejoin, upgrade};
 use dunlin_trust::{InviteKey, SecretKey, Ticket};
 
 use super::{UpError, publishing};
@@ -37,7 +37,11 @@ pub(super) fn settle(
     found: Option<IpAddr>,
 ) -> Result<(Own, UdpSocket), UpError> {
     let name = name(config)?;
+    let founds_first = invitation.is_none() && rejoin::is_new(&config.data_dir);
     let identity = Identity::open(&config.data_dir, wall_millis() / 1_000)?;
+    if founds_first {
+        rejoin::mark_first(&config.data_dir);
+    }
     let seed = identity.key.to_bytes();
     let key = SecretKey::from_seed(seed);
     let now = wall_millis() / 1_000;
@@ -90,7 +94,7 @@ pub(super) fn host_options(config: &UpConfig, me: &Own) -> HostOptions {
             .ticket
             .as_ref()
             .map(|ticket| InviteKey::of(&ticket.secret).id()),
-        may_rename: may_rename(config),
+        may_rename: may_rename(config) && config.upgrades != upgrade::Mode::OnTrial,
         publish_ip: me.publish_ip,
         upgrades: config.upgrades.clone(),
     }

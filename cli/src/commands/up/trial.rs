@@ -4,11 +4,8 @@
 //! installs it if it is healthy. Then the process becomes a daemon of whichever program is installed. It keeps its id
 //! throughout, so no service manager is needed, and none notices.
 
-use std::ffi::OsString;
-use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -17,17 +14,15 @@ use dunlin_api::{Exit, ReplicaQuery, UpgradePhase};
 use dunlin_node::UpConfig;
 use dunlin_node::upgrade::{self, Mode, Record};
 use dunlin_state::model::SlotId;
-use rustix::process::{
-    Pid, Signal, WaitOptions, kill_process, set_parent_process_death_signal, waitpid,
-};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::process::Child;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::UpArgs;
+use super::again::{OWN_PROGRAM, again, not_started, restart};
 use crate::entry;
 use crate::failure::Failure;
 
-const OWN_PROGRAM: &str = "/proc/self/exe";
 /// With `STOP`, it is shorter than the time for which other nodes leave this one's replicas alone.
 const SILENCE: Duration = Duration::from_secs(20);
 const STOP: Duration = Duration::from_secs(10);
@@ -52,57 +47,6 @@ pub(super) fn mode(args: &UpArgs) -> Mode {
         .map_or(Mode::Decline, Mode::Accept)
 }
 
-/// Reaps the children that this process had before `exec`: supervisors of replicas, and holders of listeners.
-pub(super) fn adopt_children() {
-    let own = std::process::id().to_string();
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut children: Vec<Pid> = all
-        .filter_map(|process| {
-            let pid = Pid::from_raw(process.file_name().to_str()?.parse().ok()?)?;
-            let status = fs::read_to_string(process.path().join("stat")).ok()?;
-            (status.rsplit_once(") ")?.1.split(' ').nth(1)? == own).then_some(pid)
-        })
-        .collect();
-    if children.is_empty() {
-        return;
-    }
-    std::thread::spawn(move || {
-        while !children.is_empty() {
-            std::thread::sleep(Duration::from_secs(1));
-            children.retain(|child| matches!(waitpid(Some(*child), WaitOptions::NOHANG), Ok(None)));
-        }
-    });
-}
-
-/// This command line for another program. A member needs no ticket, and the file or input that had it may be gone.
-fn again(program: &Path) -> Command {
-    let (mut command, mut words) = (Command::new(program), std::env::args_os());
-    command.arg0(words.next().unwrap_or_default());
-    let is_auto = |word: &OsString| {
-        dunlin_node::Consent::is_meant(word.to_string_lossy().trim_start_matches("--join="))
-    };
-    if !std::env::var_os("DUNLIN_TICKET").is_some_and(|value| is_auto(&value)) {
-        command.env_remove("DUNLIN_TICKET");
-    }
-    while let Some(mut word) = words.next() {
-        if word == "--join" {
-            word.extend(["=".into(), words.next().unwrap_or_default()]);
-        }
-        let begins = |start: &str| word.as_encoded_bytes().starts_with(start.as_bytes());
-        if is_auto(&word) || !(begins("--join=") || begins("--upgrade-role=")) {
-            command.arg(word);
-        }
-    }
-    command
-}
-
-fn not_started(source: std::io::Error) -> Failure {
-    Failure::System {
-        message: "cannot start the daemon again".to_owned(),
-        source,
-    }
-}
-
 /// Returns only if it fails. `exec` ends every thread and closes every socket of the daemon.
 pub(super) fn begin() -> Failure {
     not_started(
@@ -116,8 +60,7 @@ pub(super) fn watch(config: &UpConfig) -> Result<Exit, Failure> {
     let _cosmetic = rustix::thread::set_name(c"dunlin");
     let mut record = Record::read(&config.data_dir);
     if entry::block_on(try_candidate(config, &mut record))?.map_err(not_started)? {
-        tracing::error!(error = %again(&record.program).exec(), "cannot run {}", record.program.display());
-        return Err(not_started(again(Path::new(OWN_PROGRAM)).exec()));
+        return Err(restart(&record.program));
     }
     Ok(Exit::Ok)
 }

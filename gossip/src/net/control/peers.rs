@@ -88,6 +88,8 @@ pub(super) fn kept_side(local: &NodeId, remote: &NodeId) -> Opener {
 struct Connection {
     opener: Opener,
     since: Instant,
+    /// When it was opened, or last brought the answer to a probe.
+    answered: Instant,
 }
 
 #[derive(Debug)]
@@ -201,6 +203,26 @@ impl Peers {
         peer.flat_map(|peer| peer.connections.keys().copied())
     }
 
+    pub(super) fn answered(&mut self, node: NodeId, id: ConnectionId, now: Instant) {
+        if let Some(open) = self
+            .peers
+            .get_mut(&node)
+            .and_then(|peer| peer.connections.get_mut(&id))
+        {
+            open.answered = now;
+        }
+    }
+
+    pub(super) fn silent(&self, node: NodeId, since: Instant) -> Vec<ConnectionId> {
+        let all = self
+            .peers
+            .get(&node)
+            .into_iter()
+            .flat_map(|peer| &peer.connections);
+        all.filter_map(|(id, open)| (open.answered < since).then_some(*id))
+            .collect()
+    }
+
     pub(super) fn may_dial(&self, node: NodeId, now: Instant) -> bool {
         let peer = self.peers.get(&node);
         peer.is_none_or(|peer| peer.dialing.is_none() && !peer.pauses(now))
@@ -230,7 +252,14 @@ impl Peers {
         let replaced = old.map(|(id, _)| id).collect();
         let first = peer.connections.is_empty();
         let since = now;
-        peer.connections.insert(id, Connection { opener, since });
+        peer.connections.insert(
+            id,
+            Connection {
+                opener,
+                since,
+                answered: now,
+            },
+        );
         Up {
             first,
             waited: peer.take_waiting(),

@@ -139,7 +139,7 @@ impl Behaviour {
         Handler::new(open)
     }
 
-    fn forget(&mut self, node: NodeId, id: ConnectionId) {
+    pub(super) fn forget(&mut self, node: NodeId, id: ConnectionId) {
         if let Some(connections) = self.connections.get_mut(&node) {
             connections.remove(&id);
             if connections.is_empty() {

@@ -169,6 +169,7 @@ impl ControlTask {
                 // Fails if there is no connection, which is fine.
                 let _ = self.swarm.disconnect_peer_id(identity::peer_id(&node));
             }
+            Command::CloseSilent(node, since) => self.close_silent(node, since),
             Command::Disconnect(node) => {
                 let ids = self.peers.unwant(node);
                 self.close_unless_busy(ids);
@@ -275,6 +276,31 @@ impl ControlTask {
         }
     }
 
+    fn close_silent(&mut self, node: NodeId, since: Instant) {
+        let silent = self.peers.silent(node, since);
+        for id in &silent {
+            self.abandon(node, *id);
+            self.peers.disconnected(node, *id);
+        }
+        if !silent.is_empty() {
+            // Messages were lost, so the nodes exchange their state anew.
+            self.outbox.push_back(ControlEvent::Disconnected(node));
+            self.outbox.extend(
+                self.peers
+                    .connections(node)
+                    .next()
+                    .map(|_| ControlEvent::Connected(node)),
+            );
+        }
+    }
+
+    /// Closing takes a moment, in which a retry must not choose the connection again.
+    fn abandon(&mut self, node: NodeId, id: ConnectionId) {
+        self.swarm.behaviour_mut().messages.forget(node, id);
+        self.swarm.behaviour_mut().streams.forget(node, id);
+        self.swarm.close_connection(id);
+    }
+
     /// Connections in the tunnel do not depend on this host's address.
     fn renew(&mut self) {
         let peers = self.swarm.connected_peers().filter_map(identity::node_id);
@@ -370,8 +396,7 @@ impl ControlTask {
         let up = self.peers.connected(node, id, opener, Instant::now());
         for old in &up.replaced {
             tracing::debug!(%node, "its older connection is dead: it has opened another");
-            self.swarm.behaviour_mut().messages.forget(node, *old);
-            self.swarm.close_connection(*old);
+            self.abandon(node, *old);
         }
         if up.first && !up.replaced.is_empty() {
             // Recently sent messages may not have arrived.

@@ -113,7 +113,10 @@ impl Listen {
             let listening = swarm.listen_on(address.clone());
             listening.map_err(|source| StartError::Listen {
                 address: address.to_string(),
-                source: io::Error::other(source),
+                source: match source {
+                    libp2p::TransportError::Other(source) => source,
+                    unsupported => io::Error::other(unsupported),
+                },
             })
         };
         addresses.into_iter().map(listen).collect()

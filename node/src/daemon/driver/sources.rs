@@ -11,6 +11,9 @@ use dunlin_gossip::net::Control;
 use dunlin_state::model::NodeId;
 use tokio::task::JoinSet;
 
+/// A member can announce boots without end.
+const MAX_CHECKS: usize = 128;
+
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     known: KnownSources,
@@ -34,10 +37,9 @@ impl Sources {
             self.boots.insert(id.node, id.boot);
             let has_restarted = before.get(&id.node).is_some_and(|boot| *boot < id.boot);
             if has_restarted
-                && !self.checked.contains(&id.node)
+                && self.checks.len() < MAX_CHECKS
                 && engine.connected().contains(&id.node)
             {
-                self.checked.push(id.node);
                 let control = control.clone();
                 self.checks.spawn(async move {
                     control.drop_dead(id.node, id.address).await;

@@ -172,8 +172,13 @@ impl ControlTask {
             RpcEvent::Message {
                 peer,
                 message: RpcMessage::Response { request_id, .. },
-                ..
-            } => self.finish_probe(&peer, request_id, true),
+                connection_id,
+            } => {
+                if let Some(node) = identity::node_id(&peer) {
+                    self.peers.answered(node, connection_id, Instant::now());
+                }
+                self.finish_probe(&peer, request_id, true);
+            }
             RpcEvent::OutboundFailure {
                 peer, request_id, ..
             } => self.finish_probe(&peer, request_id, false),
