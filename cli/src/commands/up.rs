@@ -415,6 +415,7 @@ mod tests {
             full: 70,
             rate: Some(20 << 20),
             share: false,
+            ..ImageSettings::default()
         };
         assert_eq!(config.images, images);
     }

@@ -48,6 +48,8 @@ pub struct ImageSettings {
     pub keep: Duration,
     /// Disk usage, in percent, from which unused images are removed as early as possible.
     pub full: u8,
+    /// Disk usage, in percent, up to which this node stores images for replicas of other nodes.
+    pub room: u8,
     /// Maximum bytes per second sent to other nodes, for all images together.
     pub rate: Option<u64>,
     /// Whether nodes that pull an image at the same time get its layers from each other.
@@ -59,6 +61,7 @@ impl Default for ImageSettings {
         Self {
             keep: Duration::from_secs(7 * 24 * 3_600),
             full: 85,
+            room: 70,
             rate: None,
             share: true,
         }

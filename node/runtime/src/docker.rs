@@ -68,6 +68,7 @@ mod marks;
 mod naming;
 mod networks;
 mod options;
+mod podman;
 mod prepare;
 mod previous;
 mod reach;

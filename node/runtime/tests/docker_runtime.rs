@@ -161,8 +161,12 @@ struct CleanUp(NodeId);
 
 impl Drop for CleanUp {
     fn drop(&mut self) {
-        for container in containers_of(self.0) {
-            docker(&["rm", "-fv", &container]);
+        let containers = containers_of(self.0);
+        let containers: Vec<&str> = containers.iter().map(String::as_str).collect();
+        if !containers.is_empty() {
+            // Podman's `rm -f` would wait for the grace period.
+            docker(&[&["kill"], &containers[..]].concat());
+            docker(&[&["rm", "-fv"], &containers[..]].concat());
         }
         for network in networks_of(self.0) {
             docker(&["network", "rm", &network]);
@@ -357,7 +361,7 @@ async fn reports_an_end_while_the_engine_was_away_when_it_is_back() {
         RuntimeEvent::StartFailed { reason, .. } => assert!(reason.contains("answers")),
         other => panic!("{other:?}"),
     }
-    docker(&["kill", &ends.workload]);
+    docker(&["kill", &ends.workload, &vanishes.workload]);
     docker(&["rm", "-f", &vanishes.workload]);
 
     way.mend();

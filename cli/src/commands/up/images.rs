@@ -36,6 +36,7 @@ impl ImageArgs {
             full: self.keep_images_until.unwrap_or(usual.full),
             rate: self.image_rate,
             share: !self.no_shared_pulls && !is_wan,
+            ..usual
         }
     }
 }

@@ -3,12 +3,13 @@
 //!
 //! A bridge is created on first use and removed when it has no containers, not even stopped ones, which may be started
 //! again. It has the subnet of its network ([`segments`](super::segments)), or else one for this host alone
-//! ([`subnets`](super::subnets)); for `default/default` that is the engine's default bridge. An internal bridge can
+//! ([`subnets`](super::subnets)); for `default/default` that is Docker's default bridge. An internal bridge can
 //! reach only this host ([`rules`](super::rules)).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use bollard::errors::Error;
 use bollard::models::{
@@ -25,25 +26,30 @@ use tokio::sync::{Mutex, RwLock, RwLockReadGuard};
 use tracing::{debug, warn};
 
 use super::super::StartError;
-use super::naming::Owner;
+use super::naming::{INTERNAL, Owner};
 use super::start::{message, refused, status};
 use super::subnets::{self, MemberAddresses, UsedSubnets};
-use super::{Engine, Inner, rules, segments};
+use super::{Engine, Inner, podman, rules, segments};
 
 const OWN_BRIDGE: &str = "bridge";
 
 /// Driver options of a bridge's device: its name and its MTU.
-const DEVICE: &str = "com.docker.network.bridge.name";
-const MTU: &str = "com.docker.network.driver.mtu";
+pub(super) const DEVICE: &str = "com.docker.network.bridge.name";
+pub(super) const MTU: &str = "com.docker.network.driver.mtu";
 
 /// Number of subnets to try for one bridge, because other programs on this host may take one concurrently.
 const SUBNETS: usize = 8;
+
+/// How long an empty bridge waits for the replicas of a suspected node.
+const EXPECTED_FOR: Duration = Duration::from_secs(60);
 
 /// Prevents bridges from being removed while containers are being attached to them.
 #[derive(Debug, Default)]
 pub(super) struct Bridges {
     in_use: RwLock<()>,
     making: Mutex<()>,
+    /// The bridges that were made ahead of their containers, and when.
+    expected: Mutex<BTreeMap<String, Instant>>,
     /// Set once the daemon knows other nodes.
     pub(super) members: OnceLock<Arc<dyn MemberAddresses>>,
 }
@@ -62,14 +68,22 @@ pub(super) struct AttachedBridges {
 
 impl AttachedBridges {
     /// `None` if the engine's default bridge suffices.
-    pub(super) fn of(owner: &Owner, wanted: &Wanted, own: &[&OwnAddress]) -> Option<Self> {
+    pub(super) fn of(
+        owner: &Owner,
+        wanted: &Wanted,
+        own: &[&OwnAddress],
+        is_podman: bool,
+    ) -> Option<Self> {
         let ends = wanted.iter().map(|(network, options)| {
             match own.iter().find(|own| own.segment.network() == network) {
                 Some(own) => (
                     owner.segment_name(&own.segment, options),
                     own_endpoint(own.ip, options),
                 ),
-                None => (local_name(owner, network, options), endpoint(options)),
+                None => (
+                    local_name(owner, network, options, is_podman),
+                    endpoint(options),
+                ),
             }
         });
         let ends: BTreeMap<String, EndpointSettings> = ends.collect();
@@ -139,9 +153,15 @@ fn is_plain(network: &str, options: &NetworkOptions) -> bool {
     network == format!("{own}/{DEFAULT_NETWORK}") && *options == NetworkOptions::default()
 }
 
-/// The name of a network's bridge if its addresses are valid only on this host.
-pub(super) fn local_name(owner: &Owner, network: &str, options: &NetworkOptions) -> String {
-    match is_plain(network, options) {
+/// The name of a network's bridge if its addresses are valid only on this host. Podman isolates all bridges but its
+/// default one.
+pub(super) fn local_name(
+    owner: &Owner,
+    network: &str,
+    options: &NetworkOptions,
+    is_podman: bool,
+) -> String {
+    match is_plain(network, options) && !is_podman {
         true => OWN_BRIDGE.to_owned(),
         false => owner.network_name(network, options),
     }
@@ -187,6 +207,7 @@ impl Inner {
         let _one = self.bridges.making.lock().await;
         let mut own = Vec::new();
         for (network, options) in wanted {
+            let local = local_name(&self.owner, network, options, engine.is_podman);
             let address = workload
                 .addresses
                 .iter()
@@ -195,17 +216,11 @@ impl Inner {
                 && self.make_segment(engine, &address.segment, options).await?
             {
                 own.push(address);
-            } else if !is_plain(network, options) {
-                self.make(
-                    engine,
-                    self.owner.network_name(network, options),
-                    network,
-                    options,
-                )
-                .await?;
+            } else if local != OWN_BRIDGE {
+                self.make(engine, local, network, options).await?;
             }
         }
-        let mut attached = AttachedBridges::of(&self.owner, wanted, &own);
+        let mut attached = AttachedBridges::of(&self.owner, wanted, &own, engine.is_podman);
         let mac = workload
             .spec
             .container
@@ -217,7 +232,24 @@ impl Inner {
         {
             first.mac_address = mac.or(first.mac_address.take());
         }
+        if let Some(attached) = &attached {
+            let mut expected = self.bridges.expected.lock().await;
+            expected.retain(|name, _| !attached.ends.contains_key(name));
+        }
         Ok((attached, in_use))
+    }
+
+    /// Creates the bridges of a replica that may come, and keeps the sweep from removing them meanwhile.
+    pub(super) async fn expect_bridges(
+        &self,
+        engine: &Engine,
+        workload: &Workload,
+    ) -> Result<(), StartError> {
+        let (attached, _in_use) = self.attached(engine, workload).await?;
+        let mut expected = self.bridges.expected.lock().await;
+        let names = attached.into_iter().flat_map(|all| all.ends.into_keys());
+        expected.extend(names.map(|name| (name, Instant::now())));
+        Ok(())
     }
 
     /// Creates a bridge unless it exists.
@@ -304,8 +336,16 @@ impl Inner {
                 config: Some(all),
                 ..Ipam::default()
             });
-            let error = match engine.client.create_network(request.clone()).await {
-                Ok(_) => return Ok(()),
+            let created = match engine.is_podman && options.internal {
+                true => podman::create_sealed(engine, &request).await,
+                false => engine
+                    .client
+                    .create_network(request.clone())
+                    .await
+                    .map(drop),
+            };
+            let error = match created {
+                Ok(()) => return Ok(()),
                 // A bridge with this name already exists.
                 Err(error) if status(&error) == Some(409) => return Ok(()),
                 Err(error) => error,
@@ -352,6 +392,7 @@ impl Inner {
         self.networks.list(engine).await;
         self.sweep_returns().await;
         self.open_firewall(engine).await;
+        podman::keep_isolation(engine).await;
         let alone = self.bridges.in_use.try_write();
         let Ok(networks) = self.bridges(engine).await else {
             return;
@@ -366,11 +407,13 @@ impl Inner {
             .filter_map(|c| c.network_settings.as_ref()?.networks.as_ref())
             .flat_map(HashMap::keys)
             .collect();
+        let mut expected = self.bridges.expected.lock().await;
+        expected.retain(|name, since| since.elapsed() < EXPECTED_FOR && !used.contains(name));
         for network in networks {
             if network
                 .name
                 .as_ref()
-                .is_some_and(|name| !used.contains(name))
+                .is_some_and(|name| !used.contains(name) && !expected.contains_key(name))
             {
                 remove(engine, &network).await;
             }
@@ -386,7 +429,7 @@ pub(super) async fn remove(engine: &Engine, network: &bollard::models::Network) 
     }
     segments::remove_leftover(network).await;
     if let Some(device) = device_of(network) {
-        rules::unseal(device).await;
+        rules::unseal(&device).await;
     }
 }
 
@@ -397,16 +440,20 @@ async fn seal_again(networks: &[bollard::models::Network]) {
         let Some(device) = device_of(network) else {
             continue;
         };
-        if let Err(error) = rules::seal(device, network.enable_ipv6 == Some(true)).await {
+        if let Err(error) = rules::seal(&device, network.enable_ipv6 == Some(true)).await {
             warn!(%error, device, "the containers of an internal network may reach the outside");
         }
     }
 }
 
-/// The device name of a bridge that needs a seal.
-pub(super) fn device_of(network: &bollard::models::Network) -> Option<&str> {
-    let device = network.options.as_ref()?.get(DEVICE)?;
-    Some(device.as_str())
+/// The device name of a bridge that needs a seal. Podman does not list the option that names it.
+pub(super) fn device_of(network: &bollard::models::Network) -> Option<String> {
+    let listed = network.options.as_ref().and_then(|all| all.get(DEVICE));
+    let internal = network
+        .name
+        .as_deref()
+        .filter(|name| name.starts_with(INTERNAL));
+    listed.cloned().or_else(|| internal.map(device))
 }
 
 /// The device name of an internal bridge, which must be known before the bridge exists. Linux allows 15 bytes.
@@ -472,7 +519,7 @@ mod tests {
     fn attached(names: &[&str]) -> Option<(String, Vec<String>)> {
         let wanted = names.iter();
         let wanted = wanted.map(|name| ((*name).to_owned(), NetworkOptions::default()));
-        AttachedBridges::of(&owner(), &wanted.collect(), &[])
+        AttachedBridges::of(&owner(), &wanted.collect(), &[], false)
             .map(|attached| (attached.first, attached.others))
     }
 
@@ -501,7 +548,7 @@ mod tests {
             ("shop/a".to_owned(), inner),
             ("shop/b".to_owned(), NetworkOptions::default()),
         ]);
-        let attached = AttachedBridges::of(&owner(), &wanted, &[]).unwrap();
+        let attached = AttachedBridges::of(&owner(), &wanted, &[], false).unwrap();
         assert_eq!(attached.first, "dunlin-aeaqca-shop.b");
         assert!(attached.others[0].starts_with("internal-dunlin-aeaqca"));
         assert!(device(&attached.others[0]).len() < 16);
@@ -515,7 +562,7 @@ mod tests {
             ..NetworkOptions::default()
         };
         let wanted = Wanted::from([("shop/a".to_owned(), fixed.clone())]);
-        let attached = AttachedBridges::of(&owner(), &wanted, &[]).unwrap();
+        let attached = AttachedBridges::of(&owner(), &wanted, &[], false).unwrap();
         let mut body = ContainerCreateBody::default();
         attached.apply(&mut body);
         let ends = body.networking_config.unwrap().endpoints_config.unwrap();
@@ -524,7 +571,9 @@ mod tests {
         // All services of the network share its bridge.
         let others = Wanted::from([("shop/a".to_owned(), fixed.shared())]);
         assert_eq!(
-            AttachedBridges::of(&owner(), &others, &[]).unwrap().first,
+            AttachedBridges::of(&owner(), &others, &[], false)
+                .unwrap()
+                .first,
             attached.first
         );
     }

@@ -125,6 +125,13 @@ async fn write(
     path: &str,
     input: &mut mpsc::Receiver<ExecInput>,
 ) -> Result<(), Error> {
+    // Podman would create the folder.
+    if engine.is_podman && stat(engine, container, path).await?.is_none() {
+        return Err(Error::DockerResponseServerError {
+            status_code: 404,
+            message: format!("the container has no directory {path}"),
+        });
+    }
     let (_, none) = mpsc::channel(1);
     let input = std::mem::replace(input, none);
     let archive = futures::stream::unfold(input, |mut input| async {
@@ -141,7 +148,8 @@ async fn write(
     let options = UploadToContainerOptions {
         path: path.to_owned(),
         no_overwrite_dir_non_dir: Some("true".to_owned()),
-        ..UploadToContainerOptions::default()
+        // Podman's default gives the files to the container's user.
+        copy_uidgid: Some("false".to_owned()),
     };
     let client = engine.client.clone().with_timeout(TRANSFER);
     let archive = bollard::body_stream(archive);

@@ -17,7 +17,7 @@ use super::super::{Ending, signal};
 use super::execute::INSPECT_LIMIT;
 use super::listening::process_handle;
 use super::start::status;
-use super::{Engine, Inner, connect};
+use super::{Engine, Inner, connect, podman};
 
 /// Interval between searches for an engine while no socket exists.
 const SEEK_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,7 +81,9 @@ impl Inner {
             let asked = Instant::now();
             let answers = match self.client() {
                 Some(engine) => ping(&engine, PATIENCE).await,
-                None => false,
+                None => tokio::time::timeout(PATIENCE, self.any_engine())
+                    .await
+                    .is_ok(),
             };
             sleep_until(asked + PATIENCE).await;
             if !answers {
@@ -197,8 +199,9 @@ impl Inner {
         match event.action.as_deref() {
             Some("start") => {
                 let name = attributes.get("name").map_or("", String::as_str);
-                // Ignore stale events about containers that have already exited.
-                if self.waiters.is_stray(&container, name) && runs(engine, &container).await {
+                // Podman sends the events of containers that have any one of the labels.
+                let is_own = self.owner.read(&attributes, None).is_some();
+                if is_own && self.is_stray(engine, &container, name).await {
                     self.strays.notify_one();
                 }
                 return;
@@ -249,6 +252,13 @@ impl Inner {
                     Some(true) => code.or(Some(Ending::Lost)),
                     Some(false) | None => ending(&state).or(code),
                 };
+                if engine.is_podman
+                    && matches!(ending, Some(Ending::Exited { code: 0, .. }))
+                    // A restart clears Podman's record of the stop.
+                    && (!self.is_awaited_start(container, &state) || podman::was_signalled(engine, container).await)
+                {
+                    self.waiters.note_signal(container, Signal::TERM.as_raw());
+                }
                 let config = found.config.unwrap_or_default();
                 ending.map(|end| self.judged(container, &config, end, reported.is_some()))
             }
@@ -268,6 +278,12 @@ impl Inner {
             self.sources.forget(container);
             self.waiters.settle(container, ending);
         }
+    }
+
+    /// Whether a container runs that no task knows. It may have exited since the event or list that names it.
+    async fn is_stray(&self, engine: &Engine, container: &str, name: &str) -> bool {
+        let is_unknown = || self.waiters.is_stray(container, name);
+        is_unknown() && runs(engine, container).await && is_unknown()
     }
 
     fn is_awaited_start(&self, container: &str, state: &ContainerState) -> bool {
@@ -328,8 +344,10 @@ impl Inner {
                 self.review(engine, &container, None).await;
             }
         }
-        let mut running = running.iter();
-        let strays = running.any(|(container, name)| self.waiters.is_stray(container, name));
+        let mut strays = false;
+        for (container, name) in &running {
+            strays = strays || self.is_stray(engine, container, name).await;
+        }
         if self.waiters.take_owed() || strays {
             self.strays.notify_one();
         }

@@ -67,8 +67,9 @@ pub use sweep::StoredImage;
 const QUICK: Duration = Duration::from_secs(4);
 const PATIENT: Duration = Duration::from_secs(60);
 
-/// Disk usage, in percent, up to which this node stores images for replicas of other nodes.
-const ROOM: u8 = 70;
+/// Pauses between pulls while containerd holds the wrong bytes of a shared pull. It resumes from them until its garbage
+/// collector has run, and each pull protects them anew.
+const COLLECTION_PAUSES_S: [u64; 4] = [1, 2, 4, 8];
 
 const NO_ENGINE: &str = "this node has no container engine that could ask";
 
@@ -163,7 +164,7 @@ impl DockerRuntime {
         if here.map_err(|error| error.to_string())?.is_some() {
             return Ok(false);
         }
-        if disks::is_full(&engine, ROOM).await {
+        if disks::is_full(&engine, images.settings.room).await {
             return Err("the disk is too full".to_owned());
         }
         let before = sweep::ids(&engine).await;
@@ -272,7 +273,10 @@ impl Inner {
     ) -> Result<(), StartError> {
         let image = with_tag(&workload.spec.image);
         let is_missing = matches!(self.images.find(engine, &image).await, Ok(None));
-        if is_missing && !disks::is_full(engine, ROOM).await {
+        if is_missing {
+            if disks::is_full(engine, self.images.settings.room).await {
+                return Err(StartError::transient("the disk is too full for its image"));
+            }
             self.image(engine, workload, context).await?;
         }
         Ok(())
@@ -335,7 +339,14 @@ impl Inner {
             Some(_) => PATIENT,
             None => QUICK.saturating_sub(begun.elapsed()).max(QUICK / 2),
         };
-        let fetched = self.fetch(engine, image, namespace, patience).await;
+        let mut fetched = self.fetch(engine, image, namespace, patience).await;
+        for pause in COLLECTION_PAUSES_S {
+            if !fetched.as_ref().is_err_and(Refusal::has_wrong_bytes) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_secs(pause)).await;
+            fetched = self.fetch(engine, image, namespace, patience).await;
+        }
         if let Some(shared) = shared {
             registry::forget(engine, &shared.reference).await;
         }

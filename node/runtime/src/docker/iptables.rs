@@ -11,7 +11,11 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Runs `iptables` and returns its output, or `None` if it fails or is not installed.
 pub(super) async fn run(words: &[&str]) -> Option<String> {
-    let mut command = Command::new("iptables");
+    run_with("iptables", words).await
+}
+
+pub(super) async fn run_with(program: &str, words: &[&str]) -> Option<String> {
+    let mut command = Command::new(program);
     command.arg("-w").arg("5").args(words);
     let command = command.stdin(Stdio::null()).kill_on_drop(true).output();
     let done = tokio::time::timeout(PATIENCE, command).await;

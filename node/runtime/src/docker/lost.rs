@@ -111,7 +111,7 @@ fn gone(
     });
     let open = networks.iter().filter(|network| {
         let device = device_of(network);
-        device.is_some_and(|d| left.seals.contains(d) && !installed.seals.contains(d))
+        device.is_some_and(|d| left.seals.contains(&d) && !installed.seals.contains(&d))
     });
     let open = open.map(|network| {
         let name = network.name.as_deref().unwrap_or_default();

@@ -17,6 +17,9 @@ const PREFIX: &str = "io.dunlin.";
 /// Number of characters of the node id in container names. Several nodes may share one engine in tests and demos.
 const NODE_CHARS: usize = 6;
 
+/// The prefix of the names of internal bridges.
+pub(super) const INTERNAL: &str = "internal-";
+
 /// The cluster and node that own a container.
 #[derive(Debug, Clone)]
 pub(super) struct Owner {
@@ -111,7 +114,7 @@ impl Owner {
     pub(super) fn network_name(&self, network: &str, options: &NetworkOptions) -> String {
         let node = self.node_part();
         let network = network.replacen('/', ".", 1).replacen('*', "_", 1);
-        let lead = if options.internal { "internal-" } else { "" };
+        let lead = if options.internal { INTERNAL } else { "" };
         match options.hash() {
             Some(hash) => format!("{lead}dunlin-{node}.{hash}-{network}"),
             None => format!("dunlin-{node}-{network}"),

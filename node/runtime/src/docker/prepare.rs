@@ -46,7 +46,7 @@ impl Inner {
         let engine = self.engine_to_start()?;
 
         let (attached, fetched) = tokio::join!(
-            async { self.attached(&engine, workload).await.map(drop) },
+            self.expect_bridges(&engine, workload),
             self.image_if_missing(&engine, workload, &context),
         );
         attached.and(fetched)

@@ -27,7 +27,7 @@ use super::bridges::AttachedBridges;
 use super::follow::is_alive;
 use super::naming::Labelled;
 use super::start::{message, refused, status};
-use super::{Engine, Inner, restarted};
+use super::{Engine, Inner, podman, restarted};
 
 /// Maximum grace period in seconds for a stray container. It is shorter than the engine's request timeout.
 const MAX_STRAY_GRACE_S: u64 = 60;
@@ -327,6 +327,7 @@ impl Inner {
         workload: &Workload,
         container: &str,
     ) -> Result<Live, StartError> {
+        podman::keep_isolation(engine).await;
         let ended = self.waiters.wait(container);
         let found = engine.inspect(container).await;
         let found = found.map_err(|error| refused("inspect", &error))?;

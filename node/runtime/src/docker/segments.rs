@@ -120,7 +120,7 @@ impl Inner {
     ) -> Result<bool, StartError> {
         let (name, network) = (self.owner.segment_name(segment, options), segment.network());
         if engine.client.inspect_network(&name, None).await.is_err() {
-            let local = bridges::local_name(&self.owner, network, options);
+            let local = bridges::local_name(&self.owner, network, options, engine.is_podman);
             // Containers there would lose the way to their restarted neighbours.
             if self.has_containers_on(engine, &local).await? {
                 return Ok(false);
@@ -181,9 +181,8 @@ fn exactly(subnet: Cidr, options: &NetworkOptions) -> NetworkOptions {
 fn device(network: &Network) -> Option<String> {
     let subnet = segment(network)?.subnet;
     let of_docker = format!("br-{}", network.id.as_ref()?.get(..12)?);
-    let is_bridge = |name: &str| {
-        name == bridges::device_of(network).unwrap_or(&of_docker) || name.contains("podman")
-    };
+    let known = bridges::device_of(network).unwrap_or(of_docker);
+    let is_bridge = |name: &str| name == known || name.contains("podman");
     subnets::of_host()
         .into_iter()
         .find_map(|(routed, holder)| match holder {

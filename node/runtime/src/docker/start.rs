@@ -94,9 +94,9 @@ impl Inner {
             attached.call(workload);
         }
         let joined = self.joined(engine, workload).await?;
-        // Own addresses are left out, since a container can get others and keep its files.
+        // Own addresses and Podman's bridge for `default/default` are left out: they must not cost a container its files.
         let wanted = workload.spec.attachments(&workload.id.slot.service);
-        let local = AttachedBridges::of(&self.owner, &wanted, &[]);
+        let local = AttachedBridges::of(&self.owner, &wanted, &[], false);
         let setting = Setting {
             outputs: &workload.given,
             resolver: self.resolver.as_ref(),

@@ -31,8 +31,12 @@ impl Inner {
             return Ok(Vec::new());
         }
         let (root, wanted) = (self.volumes.clone(), workload.clone());
+        let creates_sources = engine.is_podman && !engine.remote;
         let open = move || -> Result<Vec<_>, StartError> {
             bound::check(&wanted)?;
+            if creates_sources {
+                check_bound(&wanted.spec)?;
+            }
             let mounts = wanted.spec.volumes.iter();
             mounts
                 .inspect(|mount| make_bound(&wanted.spec, mount))
@@ -130,12 +134,29 @@ impl Inner {
 /// Creates the directory of a writable bind mount, as `docker run -v` does. If that fails, the engine refuses the mount
 /// and reports why.
 fn make_bound(spec: &ServiceSpec, mount: &VolumeMount) {
-    let options = spec.container.as_ref();
-    let special = options.and_then(|options| options.mounts.get(&mount.target));
-    let must_exist = special.is_some_and(|special| special.must_exist);
-    if mount.is_bind() && !mount.read_only && !must_exist {
+    if mount.is_bind() && !must_exist(spec, mount) {
         let _missing = std::fs::create_dir_all(&mount.source);
     }
+}
+
+/// Refuses a bind mount whose source is missing, as Docker does. Podman would create an empty folder.
+fn check_bound(spec: &ServiceSpec) -> Result<(), StartError> {
+    let mut needed = spec
+        .volumes
+        .iter()
+        .filter(|mount| mount.is_bind() && must_exist(spec, mount));
+    match needed.find(|mount| matches!(std::fs::exists(&mount.source), Ok(false))) {
+        None => Ok(()),
+        Some(VolumeMount { source, target, .. }) => Err(StartError::permanent(format!(
+            "{source} does not exist on this node; create it, or change the mount at {target}"
+        ))),
+    }
+}
+
+fn must_exist(spec: &ServiceSpec, mount: &VolumeMount) -> bool {
+    let options = spec.container.as_ref();
+    let special = options.and_then(|options| options.mounts.get(&mount.target));
+    mount.read_only || special.is_some_and(|special| special.must_exist)
 }
 
 /// The driver settings of a volume, if the engine creates it.

@@ -2,12 +2,12 @@
 
 use std::io::Read as _;
 
-use dunlin_core::io::WorkloadId;
+use dunlin_core::io::{Running, WorkloadId};
 use dunlin_runtime::{ExecInput, ExecOrder, FileAct};
 
 use super::exec::{Ended, run};
 use super::support::Lab;
-use super::{CleanUp, container, lab};
+use super::{CleanUp, container, docker, lab};
 
 async fn act(lab: &Lab, id: &WorkloadId, files: FileAct, inputs: Vec<ExecInput>) -> Ended {
     let order = ExecOrder {
@@ -22,7 +22,7 @@ async fn act(lab: &Lab, id: &WorkloadId, files: FileAct, inputs: Vec<ExecInput>)
 async fn the_engine_copies_files() {
     let Some(mut lab) = lab().await else { return };
     let _clean = CleanUp(lab.config.node);
-    let id = lab.start(0, container("exec sleep 1000")).await.id;
+    let Running { id, workload, .. } = lab.start(0, container("exec sleep 1000")).await;
     let content = vec![7; 300_000];
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -40,6 +40,11 @@ async fn the_engine_copies_files() {
 
     let written = act(&lab, &id, FileAct::Write("/tmp".into()), pieces.clone()).await;
     assert_eq!(written.result, Some(Ok(0)), "{written:?}");
+    let stat = ["exec", &workload, "busybox", "stat", "-c%u", "/tmp/file"];
+    assert_eq!(docker(&stat), "1234");
+    // Podman's archives name the container's user as the owner of every file.
+    let is_podman = docker(&["version"]).contains("Podman");
+    let owner = if is_podman { 0 } else { 1_234 };
     let lost = act(&lab, &id, FileAct::Write("/none".into()), pieces).await;
     assert!(matches!(lost.result, Some(Err(_))), "{:?}", lost.result);
     for (path, word) in [
@@ -52,15 +57,19 @@ async fn the_engine_copies_files() {
         assert_eq!(found.result, Some(Ok(0)), "{path}");
         assert_eq!(found.text(), word, "{path}");
     }
-    for (path, name) in [("/tmp/file", "file"), ("/tmp/.", "./file")] {
+    for path in ["/tmp/file", "/tmp/."] {
         let read = act(&lab, &id, FileAct::Read(path.into()), vec![]).await;
         assert_eq!(read.result, Some(Ok(0)), "{path}");
         let mut archive = tar::Archive::new(&read.out[..]);
         let entries = archive.entries().unwrap().map(Result::unwrap);
         let mut files = entries.filter(|entry| entry.header().entry_type().is_file());
         let mut entry = files.next().unwrap();
-        assert_eq!(entry.path_bytes(), name.as_bytes());
-        assert_eq!(entry.header().uid().unwrap(), 1_234);
+        // Engines differ in the `./`, which `dunlin cp` drops.
+        assert!(
+            matches!(&*entry.path_bytes(), b"file" | b"./file"),
+            "{path}"
+        );
+        assert_eq!(entry.header().uid().unwrap(), owner);
         let mut found = Vec::new();
         entry.read_to_end(&mut found).unwrap();
         assert!(found == content, "{path}");

@@ -208,6 +208,19 @@ impl ImagePeers for Others {
     }
 }
 
+/// Makes an image that differs from all others by a label. Returns its id, which Podman prints without `sha256:`.
+fn commit(made: &str) -> String {
+    let container = docker(&["create", IMAGE, "true"]);
+    let id = docker(&[
+        "commit",
+        "--change",
+        &format!("LABEL made={made}"),
+        &container,
+    ]);
+    docker(&["rm", &container]);
+    format!("sha256:{}", id.trim_start_matches("sha256:"))
+}
+
 fn saved(image: &str) -> Vec<u8> {
     let saved = Command::new("docker").args(["save", image]).output();
     let saved = saved.unwrap();
@@ -220,13 +233,10 @@ fn saved(image: &str) -> Vec<u8> {
 async fn an_image_comes_from_other_nodes_while_its_registry_is_down() {
     let Some(mut lab) = lab().await else { return };
     let _clean = CleanUp(lab.config.node);
-    let container = docker(&["create", IMAGE, "true"]);
-    let id = docker(&["commit", "--change", "LABEL made=there", &container]);
-    docker(&["rm", &container]);
+    let id = commit("there");
     let registry = Registry::open().await;
     let image = push(&registry, &id);
-    let digest = docker(&["inspect", "--format", "{{index .RepoDigests 0}}", &image]);
-    let digest = ImageRef::new(&digest).digest.unwrap();
+    let digest = &registry.digest("1");
     let found = lab
         .handle
         .look_up_image((&id, None), "shop", LookAtImage::Here);
@@ -244,7 +254,7 @@ async fn an_image_comes_from_other_nodes_while_its_registry_is_down() {
     docker(&["rmi", "-f", &image, &id]);
     drop(registry);
 
-    let mut spec = super::container("exec sleep 60");
+    let mut spec = container("exec sleep 60");
     spec.image = ImageRef::pinned(&image, digest);
     assert!(start(&mut lab, "shop", 0, &spec).await.is_some(), "alone");
     lab.handle.ask_for_images_at(Arc::clone(&others) as _);
@@ -296,18 +306,16 @@ impl ImagePeers for Sharing {
 async fn the_registry_replaces_wrong_bytes_of_a_shared_pull() {
     let Some(mut lab) = lab().await else { return };
     let _clean = CleanUp(lab.config.node);
-    let container = docker(&["create", IMAGE, "true"]);
-    let id = docker(&["commit", "--change", "LABEL made=together", &container]);
-    docker(&["rm", &container]);
+    let id = commit("together");
     let registry = Registry::open().await;
     let image = push(&registry, &id);
-    let by_digest = docker(&["inspect", "--format", "{{index .RepoDigests 0}}", &image]);
+    let by_digest = format!("{}@{}", ImageRef::new(&image).name, registry.digest("1"));
     docker(&["rmi", "-f", &image, &id]);
     let liar = registry.corrupted().await;
     let shared = by_digest.replace(&registry.name, &liar.name);
     lab.handle.ask_for_images_at(Arc::new(Sharing(shared)));
 
-    let mut spec = super::container("exec sleep 60");
+    let mut spec = container("exec sleep 60");
     spec.image = ImageRef::pinned(&image, ImageRef::new(&by_digest).digest.unwrap());
     assert_eq!(start(&mut lab, "shop", 0, &spec).await, None);
     assert!(
@@ -325,9 +333,8 @@ async fn an_image_of_no_registry_is_found_by_what_it_holds() {
     let Some(mut lab) = lab().await else { return };
     let _clean = CleanUp(lab.config.node);
     let image = "dunlin-test/local:1";
-    let container = docker(&["create", IMAGE, "true"]);
-    let id = docker(&["commit", "--change", "LABEL made=here", &container, image]);
-    docker(&["rm", &container]);
+    let id = commit("here");
+    docker(&["tag", &id, image]);
     let found = lab
         .handle
         .look_up_image((image, None), "shop", LookAtImage::Here);
@@ -337,7 +344,7 @@ async fn an_image_of_no_registry_is_found_by_what_it_holds() {
     assert_eq!(found, id);
     docker(&["tag", IMAGE, image]);
 
-    let mut spec = super::container("exec sleep 60");
+    let mut spec = container("exec sleep 60");
     spec.image = ImageRef::pinned(image, &format!("{}{content}", ImageRef::LOCAL));
     assert_eq!(start(&mut lab, "shop", 0, &spec).await, None);
     let label = format!("label=io.dunlin.node={}", lab.config.node);

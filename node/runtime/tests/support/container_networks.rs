@@ -9,7 +9,7 @@ use dunlin_core::io::{Probe, RuntimeCommand};
 use dunlin_state::model::{PortSpec, Protocol, RuntimeKind, ServiceSpec};
 
 use super::support::Lab;
-use super::{CleanUp, container, lab, networks_of};
+use super::{CleanUp, container, docker, lab, networks_of};
 
 #[tokio::test]
 async fn its_ports_answer_at_its_own_address() {
@@ -80,10 +80,20 @@ async fn containers_that_share_no_network_do_not_reach_each_other() {
         (3, &["default", "back"], "reached"),
         (4, &[], "cut"),
     ];
+    let mut clients = Vec::new();
     for (slot, networks, expected) in cases {
         let client = lab.start(slot, within(networks, &ask)).await;
         lab.wait_for_line(&client.id, expected).await;
+        clients.push(client);
     }
+    // The others stay apart when a network loses its last container.
+    docker(&["kill", &clients[1].workload]);
+    lab.expect_exit(&clients[1].id, 137).await;
+    let again = format!("echo | nc -w 1 {ip} 8080 || echo cut");
+    assert_eq!(
+        docker(&["exec", &clients[3].workload, "sh", "-c", &again]),
+        "cut"
+    );
     let known = lab
         .handle
         .known(&peer(ip), &["default/front".to_owned()].into());
@@ -99,6 +109,41 @@ async fn containers_that_share_no_network_do_not_reach_each_other() {
         "{found:?}"
     );
     lab.stop_all().await;
+}
+
+#[tokio::test]
+async fn an_internal_network_is_not_the_way_out_and_its_seal_goes_with_it() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: only root can seal a bridge");
+    }
+    let Some(mut lab) = lab().await else { return };
+    let _clean = CleanUp(lab.config.node);
+    let ip = |words: &[&str]| {
+        let output = std::process::Command::new("busybox")
+            .arg("ip")
+            .args(words)
+            .output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    let options = serde_json::json!({"network_options": {"back": {
+        "internal": true, "subnet": "198.18.7.0/24", "ip_range": "198.18.7.64/28",
+    }}});
+    let spec = ServiceSpec {
+        networks: ["back", "front"].map(|name| name.parse().unwrap()).into(),
+        container: serde_json::from_value(options).unwrap(),
+        ..container("trap exit TERM; busybox ip route; while :; do sleep 0.05; done")
+    };
+    let id = lab.start(0, spec).await.id;
+    // The kernel lists the route that it takes first.
+    let way_out = lab.wait_for_line(&id, "default").await;
+    assert!(!way_out.contains("198.18.7."), "{way_out}");
+    lab.wait_for_line(&id, "src 198.18.7.6").await;
+    let route = ip(&["route", "get", "198.18.7.99"]);
+    let device = route.split_whitespace().nth(2).unwrap();
+    assert!(ip(&["rule"]).contains(device), "{route}");
+    lab.stop_all().await;
+    lab.send(RuntimeCommand::Remove { id }).await;
+    lab.wait_until(|_| !ip(&["rule"]).contains(device)).await;
 }
 
 fn peer(ip: IpAddr) -> Peer {

@@ -58,8 +58,9 @@ async fn what_the_engine_would_refuse_is_known_before() {
     let _clean = CleanUp(lab.config.node);
     let old = lab.start(0, container("exec sleep 1000")).await;
     lab.revision = "r2".to_owned();
+    let folder = lab.directory.path().join("missing");
     let missing = VolumeMount {
-        source: "/no/such/folder".into(),
+        source: folder.to_str().unwrap().into(),
         target: "/data".into(),
         read_only: true,
         ..VolumeMount::default()
@@ -74,13 +75,14 @@ async fn what_the_engine_would_refuse_is_known_before() {
         ..container("true")
     };
     for (spec, part) in [
-        (unmounted, "/no/such/folder"),
+        (unmounted, folder.to_str().unwrap()),
         (without_device, "/dev/nothing"),
     ] {
         let obstacle = lab.prepare(0, 1, spec).await.unwrap_err();
         assert!(obstacle.permanent, "{obstacle:?}");
         assert!(obstacle.reason.contains(part), "{obstacle:?}");
     }
+    assert!(!folder.exists());
     assert_eq!(containers_of(lab.config.node).len(), 1);
     let state = docker(&["inspect", "-f", "{{.State.Running}}", &old.workload]);
     assert_eq!(state, "true");
@@ -136,10 +138,21 @@ async fn the_replica_of_a_suspect_gets_its_image_and_network_and_no_container() 
     let suspect = support::node();
     lab.send(RuntimeCommand::Expect { suspect, replicas }).await;
     let has_image = || !docker(&["images", "-q", &image]).is_empty();
-    lab.wait_until(|_| has_image() && !networks_of(node).is_empty())
-        .await;
+    lab.wait_until(|_| has_image()).await;
+    lab.wait_until(|_| !networks_of(node).is_empty()).await;
+    let expected = networks_of(node);
     assert_eq!(containers_of(node), Vec::<String>::new());
-    lab.start(0, spec).await;
-    lab.stop_all().await;
+
+    // The sweep that removes another empty network leaves this one.
+    let mut other = container("true");
+    other.networks.insert("front".parse().unwrap());
+    let id = lab.start(1, other).await.id;
+    lab.expect_exit(&id, 0).await;
+    lab.send(RuntimeCommand::Remove { id }).await;
+    lab.wait_until(|_| networks_of(node).len() < 2).await;
+    let running = lab.start(0, spec).await;
+    assert_eq!(networks_of(node), expected);
+    docker(&["kill", &running.workload]);
+    lab.expect_exit(&running.id, 137).await;
     docker(&["rmi", "-f", &image]);
 }

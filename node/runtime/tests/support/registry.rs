@@ -79,6 +79,10 @@ impl Registry {
         Self { name, store, task }
     }
 
+    pub(crate) fn digest(&self, tag: &str) -> String {
+        sha256(&self.store.lock().unwrap().manifests[tag].1)
+    }
+
     /// Counts the authenticated requests that contain `what`.
     pub(crate) fn asked(&self, what: &str) -> usize {
         let store = self.store.lock().unwrap();

@@ -137,7 +137,11 @@ impl Lab {
             docker_socket,
             transparent: None,
             keep_logs: dunlin_runtime::KEEP_LOGS,
-            images: dunlin_runtime::ImageSettings::default(),
+            images: dunlin_runtime::ImageSettings {
+                // Results must not depend on how full this machine's disk is.
+                room: 100,
+                ..Default::default()
+            },
         };
         Self::open(config, directory, Vec::new()).await
     }

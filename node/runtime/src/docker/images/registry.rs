@@ -53,6 +53,11 @@ impl Refusal {
         self.is_final && says_so && !is_closed(&text)
     }
 
+    /// Whether a blob in containerd's store does not match its digest.
+    pub(super) fn has_wrong_bytes(&self) -> bool {
+        self.reason.contains("unexpected commit digest")
+    }
+
     pub(super) fn into_error(self, image: &str, namespace: &str) -> StartError {
         let (shown, reason) = (ImageRef::shown(image), &self.reason);
         if self.is_absence() {
