@@ -64,7 +64,7 @@ class Registry(ThreadingHTTPServer):
         for arch, version in (OWN, own), (OTHER, other):
             if version is None:
                 continue
-            script = f"/busybox sleep {3 if version.startswith('bad') else 9999}; exit 1"
+            script = f"/busybox sleep {3 if version.startswith('bad') else 9999}; echo bad setting; exit 1"
             config: dict[str, object] = {
                 "Cmd": ["/busybox", "sh", "-c", script],
                 "StopSignal": "SIGKILL",

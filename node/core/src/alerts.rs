@@ -29,7 +29,7 @@ use crate::hashing::{mix, node_hash, text_hash};
 use crate::io::{Effect, Event, Outbox};
 use crate::verdict;
 use incidents::Incidents;
-use notices::{Next, before, id, last, topic};
+use notices::{Next, before, id, last, lost_node, topic};
 
 /// Milliseconds from a change until this node evaluates the conditions, so that related changes are batched.
 const GATHER_MS: u64 = 500;
@@ -79,6 +79,13 @@ pub struct Alert {
     pub name: String,
     pub text: String,
     pub solved: bool,
+}
+
+impl Alert {
+    /// The node that this alert reports as lost.
+    pub fn lost_node(&self) -> Option<NodeId> {
+        lost_node(&self.name).filter(|_| !self.solved)
+    }
 }
 
 #[derive(Debug)]
@@ -512,6 +519,17 @@ impl Alerts {
                 .get(topic)
                 .is_some_and(|episode| *episode >= notice.episode);
             let is_settled = by_others && !notice.solved;
+            // The receiver has not heard of the loss, so no "solved" would ever end this notice.
+            let is_moot = notice.stage == NoticeStage::Failed
+                && !notice.solved
+                && lost_node(&topic.1)
+                    .is_some_and(|node| view.cluster.health(node) == NodeHealth::Alive);
+            if is_moot {
+                let Some(earlier) = before(notice) else {
+                    return false;
+                };
+                *notice = earlier;
+            }
             secrets.contains_key(&topic.0) && !is_over && !is_settled
         });
     }

@@ -5,6 +5,7 @@
 //! as problems in their registers.
 
 mod causes;
+mod groups;
 mod hosts;
 pub(crate) mod ports;
 mod replicas;
@@ -33,6 +34,7 @@ pub mod rule {
     pub const UPDATING: &str = "updating";
     pub const UPDATE_FAILED: &str = "update-failed";
     pub const REGISTRY: &str = "registry-failing";
+    pub const PULLS: &str = "pulls-failing";
     pub const JOB_FAILED: &str = "job-failed";
     pub const DISK_FILLING: &str = "disk-filling";
     pub const DISK_FULL: &str = "disk-full";
@@ -142,6 +144,9 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
         if let (Some(outage), Some(update)) = (&mut outage, &update) {
             updates::blame(service, outage, update);
         }
+        if let Some(outage) = &mut outage {
+            updates::suspect(key, service, outage, replicas.of(key), now.wall);
+        }
         for mut fault in update.into_iter().chain(replicas.unhealthy(key)) {
             fault.finding.cause = outage.as_ref().map(|outage| outage.finding.name.clone());
             add(&mut faults, fault);
@@ -166,11 +171,13 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     // The remaining reports are about services that no longer run.
     faults.retain(|name, _| split(name).0 != rule::REQUESTS);
     causes::link(view, &replicas, &outages, &mut faults);
+    groups::gather(&view.desired, &mut faults);
     faults
 }
 
 pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterStatus {
     let mut faults = faults(view, scope, now);
+    groups::gather_pulls(&view.desired, &mut faults);
     let sees = |namespace: &str| scope.is_none_or(|scope| scope.contains(namespace));
     faults.retain(|_, fault| fault.namespace.as_deref().map_or(scope.is_none(), sees));
     let unchecked = hosts::unchecked(view, services(view, scope));

@@ -240,13 +240,16 @@ fn is_same_outage(one: &str, other: &str) -> bool {
 /// Whether a warning has ended only because its subject has got worse, or is being changed.
 fn continues(alert: &str, fault: &str) -> bool {
     let (alert, fault) = (split(alert), split(fault));
+    if (alert.0, fault.0) == (rule::REGISTRY, rule::REGISTRY) {
+        // A missing tag cannot be seen while its whole registry fails.
+        return split(alert.1).0 == fault.1;
+    }
     alert.1 == fault.1
         && match alert.0 {
             rule::CERTIFICATE_ENDING => fault.0 == rule::CERTIFICATE_INVALID,
             rule::UPDATE_FAILED | rule::UNHEALTHY => {
                 fault.0 == rule::UPDATING || rule::OUTAGES.contains(&fault.0)
             }
-            rule::REGISTRY => fault.0 == rule::UPDATE_FAILED,
             _ => false,
         }
 }
@@ -294,7 +297,6 @@ fn closing(notice: &Notice, view: &ClusterView) -> Option<String> {
     let others = [
         rule::JOB_FAILED,
         rule::UPDATE_FAILED,
-        rule::REGISTRY,
         rule::UNHEALTHY,
         rule::PORT_CLOSED,
     ];

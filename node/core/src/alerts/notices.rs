@@ -5,6 +5,7 @@ use dunlin_state::model::{NodeId, Notice, NoticeStage};
 use super::Topic;
 use crate::cluster::ClusterView;
 use crate::hashing::{mix, text_hash};
+use crate::verdict::{rule, split};
 
 /// The next message to send about an alert.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +46,13 @@ pub(super) fn before(notice: &Notice) -> Option<Notice> {
         stage: NoticeStage::Sent,
         ..notice.clone()
     })
+}
+
+pub(super) fn lost_node(alert: &str) -> Option<NodeId> {
+    match split(alert) {
+        (rule::NODE_LOST, node) => node.parse().ok(),
+        _ => None,
+    }
 }
 
 pub(super) fn topic(notice: &Notice) -> Topic {

@@ -23,6 +23,13 @@ const RETRY_MS: (u64, u64) = (30_000, 600_000);
 const MAX_BACKOFF_MS: u64 = 6 * 3_600_000;
 /// Phrases with which registries report a rate limit.
 const RATE_LIMITS: [&str; 3] = ["toomanyrequests", "too many requests", "rate limit"];
+/// Phrases with which a working registry reports that it lacks an image.
+const MISSING_TAGS: [&str; 4] = [
+    "manifest unknown",
+    "name unknown",
+    "not found",
+    "registry has no",
+];
 
 /// A registry query for the services of one namespace, made with that namespace's credentials.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,10 +120,29 @@ pub struct TagError {
     pub is_final: bool,
 }
 
+pub(super) fn is_rate_limit(reason: &str) -> bool {
+    has_any(reason, &RATE_LIMITS)
+}
+
+pub(crate) fn is_missing_tag(reason: &str) -> bool {
+    has_any(reason, &MISSING_TAGS)
+}
+
+fn has_any(reason: &str, phrases: &[&str]) -> bool {
+    let reason = reason.to_ascii_lowercase();
+    phrases.iter().any(|phrase| reason.contains(phrase))
+}
+
 impl TagError {
     pub fn is_rate_limit(&self) -> bool {
-        let reason = self.reason.to_ascii_lowercase();
-        RATE_LIMITS.iter().any(|phrase| reason.contains(phrase))
+        is_rate_limit(&self.reason)
+    }
+
+    /// Ignores words with digits, such as ports and request IDs, which differ from poll to poll.
+    fn is_like(&self, other: &Self) -> bool {
+        let is_stable = |word: &&str| !word.contains(|c: char| c.is_ascii_digit());
+        let [one, two] = [self, other].map(|error| error.reason.split(' ').filter(is_stable));
+        self.is_final == other.is_final && one.eq(two)
     }
 
     fn is_refusal(&self) -> bool {
@@ -184,13 +210,11 @@ impl PollSchedule {
                 .min(MAX_BACKOFF_MS),
             false => doubled.clamp(RETRY_MS.0, RETRY_MS.1).min(poll.every),
         });
-        // The first text stays, since every change is gossiped, and a timeout does not end a refusal.
+        // The text stays while the error does, since every change is gossiped.
         poll.failure = match (poll.failure.take(), error) {
             (_, None) => None,
             (None, Some(error)) => Some((error, now.wall)),
-            (Some((old, since)), Some(new)) if new.is_refusal() && !old.is_refusal() => {
-                Some((new, since))
-            }
+            (Some((old, since)), Some(new)) if !new.is_like(&old) => Some((new, since)),
             (known, Some(_)) => known,
         };
         (poll.since, poll.has_polled) = (Some(now.mono), true);
@@ -264,7 +288,16 @@ mod tests {
         });
         assert_eq!(minutes, [1, 11, 31, 36, 41]);
         let refused = Some(UpdateFaultKind::Refused);
-        assert_eq!(faults, [refused, refused, refused, None, None]);
+        assert_eq!(
+            faults,
+            [
+                refused,
+                refused,
+                Some(UpdateFaultKind::Unchecked),
+                None,
+                None
+            ]
+        );
     }
 
     #[test]

@@ -3,6 +3,8 @@
 use dunlin_state::desired::Service;
 use dunlin_state::model::{ImageRef, NodeReport, Outcome, ServiceKey};
 
+use super::tags::is_rate_limit;
+
 /// Why a service may lack the newest image of its tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpdateFault {
@@ -83,7 +85,7 @@ fn failed_hook(service: &Service) -> Option<&'static str> {
     (result.outcome != Outcome::Succeeded).then_some("its pre_deploy hook did not succeed")
 }
 
-fn unchecked<'a>(
+pub(crate) fn unchecked<'a>(
     key: &ServiceKey,
     service: &Service,
     reports: impl IntoIterator<Item = &'a NodeReport>,
@@ -95,6 +97,13 @@ fn unchecked<'a>(
     let (image, namespace) = (ImageRef::shown(&service.spec.image), key.namespace());
     let registry = ImageRef::new(image).registry();
     let (kind, text, hint) = match tag.refused {
+        true if is_rate_limit(&tag.reason) => (
+            UpdateFaultKind::Refused,
+            format!("updates of {image} are late, because the registry limits the rate"),
+            format!(
+                "give `follow` a longer interval, or raise the limit with `dunlin -n {namespace} login {registry}`"
+            ),
+        ),
         true => (
             UpdateFaultKind::Refused,
             format!("updates have stopped, because the registry refuses {image}"),

@@ -28,6 +28,12 @@ use dunlin_state::model::{
 
 use crate::cluster::Cluster;
 
+/// Precedes the failed version's last lines in the reason of a rollback.
+pub(crate) const LOG_ENDS: &str = "; its log ends with: ";
+
+/// Characters of a rollout's reason that desired state keeps.
+const MAX_REASON: usize = 300;
+
 mod steering;
 #[cfg(test)]
 mod tests;
@@ -270,8 +276,9 @@ impl<'a> Rollout<'a> {
         others.peek().is_some() && others.all(same)
     }
 
-    /// Describes how many slots have failed and why the first one did, since that reason may be lost later.
-    fn describe_failure(&self, tally: Tally) -> String {
+    /// Describes how many slots have failed and why the first one did, since that reason may be lost later. A
+    /// rollback also replaces the replica that has the last lines.
+    fn describe_failure(&self, tally: Tally, goes_back: bool) -> String {
         let text = format!("{} of {} slots failed", tally.failed, self.size());
         let watch = self.cluster.watch(self.key).into_iter();
         let slots = watch.flat_map(|w| w.unproven().collect::<Vec<_>>());
@@ -282,10 +289,24 @@ impl<'a> Rollout<'a> {
             let message = claim.message.as_deref()?;
             Some((claim.slot.slot, register.report.name.as_str(), message))
         });
-        match failed {
+        let text = match failed {
             Some((slot, name, message)) => format!("{text}; slot {slot} on {name}: {message}"),
             None => text,
-        }
+        };
+        let crashed = first
+            .map(|(_, claim)| claim)
+            .filter(|claim| goes_back && claim.revision == self.service.revision);
+        // The last exit may still be that of the previous version.
+        let exit = crashed.and_then(|claim| {
+            let exit = claim.last_exit.as_ref()?;
+            let is_own = claim.restarts_since_update() > 0
+                || claim
+                    .message
+                    .as_ref()?
+                    .contains(&format!("code {}", exit.code));
+            (is_own || exit.oom).then_some(exit)
+        });
+        with_lines(text, exit.map_or(&[], |exit| &exit.last_words))
     }
 
     /// The change to write if the rollout is complete or has failed, and that is not recorded yet.
@@ -305,17 +326,17 @@ impl<'a> Rollout<'a> {
         if !self.has_failed(tally) {
             return None;
         }
-        let reason = Some(self.describe_failure(tally));
-        match self.policy().failure_action {
-            FailureAction::Continue => None,
-            // Pause if a rollback is impossible: the rollback itself has failed, or the previous specification is
-            // unknown.
-            FailureAction::Rollback if can_go_back => Some(RolloutChange::Rollback { reason }),
-            FailureAction::Pause if can_go_back && self.goes_back_by_default() => {
-                Some(RolloutChange::Rollback { reason })
-            }
-            FailureAction::Rollback | FailureAction::Pause => Some(RolloutChange::Pause { reason }),
-        }
+        // Pause if a rollback is impossible: the rollback itself has failed, or the previous specification is unknown.
+        let goes_back = match self.policy().failure_action {
+            FailureAction::Continue => return None,
+            FailureAction::Rollback => can_go_back,
+            FailureAction::Pause => can_go_back && self.goes_back_by_default(),
+        };
+        let reason = Some(self.describe_failure(tally, goes_back));
+        Some(match goes_back {
+            true => RolloutChange::Rollback { reason },
+            false => RolloutChange::Pause { reason },
+        })
     }
 
     /// No user watches an unattended update, so a pause would leave the service down. But the old version could damage
@@ -324,6 +345,16 @@ impl<'a> Rollout<'a> {
         let Service { spec, rollout, .. } = self.service;
         let has_data = spec.may_migrate_data() || self.cluster.atlas().has_unnamed(self.key);
         rollout.unattended && !spec.policy.pauses_on_failure && !has_data
+    }
+}
+
+/// Appends as many of the last lines as fit, or the beginning of the last one.
+fn with_lines(reason: String, lines: &[String]) -> String {
+    let from = |first: usize| format!("{reason}{LOG_ENDS}{}", lines[first..].join(" / "));
+    let fits = |first: &usize| first + 1 == lines.len() || from(*first).len() <= MAX_REASON;
+    match (0..lines.len()).find(fits) {
+        Some(first) => from(first).chars().take(MAX_REASON).collect(),
+        None => reason,
     }
 }
 

@@ -1,12 +1,13 @@
 //! Judges a service by its rollout, its registry and its runs.
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{Level, Outcome, RETRIED_UPDATE, ServiceKey};
+use dunlin_state::model::{ImageRef, Level, Outcome, RETRIED_UPDATE, ServiceKey};
 
 use super::replicas::Replica;
 use super::{Fault, LATER_MS, SOON_MS, rule};
 use crate::cluster::ClusterView;
 use crate::images::updates::{self, UpdateFaultKind};
+use crate::services::rollout::LOG_ENDS;
 
 /// Milliseconds for which a registry may be unreachable without an alert.
 const UNREACHABLE_MS: u64 = 3_600_000;
@@ -14,8 +15,35 @@ const UNREACHABLE_MS: u64 = 3_600_000;
 /// Milliseconds for which a failed run is recent enough for an alert.
 const JOB_RECENT_MS: u64 = 24 * 3_600_000;
 
-/// Finds why the newest specification does not run everywhere.
+/// Milliseconds after an automatic update in which an outage names it.
+const UPDATE_RECENT_MS: u64 = 3_600_000;
+
+/// Finds why the newest specification does not run everywhere, with the last lines of the version that has failed.
 pub(super) fn rollout<'a>(
+    key: &ServiceKey,
+    service: &Service,
+    replicas: impl Iterator<Item = Replica<'a>>,
+) -> Option<Fault> {
+    let replicas: Vec<_> = replicas.collect();
+    let mut fault = unfinished(key, service, replicas.iter().copied())?;
+    let finding = &mut fault.finding;
+    if let Some((reason, lines)) = finding.reason.split_once(LOG_ENDS) {
+        finding.last_lines = vec![lines.to_owned()];
+        finding.reason = reason.to_owned();
+    } else if finding.level.is_wrong() {
+        let mut failed = replicas
+            .iter()
+            .map(|replica| replica.claim)
+            .filter(|claim| {
+                claim.revision == service.revision && claim.restarts_since_update() > 0
+            });
+        let lines = failed.find_map(|claim| Some(claim.last_exit.as_ref()?.last_words.clone()));
+        finding.last_lines = lines.unwrap_or_default();
+    }
+    Some(fault)
+}
+
+fn unfinished<'a>(
     key: &ServiceKey,
     service: &Service,
     replicas: impl Iterator<Item = Replica<'a>>,
@@ -96,12 +124,44 @@ pub(super) fn blame(service: &Service, outage: &mut Fault, update: &Fault) {
     }
 }
 
+/// Names the automatic update that an outage follows, although the rollout has not failed: the new version may never
+/// listen, or answer only with errors.
+pub(super) fn suspect<'a>(
+    key: &ServiceKey,
+    service: &Service,
+    outage: &mut Fault,
+    mut replicas: impl Iterator<Item = Replica<'a>>,
+    wall: u64,
+) {
+    let (rollout, finding) = (&service.rollout, &mut outage.finding);
+    let is_recent = |Replica { claim, .. }| {
+        claim.restarts > 0
+            && claim.restarts_since_update() == 0
+            && claim
+                .started_at
+                .is_some_and(|at| at.abs_diff(wall) < UPDATE_RECENT_MS)
+    };
+    if rollout.unattended
+        && !rollout.is_rollback
+        && !rollout.paused
+        && finding.level <= Level::Degraded
+        && finding.cause.is_none()
+        && (!rollout.done || replicas.any(is_recent))
+    {
+        let image = ImageRef::shown(&service.spec.image);
+        finding.reason = format!("after the automatic update to {image}, {}", finding.reason);
+        finding.next = Some(format!(
+            "read `dunlin logs {key}`; push a fixed image, or run `dunlin rollback {key}` if the old version can still read its data"
+        ));
+    }
+}
+
 pub(super) fn registry(key: &ServiceKey, service: &Service, view: &ClusterView) -> Option<Fault> {
     let living = view
         .cluster
         .registers()
         .filter(|r| view.cluster.health(r.node).holds_claims());
-    let found = updates::fault(key, service, living.map(|register| &register.report))?;
+    let found = updates::unchecked(key, service, living.map(|register| &register.report))?;
     let (level, after) = match found.kind {
         UpdateFaultKind::Failed | UpdateFaultKind::RolledBack => return None,
         UpdateFaultKind::Refused => (Level::Warning, SOON_MS),

@@ -8,11 +8,11 @@ use dunlin_state::model::{ContentId, ItemKey, Level, NodeId, Problem, Receiver};
 use super::test_cluster::{TestCluster, key, node_id, process_spec};
 use crate::alerts::Alert;
 
-fn receiver(namespace: &str) -> ItemKey {
+pub(super) fn receiver(namespace: &str) -> ItemKey {
     ItemKey::new(namespace, "alert.ops").unwrap()
 }
 
-fn add(cluster: &mut TestCluster, receiver: &ItemKey) {
+pub(super) fn add(cluster: &mut TestCluster, receiver: &ItemKey) {
     let item = Item {
         version: 1,
         content: ContentId::of(b"x"),
@@ -245,4 +245,27 @@ fn a_full_volume_hides_no_outage_of_another_project() {
     );
     cluster.run(45_000);
     assert!(sent(&cluster).contains(&("requests-failing/blog/web".to_owned(), false)));
+}
+
+#[test]
+fn a_node_that_was_cut_off_drops_the_losses_that_it_could_not_report() {
+    let mut cluster = cluster(3);
+    cluster.offline.insert(node_id(2));
+    cluster.split(&[node_id(2)]);
+    cluster.run(60_000);
+    cluster.offline.clear();
+    cluster.heal();
+    cluster.run(200_000);
+    assert_eq!(
+        sent(&cluster),
+        [false, true].map(|solved| (lost(node_id(2)), solved))
+    );
+    assert!(
+        cluster
+            .controller(2)
+            .report()
+            .notices
+            .iter()
+            .all(|notice| notice.solved)
+    );
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{ClusterStatus, Level, Problem};
+use dunlin_state::model::{ClusterStatus, Level, Problem, UncheckedTag};
 
-use super::alerts::{cluster, sent};
+use super::alerts::{add, cluster, receiver, sent};
 use super::test_cluster::{TestCluster, key, node_id, process_spec};
 
 fn status(cluster: &TestCluster) -> ClusterStatus {
@@ -121,4 +121,121 @@ fn a_scope_hides_other_namespaces() {
         (other.level, other.incidents, other.services),
         (Level::Ok, vec![], vec![])
     );
+}
+
+const FOLLOWERS: [&str; 3] = ["blog/web", "shop/api", "shop/web"];
+
+/// One node with an engine, and containers that follow tags of one registry.
+fn followers() -> TestCluster {
+    let mut cluster = cluster(1);
+    cluster.set_engine(node_id(0), true);
+    for name in FOLLOWERS {
+        let mut spec = process_spec();
+        spec.image = format!("r.test/{name}:1");
+        spec.policy.follow_ms = Some(60_000);
+        cluster.deploy(name, spec, 1);
+    }
+    cluster.run(20_000);
+    assert_eq!(status(&cluster).level, Level::Ok);
+    cluster
+}
+
+fn refuse(cluster: &mut TestCluster, names: &[&str], reason: &str) {
+    let tags = names.iter().map(|name| UncheckedTag {
+        service: key(name),
+        refused: true,
+        reason: reason.to_owned(),
+        since: 0,
+    });
+    cluster.report_tags(node_id(0), tags.collect());
+    cluster.run(60_000);
+}
+
+#[test]
+fn a_failing_registry_is_one_incident_until_all_its_tags_are_checked() {
+    let mut cluster = followers();
+    for names in [&FOLLOWERS[..1], &FOLLOWERS, &FOLLOWERS[2..]] {
+        refuse(&mut cluster, names, "it answers 429 Too Many Requests");
+        let incidents = status(&cluster).incidents;
+        assert_eq!(
+            (incidents.len(), incidents[0].affects.len()),
+            (1, names.len())
+        );
+        assert!(
+            incidents[0]
+                .next
+                .as_ref()
+                .unwrap()
+                .contains("longer interval")
+        );
+    }
+    refuse(&mut cluster, &[], "");
+    assert_eq!(
+        sent(&cluster),
+        [false, true].map(|solved| ("registry-failing/r.test".to_owned(), solved))
+    );
+    refuse(&mut cluster, &FOLLOWERS, "it answers 404 Not Found");
+    assert_eq!(status(&cluster).incidents.len(), 3, "each tag is a cause");
+}
+
+#[test]
+fn https_being_off_is_one_incident_and_a_namespace_sees_only_its_part() {
+    let mut cluster = followers();
+    add(&mut cluster, &receiver("shop"));
+    let problems = FOLLOWERS.map(|name| {
+        let problem = Problem {
+            alert: format!("certificate-invalid/{}.org", name.replace('/', ".")),
+            namespace: Some(key(name).namespace().to_owned()),
+            text: format!("{name} is not trusted"),
+            impact: None,
+        };
+        problem.affecting(vec![key(name)], Level::Down, "`dunlin https enable EMAIL`")
+    });
+    cluster.report_problems(node_id(0), problems.into());
+    cluster.run(60_000);
+    assert_eq!(status(&cluster).incidents.len(), 1);
+    assert_eq!(
+        sent(&cluster),
+        ["", "@shop"].map(|part| (format!("certificate-invalid/https-off{part}"), false))
+    );
+    let shop = cluster
+        .controller(0)
+        .status(Some(&["shop".to_owned()].into()), cluster.now());
+    assert_eq!(
+        (shop.incidents.len(), shop.counts().as_str()),
+        (1, "2 down")
+    );
+    assert!(!format!("{shop:?}").contains("blog"), "{shop:?}");
+}
+
+#[test]
+fn a_silent_engine_is_one_incident_that_makes_its_containers_unknown() {
+    let mut cluster = followers();
+    cluster.set_engine(node_id(0), false);
+    cluster.run(60_000);
+    let silent = status(&cluster);
+    assert_eq!(
+        (silent.incidents.len(), silent.counts().as_str()),
+        (1, "3 unknown")
+    );
+    cluster.set_engine(node_id(0), true);
+    cluster.run(60_000);
+    let alert = format!("engine-lost/{}", cluster.controller(0).report().name);
+    assert_eq!(
+        sent(&cluster),
+        [false, true].map(|solved| (alert.clone(), solved))
+    );
+}
+
+#[test]
+fn an_outage_names_the_automatic_update_that_it_follows() {
+    let mut cluster = site();
+    cluster.edit(|desired| {
+        let web = desired.services.get_mut(&key("web")).unwrap();
+        std::sync::Arc::make_mut(&mut web.rollout).unattended = true;
+    });
+    requests(&mut cluster, Some(Level::Down));
+    cluster.run(40_000);
+    let text = &cluster.notified[0].2.alerts[0].text;
+    assert!(text.contains("after the automatic update"), "{text}");
 }

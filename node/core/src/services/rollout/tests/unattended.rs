@@ -60,3 +60,29 @@ fn an_update_does_not_count_as_a_restart() {
     let (_, claim) = cluster.claims().next().unwrap();
     assert_eq!((claim.restarts, claim.restarts_since_update()), (1, 0));
 }
+
+#[test]
+fn the_last_lines_of_a_bad_version_outlast_its_rollback() {
+    let mut cluster = proven(1, 1);
+    let mut bad = version(2);
+    bad.update.monitor_ms = 60_000;
+    roll(&mut cluster, bad, |rollout| rollout.unattended = true);
+    cluster.run(20_000);
+    let (node, workload) = cluster.running().remove(0);
+    cluster.exit(node, workload, 78);
+    cluster.run(10_000);
+    let Command::Rollout {
+        change: RolloutChange::Rollback { reason },
+        ..
+    } = cluster.proposed[0].clone()
+    else {
+        panic!("{:?}", cluster.proposed);
+    };
+    roll(&mut cluster, version(1), |rollout| {
+        (rollout.unattended, rollout.is_rollback) = (true, true);
+        rollout.reason.clone_from(&reason);
+    });
+    cluster.run(20_000);
+    let status = cluster.controller(0).status(None, cluster.now());
+    assert_eq!(status.incidents[0].last_lines, ["bad setting"]);
+}

@@ -45,6 +45,13 @@ impl TestCluster {
         self.perform(id, out);
     }
 
+    pub(crate) fn report_tags(&mut self, id: NodeId, tags: Vec<dunlin_state::model::UncheckedTag>) {
+        let now = self.now();
+        let controller = self.nodes.get_mut(&id).and_then(|n| n.controller.as_mut());
+        let out = controller.unwrap().tags_unchecked(tags, now);
+        self.perform(id, out);
+    }
+
     /// Asks a node to leave; its daemon exits when it holds no more slots.
     pub(crate) fn leave(&mut self, id: NodeId) {
         let now = self.now();

@@ -330,7 +330,7 @@ impl TestCluster {
         self.exit_with_outputs(id, workload, code, Ok(Outputs::default()));
     }
 
-    /// A replica ends by itself and leaves its file of outputs.
+    /// A replica ends by itself and leaves its file of outputs. With code 78 it logs "bad setting".
     pub(crate) fn exit_with_outputs(
         &mut self,
         id: NodeId,
@@ -343,7 +343,7 @@ impl TestCluster {
             id: workload,
             code,
             oom: false,
-            last_words: Vec::new(),
+            last_words: Vec::from_iter((code == 78).then(|| "bad setting".to_owned())),
             outputs,
         };
         self.push(0, id, Delivery::Runtime(event));
