@@ -49,12 +49,16 @@ fn host(daemon: &Daemon, name: &str) -> Option<HttpProxyRoute> {
 }
 
 fn deploy(daemon: &Daemon, home: &Path, hosts: &str) {
+    deploy_ends(daemon, home, hosts, 0, &[]);
+}
+
+fn deploy_ends(daemon: &Daemon, home: &Path, hosts: &str, code: i32, words: &[&str]) {
     let program = format!("'{}'", env!("CARGO_BIN_EXE_dunlin"));
     let text = COMPOSE.replace("PROGRAM", &program).replace("HOSTS", hosts);
     let file = home.join("compose.yaml");
     fs::write(&file, text).expect("it is written");
     let file = file.display().to_string();
-    daemon.ask(&["deploy", "-f", &file]).expect(0, &[]);
+    daemon.ask(&["deploy", "-f", &file]).expect(code, words);
 }
 
 fn start(name: &str, more: &[&str]) -> Daemon {
@@ -376,11 +380,8 @@ fn public_https_is_a_setting_that_outlasts_the_node_that_made_it() {
 #[test]
 fn a_site_for_https_only_is_down_without_a_certificate_and_serves_no_plain_http() {
     let (home, one) = (tempfile::tempdir().expect("a directory"), start("one", &[]));
-    deploy(
-        &one,
-        home.path(),
-        "{host: shop.example.org, port: 80, plain: false}",
-    );
+    let hosts = "[{host: shop.example.org, port: 80, plain: false}, 'www.example.org:80']";
+    deploy(&one, home.path(), hosts);
     let answer = ask(&one, "shop.example.org", "/").expect("an answer");
     assert!(answer.contains(" 307 "), "{answer}");
     until("the verdict", || {
@@ -393,5 +394,88 @@ fn a_site_for_https_only_is_down_without_a_certificate_and_serves_no_plain_http(
     ] {
         one.ask(words)
             .expect(code, &["not trusted by browsers", "dunlin https enable"]);
+    }
+    one.ask(&["status"])
+        .expect(1, &["1 incident.", "public HTTPS is off"]);
+    deploy_ends(
+        &one,
+        home.path(),
+        hosts,
+        0,
+        &["fails at https://shop", "warning: the certificate"],
+    );
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_deploy_fails_until_the_certificate_in_its_secret_fits() {
+        let (home, one) = (tempfile::tempdir().expect("a directory"), start("one", &[]));
+        let file = home.path().join("tls.pem").display().to_string();
+        for (verb, name, code, words) in [
+            (
+                "create",
+                "other.lan",
+                1,
+                "error: the certificate of shop.lan is for another name",
+            ),
+            ("update", "shop.lan", 0, "answers at https://"),
+        ] {
+            let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=site -keyout - -addext";
+            let made = Command::new("openssl")
+                .args(request.split(' '))
+                .arg(format!("subjectAltName=DNS:{name}"))
+                .output();
+            fs::write(&file, made.expect("openssl runs").stdout).expect("it is written");
+            one.ask(&["-n", "shop", "secret", verb, "tls", &file])
+                .expect(0, &[]);
+            let hosts = "{host: shop.lan, port: 80, certificate: tls}\nname: shop";
+            deploy_ends(&one, home.path(), hosts, code, &[words]);
+        }
+    }
+
+    #[test]
+    fn a_new_authority_replaces_the_certificates_on_all_nodes() {
+        let one = start("one", &[]);
+        let two = start("two", &["--join", &one.ticket_for("admin")]);
+        let home = tempfile::tempdir().expect("a directory");
+        deploy(&one, home.path(), "shop.example.org:80");
+        let end = |daemon| {
+            let route = host(daemon, "shop.example.org").filter(|route| route.warning.is_none())?;
+            route
+                .certificate
+                .filter(|c| c.by == "acme")
+                .map(|c| c.until)
+        };
+        let enable = ["https", "enable", "ops@example.org", "--directory"];
+        let mut before = None;
+        for _authority in 0..2 {
+            let Some((pebble, _names)) = Pebble::start(&one.address) else {
+                eprintln!("skipped: needs pebble");
+                return;
+            };
+            let [root, binding] = ["cert.pem", "binding"]
+                .map(|name| pebble.home.path().join(name).display().to_string());
+            one.ask(
+                &[
+                    &enable[..],
+                    &[&pebble.directory, "--root", &root, "--binding", &binding],
+                ]
+                .concat(),
+            )
+            .expect(0, &[]);
+            until("both have its certificate", || {
+                end(&one) > before && end(&one) == end(&two)
+            });
+            before = end(&one);
+        }
+        let closed = format!("https://{}:14000/dir", one.address);
+        one.ask(&[&enable[..], &[&closed]].concat()).expect(0, &[]);
+        until("a warning", || {
+            one.ask(&["status"]).text.contains("previous authority")
+        });
+        one.ask(&["status"])
+            .expect(1, &["cannot be reached", "can connect"]);
     }
 }

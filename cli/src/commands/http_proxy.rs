@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_api::{
     DeployRequest, HttpProxyRoute, HttpProxyStatus, ReplicaRoute, RouteList, RouteQuery, RouteUsage,
 };
-use dunlin_state::model::{Protocol, ServiceKey};
+use dunlin_state::model::{HttpCertificate, Level, Protocol, ServiceKey};
 use tokio::time::sleep;
 
 use crate::context::Context;
@@ -17,24 +17,24 @@ use crate::failure::Failure;
 const LOOKS: u32 = 10;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 
+/// How many times it checks a bad certificate in a secret, which the same deploy may have replaced.
+const SECRET_LOOKS: u32 = 30;
+
 /// Reports the URLs of the deployed services, and any problem that keeps the HTTP proxy from serving them.
+/// Returns whether a site is down because of the certificate in its secret.
 pub(super) async fn report(
     request: &DeployRequest,
-    fails_at: impl Fn(&ServiceKey, &str) -> bool,
+    is_down: impl Fn(&ServiceKey) -> bool,
     context: &mut Context,
-) -> Result<(), Failure> {
-    let named = request
-        .services
-        .iter()
-        .filter(|s| !s.spec.traffic.http.is_empty());
-    let named: Vec<_> = named.collect();
+) -> Result<bool, Failure> {
+    let mut named = Vec::from_iter(&request.services);
+    named.retain(|service| !service.spec.traffic.http.is_empty());
     if named.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
-    let services: Vec<&ServiceKey> = named.iter().map(|service| &service.service).collect();
     // The deploy has succeeded, so a failure of this report is no error.
-    let Some(list) = routes(&services, context).await else {
-        return Ok(());
+    let Some(list) = routes(request, context).await else {
+        return Ok(false);
     };
     let shown = list.http_proxy.clone().unwrap_or_default();
     let mut warned = BTreeSet::new();
@@ -48,8 +48,10 @@ pub(super) async fn report(
             match shown.hosts.iter().find(is_it) {
                 Some(known) => {
                     if let Some(url) = url(&shown, known) {
+                        let is_refused =
+                            known.level == Some(Level::Down) && url.starts_with("https:");
                         let text = match silence(&list, known) {
-                            None if fails_at(&known.service, &url) => {
+                            None if is_refused || is_down(&known.service) => {
                                 format!("{name} fails at {url}")
                             }
                             None => format!("{name} answers at {url}"),
@@ -62,7 +64,9 @@ pub(super) async fn report(
                         .as_ref()
                         .filter(|_| warned.insert(&known.host))
                     {
-                        context.out.note(warning)?;
+                        context
+                            .out
+                            .note(format!("{}{warning}", label(request, known)))?;
                     }
                 }
                 None if route.yields => {
@@ -86,18 +90,50 @@ pub(super) async fn report(
             context.out.note(text)?;
         }
     }
-    Ok(())
+    Ok(shown
+        .hosts
+        .iter()
+        .any(|route| has_bad_secret(request, route)))
 }
 
-/// Fetches the node's routes as soon as these services answer by host name, or as they are after a short wait.
-async fn routes(services: &[&ServiceKey], context: &Context) -> Option<RouteList> {
+fn label(request: &DeployRequest, route: &HttpProxyRoute) -> &'static str {
+    match route.level {
+        _ if has_bad_secret(request, route) => "error: ",
+        Some(level) if level.is_wrong() => "warning: ",
+        _ => "",
+    }
+}
+
+/// Other bad certificates do not fail a deploy: DNS may not be ready yet, or clients may trust the cluster's authority.
+fn has_bad_secret(request: &DeployRequest, known: &HttpProxyRoute) -> bool {
+    let deployed = request
+        .services
+        .iter()
+        .filter(|one| one.service == known.service && !one.stopped);
+    let mut routes = deployed.flat_map(|one| &one.spec.traffic.http);
+    known.level == Some(Level::Down)
+        && routes.any(|route| {
+            route.host == known.host && matches!(route.certificate(), HttpCertificate::Secret(_))
+        })
+}
+
+/// Fetches the node's routes as soon as the deployed services answer by host name, or as they are after a short wait.
+async fn routes(request: &DeployRequest, context: &Context) -> Option<RouteList> {
     let mut looks = 1;
     loop {
         let list = context.client.routes(&RouteQuery::default()).await.ok()?;
         let mut hosts = list.http_proxy.iter().flat_map(|shown| &shown.hosts);
-        let is_silent = hosts
-            .any(|route| services.contains(&&route.service) && silence(&list, route).is_some());
-        if !is_silent || looks == LOOKS {
+        let waits = hosts.any(|route| {
+            let is_deployed = request
+                .services
+                .iter()
+                .any(|one| one.service == route.service);
+            let is_pending = silence(&list, route).is_some()
+                || route.https_only && route.level == Some(Level::Changing);
+            looks < LOOKS && is_deployed && is_pending
+                || looks < SECRET_LOOKS && has_bad_secret(request, route)
+        });
+        if !waits {
             return Some(list);
         }
         looks += 1;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use data_encoding::{BASE64, BASE64URL_NOPAD};
+use dunlin_api::client::ClientError;
 use dunlin_api::{ErrorCode, Exit, HttpProxyRoute, ItemRequest, RouteQuery, Url};
 use dunlin_state::model::{AcmeSetting, ItemKey, ItemKind};
 
@@ -54,7 +55,7 @@ pub async fn run(args: &HttpsArgs, context: &mut Context) -> Result<Exit, Failur
     let key = AcmeSetting::key().map_err(|bad| Failure::usage(bad.to_string()))?;
     let setting = match &args.command {
         None | Some(HttpsCommand::Status) => {
-            return show(read(&key, context).await?, context).await;
+            return show(&key, context).await;
         }
         Some(HttpsCommand::Enable(args)) => Some(prepare(args, &key, context).await?),
         Some(HttpsCommand::Retry) => {
@@ -172,7 +173,7 @@ pub(super) fn read_binding(flag: &str, file: &Path) -> Result<(String, Vec<u8>),
     }
 }
 
-async fn read(key: &ItemKey, context: &Context) -> Result<Option<AcmeSetting>, Failure> {
+async fn read(key: &ItemKey, context: &Context) -> Result<Option<AcmeSetting>, ClientError> {
     let item = match context.client.item(ItemKind::Config, key).await {
         Err(error) if error.code() == ErrorCode::NoSuchItem => return Ok(None),
         item => item?,
@@ -220,17 +221,27 @@ fn describe(setting: Option<&AcmeSetting>) -> String {
     }
 }
 
-async fn show(setting: Option<AcmeSetting>, context: &mut Context) -> Result<Exit, Failure> {
+async fn show(key: &ItemKey, context: &mut Context) -> Result<Exit, Failure> {
+    // Users of single namespaces may see their own hosts, but not the setting.
+    let setting = match read(key, context).await {
+        Err(error) if error.code() == ErrorCode::Forbidden => None,
+        setting => Some(setting?),
+    };
     let routes = context.client.routes(&RouteQuery::default()).await?;
     let mut hosts: Vec<HttpProxyRoute> = routes.http_proxy.unwrap_or_default().hosts;
     hosts.dedup_by(|one, other| one.host == other.host);
     if context.json {
-        context
-            .out
-            .json(&serde_json::json!({ "acme": setting, "hosts": hosts }))?;
+        context.out.json(&match setting {
+            Some(setting) => serde_json::json!({ "acme": setting, "hosts": hosts }),
+            None => serde_json::json!({ "hosts": hosts }),
+        })?;
         return Ok(Exit::Ok);
     }
-    context.out.line(describe(setting.as_ref()))?;
+    context.out.line(match setting {
+        Some(setting) => describe(setting.as_ref()),
+        None => "Your role shows the host names of your namespaces, but not the cluster's setting"
+            .to_owned(),
+    })?;
     let mut table = Table::new(["HOST", "CERTIFICATE", "UNTIL", "PROBLEM"]).prose(&["PROBLEM"]);
     for route in hosts.into_iter().filter(|route| !route.host.is_empty()) {
         let (by, until) = route

@@ -111,7 +111,8 @@ pub(super) fn details(finding: &Finding) -> impl Iterator<Item = String> {
 }
 
 /// Ends a deploy with the verdicts on its services and their addresses. `waited` is the outcome of the wait, unless
-/// the deploy is detached. Ready replicas are no success while all requests to them fail.
+/// the deploy is detached. Ready replicas are no success while all requests to them fail, or browsers refuse the
+/// certificate that the file supplies.
 pub(super) async fn report(
     request: &DeployRequest,
     waited: Option<Exit>,
@@ -143,16 +144,15 @@ pub(super) async fn report(
         }
         fails |= finding.level == Level::Down && is_of_requests(finding);
     }
-    let fails_at = |service: &ServiceKey, url: &str| {
+    let is_down = |service: &ServiceKey| {
         let own = verdicts
             .iter()
             .filter(|verdict| verdict.service == *service);
         own.flat_map(|verdict| &verdict.findings).any(|finding| {
-            finding.level == Level::Down
-                && (url.starts_with("https:") || !finding.rule().starts_with("certificate-"))
+            finding.level == Level::Down && !finding.rule().starts_with("certificate-")
         })
     };
-    super::http_proxy::report(request, fails_at, context).await?;
+    fails |= super::http_proxy::report(request, is_down, context).await?;
     Ok(match waited {
         Some(Exit::Ok) if fails => Exit::Failed,
         waited => waited.unwrap_or(Exit::Ok),

@@ -84,6 +84,9 @@ fn an_operator_acts_in_exactly_their_namespace() {
         .says(&["-n", "ab", "deploy", "-d", &file])
         .expect(0, &[]);
     node.ask(&["ls", "-q", "-n", "ab"]).expect(0, &["web"]);
+    person
+        .says(&["https", "status"])
+        .expect(0, &["your namespaces"]);
     // The history names the author; a local user appears with their uid.
     node.ask(&["history", "ab/web"])
         .expect(0, &["(operator:ab)"]);

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use dunlin_model::ServiceKey;
+use dunlin_model::{Level, ServiceKey};
 use serde::{Deserialize, Serialize};
 
 /// The HTTP proxy of one node.
@@ -57,6 +57,9 @@ pub struct HttpProxyRoute {
     /// Why browsers refuse the certificate or soon will, and what to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// What the warning means for visitors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<Level>,
 }
 
 /// A certificate of the HTTP proxy.

@@ -12,8 +12,9 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 19] = [
+const BUILT_IN: [(&str, &str); 20] = [
     ("node-lost", "a node does not answer"),
+    ("engine-lost", "a container engine does not answer"),
     ("service-unready", "a service lacks ready replicas for 60 s"),
     ("crash-loop", "a replica crashes again and again"),
     ("requests-failing", "a fifth of a site's requests fail"),

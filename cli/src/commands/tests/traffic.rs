@@ -87,6 +87,7 @@ fn a_site_answers_when_a_replica_listens_on_its_port() {
         let route = HttpProxyRoute {
             https_only: false,
             warning: None,
+            level: None,
             host: "shop.lan".to_owned(),
             path: String::new(),
             service: service.parse().unwrap(),

@@ -122,6 +122,8 @@ struct State {
     setting: Option<(AcmeSetting, AcmeConfig)>,
     /// Public names that neither this node nor the nodes that it has asked can order.
     unorderable: BTreeSet<String>,
+    /// Public names whose certificate is from an authority that the nodes no longer order from.
+    superseded: BTreeSet<String>,
     /// By host: why clients refuse its public certificate, or the one in its secret.
     unusable: BTreeMap<String, String>,
     /// Hosts that services name.

@@ -144,6 +144,7 @@ impl HttpProxyView {
                     && (&tally.host, &tally.path) == (&route.host, &route.path)
             });
             let shown = self.certificates.shown(&route.host);
+            let fault = self.fault(route);
             HttpProxyRoute {
                 host: route.host.clone(),
                 path: route.path.clone(),
@@ -154,7 +155,8 @@ impl HttpProxyView {
                     by: shown.by,
                 }),
                 https_only: route.needs_tls(),
-                warning: self.fault(route).map(|fault| match fault.level.is_wrong() {
+                level: fault.as_ref().map(|fault| fault.level),
+                warning: fault.map(|fault| match fault.level.is_wrong() {
                     true => format!("{}; {}", fault.text, fault.next),
                     false => fault.text,
                 }),

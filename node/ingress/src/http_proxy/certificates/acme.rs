@@ -28,6 +28,9 @@ pub(super) const ACCOUNT: &str = "(account) ";
 
 pub(super) const BY: &str = "acme";
 
+/// Follows the directory in the reason of an order that got no answer.
+pub(super) const UNREACHABLE: &str = "cannot be reached";
+
 /// Overall timeout of an order. Authorities answer within seconds but may be slow under load.
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -85,7 +88,12 @@ pub(super) async fn order(
         Ok(ordered) => ordered,
         Err(_elapsed) => return Err(format!("{} took too long", config.directory)),
     };
-    ordered.map_err(|error| format!("{} refused: {error}", config.directory))
+    ordered.map_err(|error| match error {
+        instant_acme::Error::Other(cause) if cause.is::<dunlin_outbound::Error>() => {
+            format!("{} {UNREACHABLE}: {cause}", config.directory)
+        }
+        error => format!("{} refused: {error}", config.directory),
+    })
 }
 
 async fn ordered(

@@ -27,6 +27,9 @@ pub(crate) struct Bundle {
     pub(super) made: u64,
     /// The issuer, such as `acme` or `internal`.
     pub(super) by: String,
+    /// The directory of the ACME authority that has issued it. Older releases do not set this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) directory: Option<String>,
     /// The number of node removals that its creator knew of. Older releases do not set this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) removals: Option<u32>,
@@ -72,6 +75,8 @@ pub(crate) struct Ready {
     /// Seconds since 1970.
     pub(super) from: u64,
     pub(super) until: u64,
+    /// Whether Let's Encrypt's staging authority has issued it.
+    pub(super) is_staging: bool,
 }
 
 impl Bundle {
@@ -102,6 +107,7 @@ impl Bundle {
             seconds(validity.not_before.timestamp()),
             seconds(validity.not_after.timestamp()),
         );
+        let is_staging = read.issuer().to_string().contains("(STAGING)");
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes());
         let key = key.map_err(|_none| BadBundle::NoKey)?;
         let key = provider.key_provider.load_private_key(key);
@@ -113,6 +119,7 @@ impl Bundle {
                     key: Arc::new(key),
                     from,
                     until,
+                    is_staging,
                 })
             }
             Err(_other) => Err(BadBundle::Mismatch),

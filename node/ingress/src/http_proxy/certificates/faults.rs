@@ -2,8 +2,9 @@
 
 use dunlin_state::model::{HttpRoute, Level};
 
+use super::acme::UNREACHABLE;
 use super::wanted::Source;
-use super::{Certificates, authority, now};
+use super::{Certificates, Shown, authority, now};
 
 const DAY: u64 = 86_400;
 
@@ -69,19 +70,39 @@ impl Certificates {
                 (false, true) => fault(Level::Down, false, "is not trusted by browsers"),
             };
         };
-        let late = match source {
-            Source::Secret(_) => 14 * DAY,
-            // Short-lived certificates are renewed when a third of their time is left.
-            Source::Public => (shown.until().saturating_sub(shown.ready.from) / 6).min(10 * DAY),
-            Source::Internal | Source::Fallback => DAY,
+        if self.with_state(|state| state.superseded.contains(host)) {
+            return match trouble {
+                Some(_) => fault(Level::Warning, true, "is still from the previous authority"),
+                None => fault(
+                    Level::Changing,
+                    true,
+                    "is being issued by the new authority",
+                ),
+            };
+        }
+        let (is_late, when) = ending(&shown, &source);
+        (is_late || is_unorderable).then(|| fault(Level::Warning, true, &when))?
+    }
+
+    fn after_order(&self, host: &str) -> String {
+        let is_staging = self.shown(host).is_some_and(|shown| shown.ready.is_staging);
+        let step = match self.trouble(host) {
+            None if is_staging => {
+                return "choose the production authority: `dunlin https enable EMAIL`, and no `--acme-directory` on daemons".to_owned();
+            }
+            Some(why) if why.contains(UNREACHABLE) => {
+                "check the authority's address and `--root`, and that the nodes can connect to it"
+                    .to_owned()
+            }
+            Some(why) if why.contains("rateLimited") => {
+                "wait until the authority's rate limit ends".to_owned()
+            }
+            _ if self.acme().is_some_and(|config| config.dns.is_some()) => {
+                "check the program of `--acme-dns`".to_owned()
+            }
+            _ => format!("point {host} at a node whose ports 80 and 443 are open"),
         };
-        let left = shown.until().saturating_sub(now());
-        let when = match left / DAY {
-            0 => "ends today".to_owned(),
-            1 => "ends tomorrow".to_owned(),
-            days => format!("ends in {days} days"),
-        };
-        (left < late || is_unorderable).then(|| fault(Level::Warning, true, &when))?
+        format!("{step}, then `dunlin https retry`")
     }
 
     fn next_step(&self, host: &str, source: &Source, is_unorderable: bool) -> String {
@@ -91,12 +112,11 @@ impl Certificates {
                 secret.namespace(),
                 secret.name()
             ),
-            Source::Public if !is_unorderable => format!(
-                "point {host} at a node whose ports 80 and 443 are open, then `dunlin https retry`"
-            ),
+            Source::Public if !is_unorderable => self.after_order(host),
             Source::Public if self.acme().is_some() => {
                 "a wildcard needs a daemon with `--acme-dns`".to_owned()
             }
+            // The verdict gathers the faults whose next step begins with this command.
             Source::Public => {
                 "`dunlin https enable EMAIL` orders certificates from Let's Encrypt".to_owned()
             }
@@ -105,4 +125,21 @@ impl Certificates {
             }
         }
     }
+}
+
+/// Whether a certificate should have been renewed by now, and when it ends.
+fn ending(shown: &Shown, source: &Source) -> (bool, String) {
+    let late = match source {
+        Source::Secret(_) => 14 * DAY,
+        // Short-lived certificates are renewed when a third of their time is left.
+        Source::Public => (shown.until().saturating_sub(shown.ready.from) / 6).min(10 * DAY),
+        Source::Internal | Source::Fallback => DAY,
+    };
+    let left = shown.until().saturating_sub(now());
+    let when = match left / DAY {
+        0 => "ends today".to_owned(),
+        1 => "ends tomorrow".to_owned(),
+        days => format!("ends in {days} days"),
+    };
+    (left < late, when)
 }

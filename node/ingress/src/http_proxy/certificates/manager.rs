@@ -71,10 +71,17 @@ impl CertificateManager {
                 (pause, refreshed) = ((pause * 2).min(REFRESH), now());
             }
             // Certificates age and secrets change without any notification.
-            let look = (now() / LOOK, certificates.edition());
-            if seen.as_ref() != Some(&(look, Arc::clone(&hosts))) {
+            let secrets = certificates.secrets(&hosts);
+            let has_secrets = !secrets.is_empty();
+            let look = (
+                now() / LOOK,
+                certificates.edition(),
+                secrets,
+                Arc::clone(&hosts),
+            );
+            if seen.as_ref() != Some(&look) {
                 certificates.show(&hosts);
-                seen = Some((look, Arc::clone(&hosts)));
+                seen = Some(look);
             }
             let due = certificates.with_state(|state| state.due(refresh, certificates.me()));
             for (name, place) in due.names {
@@ -84,7 +91,7 @@ impl CertificateManager {
             }
             self.write_changes(&mut written).await;
             // This costs nothing if no service names a host.
-            let tick = if due.waits { TICK } else { CALM };
+            let tick = if due.waits || has_secrets { TICK } else { CALM };
             tokio::select! {
                 () = stop.cancelled() => break,
                 changed = routes.changed(), if alive => (known, alive) = (false, changed.is_ok()),

@@ -76,6 +76,7 @@ impl Membership {
         };
         if known.chain == other.chain {
             known.removals = known.removals.max(other.removals);
+            known.directory = known.directory.or(other.directory);
             return known;
         }
         let rank = |bundle: &Bundle| (bundle.removals.unwrap_or_default(), bundle.made);

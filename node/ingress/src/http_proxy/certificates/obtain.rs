@@ -109,6 +109,11 @@ impl Certificates {
             true => state.unorderable.remove(name),
             false => state.unorderable.insert(name.to_owned()),
         });
+        let is_superseded = known.is_some_and(|known| self.is_superseded(name, &known, &troubles));
+        self.with_state(|state| match is_superseded {
+            true => state.superseded.insert(name.to_owned()),
+            false => state.superseded.remove(name),
+        });
         if self.with_state(|state| state.is_fresh(name, place, self.me())) {
             return Outcome::got(name, None);
         }
@@ -120,6 +125,17 @@ impl Certificates {
             Next::Wait(seconds) => Outcome::wait(name, seconds, None),
             Next::Make => self.make(name).await,
         }
+    }
+
+    fn is_superseded(&self, name: &str, bundle: &Bundle, others: &[(NodeId, OrderState)]) -> bool {
+        let own = self.acme().filter(|_| self.is_able(name));
+        let able = others.iter().filter(|(_, order)| order.able);
+        let mut directories: Vec<_> = able.map(|(_, order)| order.directory.as_deref()).collect();
+        directories.extend(own.as_ref().map(|own| Some(own.directory.as_str())));
+        let is_staging = bundle
+            .ready(&provider())
+            .is_ok_and(|ready| ready.is_staging);
+        plan::is_superseded(bundle.directory.as_deref(), is_staging, &directories)
     }
 
     /// The state of a name's order, merged from this node and others.
@@ -214,6 +230,11 @@ impl Certificates {
         let ordered = acme::order(config, credentials, wanted, report, now()).await?;
         Ok(Bundle {
             removals: Some(removals),
+            directory: Some(directory.clone()),
+            // It must outrank the old one even if another node's clock is ahead.
+            made: ordered
+                .made
+                .max(old.map_or(0, |old| old.made.saturating_add(1))),
             ..ordered
         })
     }

@@ -67,12 +67,14 @@ pub async fn serve(
 impl Certificates {
     fn reply(&self, name: &str) -> Reply {
         let able = self.is_able(name);
+        let directory = self.acme().map(|config| config.directory);
         self.with_state(|state| {
             let trouble = state.troubles.get(name).cloned().unwrap_or_default();
             Reply {
                 bundle: state.bundles.get(name).cloned(),
                 order: OrderState {
                     able,
+                    directory,
                     pause: trouble.barred.saturating_sub(super::now()),
                     reason: trouble.reason,
                     ..trouble.order

@@ -25,6 +25,8 @@ const PAUSES: [u64; 6] = [30, 120, 900, 3_600, 10_800, 21_600];
 pub(super) struct OrderState {
     pub(super) making: bool,
     pub(super) able: bool,
+    /// The authority from which the node orders. Older releases do not name it.
+    pub(super) directory: Option<String>,
     /// Known consecutive failures, on any node.
     pub(super) failures: u32,
     /// Seconds until the next attempt is allowed.
@@ -94,6 +96,23 @@ pub(super) fn next(
     }
 }
 
+/// Whether a certificate from the directory `issuer` must be replaced, because all nodes that can order use other
+/// directories. While one node uses it the certificate stays, or nodes with different flags would order in turns for ever.
+pub(super) fn is_superseded(
+    issuer: Option<&str>,
+    is_staging: bool,
+    directories: &[Option<&str>],
+) -> bool {
+    let is_other = |directory: &str| match issuer {
+        Some(issuer) => issuer != directory,
+        None => is_staging && !directory.contains("staging"),
+    };
+    !directories.is_empty()
+        && directories
+            .iter()
+            .all(|directory| directory.is_some_and(is_other))
+}
+
 /// Seconds to wait after this many consecutive failures.
 pub(super) fn pause(failures: u32) -> u64 {
     let index = (failures.max(1) as usize - 1).min(PAUSES.len() - 1);
@@ -154,5 +173,17 @@ mod tests {
         let order = order("a.org", [node(1)].into_iter(), 7);
         assert_eq!(next(&order, (node(1), &able()), &[]), Next::Make);
         assert!(order == [node(1)] && asked(&order, node(1)).is_empty());
+    }
+
+    #[test]
+    fn a_certificate_is_replaced_once_no_node_orders_from_its_authority() {
+        let (old, new) = (Some("https://staging/dir"), Some("https://ca/dir"));
+        assert!(is_superseded(old, false, &[new, new]));
+        for directories in [&[new, old][..], &[new, None], &[]] {
+            assert!(!is_superseded(old, true, directories), "{directories:?}");
+        }
+        // An upgrade replaces only staging certificates.
+        assert!(is_superseded(None, true, &[new]));
+        assert!(!is_superseded(None, true, &[old]) && !is_superseded(None, false, &[new]));
     }
 }

@@ -12,17 +12,29 @@ use super::bundle::{Bundle, Ready};
 use super::wanted::{Needs, Source};
 use super::{Certificates, Shown, now};
 
+const STAGING: &str = "is from a staging authority, which browsers do not trust";
+
 impl Certificates {
+    /// A digest of each secret that holds a host's certificate.
+    pub(super) fn secrets(&self, needs: &Needs) -> Vec<Option<blake3::Hash>> {
+        let secrets = needs.values().filter_map(|source| match source {
+            Source::Secret(secret) => Some(self.setup.vault.value(secret)),
+            _ => None,
+        });
+        secrets.map(|value| Some(blake3::hash(&value?))).collect()
+    }
+
     pub(super) fn show(&self, needs: &Needs) {
         let before = self.with_state(|state| state.shown.clone());
         let (mut shown, mut unusable) = (BTreeMap::new(), BTreeMap::new());
         for (host, source) in needs {
             let better = self.better(host, source);
             let fault = match &better {
-                Ok(better) => better
-                    .as_ref()
-                    .filter(|(ready, _)| !is_for(ready, host))
-                    .map(|_| "is for another name".to_owned()),
+                Ok(Some((ready, _))) if !is_for(ready, host) => {
+                    Some("is for another name".to_owned())
+                }
+                Ok(Some((ready, _))) if ready.is_staging => Some(STAGING.to_owned()),
+                Ok(_) => None,
                 Err(fault) => Some(fault.clone()),
             };
             unusable.extend(fault.map(|fault| (host.clone(), fault)));

@@ -206,6 +206,42 @@ async fn a_name_is_proven_by_tls() {
     }
 }
 
+#[tokio::test]
+async fn a_staging_certificate_is_a_fault_whose_next_step_fits_the_last_order() {
+    let (dir, host) = (tempfile::tempdir().unwrap(), "shop.example.org");
+    let certificates = open(dir.path(), table(host, ""));
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+    params
+        .distinguished_name
+        .push(rcgen::DnType::OrganizationName, "(STAGING) Let's Encrypt");
+    let text = params.self_signed(&key).unwrap().pem() + &key.serialize_pem();
+    certificates
+        .with_state(|state| state.put(host.to_owned(), bundle::Bundle::of_text(&text, acme::BY)));
+    let needs = Arc::new(wanted::needs(&table(host, "")));
+    certificates.follow(&needs);
+    certificates.show(&needs);
+    let route = HttpRoute {
+        host: host.to_owned(),
+        ..HttpRoute::default()
+    };
+    for (reason, step) in [
+        (None, "production authority"),
+        (Some(acme::UNREACHABLE), "can connect"),
+        (Some("urn:ietf:params:acme:error:rateLimited"), "wait until"),
+        (Some("urn:ietf:params:acme:error:connection"), "point shop"),
+    ] {
+        certificates.with_state(|state| {
+            state.troubles.entry(host.to_owned()).or_default().reason = reason.map(str::to_owned)
+        });
+        let fault = certificates.fault(&route).unwrap();
+        assert!(
+            !fault.is_valid && fault.text.contains("staging") && fault.next.contains(step),
+            "{fault:?}"
+        );
+    }
+}
+
 /// A verifier that accepts any certificate and records it.
 #[derive(Debug, Default)]
 struct Seen(std::sync::Mutex<Option<Vec<u8>>>);

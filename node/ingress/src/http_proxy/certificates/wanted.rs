@@ -100,6 +100,7 @@ impl State {
             Ok(ready) => drop(self.renewals.insert(name.clone(), ready.renew())),
             Err(_bad) => {}
         }
+        self.superseded.remove(&name);
         self.bundles.insert(name, bundle);
         self.edition += 1;
     }
@@ -183,13 +184,16 @@ impl State {
             }
         }
         let is_due = is_lost && replaced_from(bundle.made, self.removal_heard, place) <= now();
-        !is_due && self.renewals.get(name).is_some_and(|at| now() < *at)
+        !is_due
+            && !self.superseded.contains(name)
+            && self.renewals.get(name).is_some_and(|at| now() < *at)
     }
 
     pub(super) fn due(&mut self, refresh: bool, me: NodeId) -> Due {
         let (names, now) = (self.wanted(), now());
         self.troubles.retain(|name, _| names.contains(name));
         self.unorderable.retain(|name| names.contains(name));
+        self.superseded.retain(|name| names.contains(name));
         // Keep unused certificates until their renewal time, because the host may come back.
         let renewals = &self.renewals;
         self.bundles.retain(|name, _| {

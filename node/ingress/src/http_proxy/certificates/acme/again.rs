@@ -65,11 +65,11 @@ fn passes(error: &Error) -> bool {
         Error::Api(problem) => {
             is(problem.r#type.as_deref(), "badNonce") || problem.status.is_some_and(|s| s >= 500)
         }
-        Error::Other(cause) => match cause.downcast_ref::<io::Error>() {
-            // Invalid data, such as a bad server certificate, is permanent.
-            Some(error) => error.kind() != io::ErrorKind::InvalidData,
-            None => cause.is::<hyper::Error>(),
-        },
+        // Invalid data, such as a bad server certificate, is permanent.
+        Error::Other(cause) => matches!(
+            cause.downcast_ref(),
+            Some(dunlin_outbound::Error::Io(error)) if error.kind() != io::ErrorKind::InvalidData
+        ),
         _ => false,
     }
 }
@@ -96,7 +96,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_what_may_go_better_is_asked_again() {
-        let broken = || Error::Other(io::Error::from(io::ErrorKind::ConnectionReset).into());
+        let broken = || {
+            Error::Other(dunlin_outbound::Error::Io(io::ErrorKind::ConnectionReset.into()).into())
+        };
         let program = || Error::Other("the owner's program failed".into());
         for (error, expected) in [
             (&(|| refused("badNonce")) as &dyn Fn() -> Error, ATTEMPTS),
