@@ -5,6 +5,7 @@
 //! puts a message into a bounded queue and gets the result later.
 
 mod formats;
+mod losses;
 mod mail;
 mod matrix;
 mod problems;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use dunlin_api::{AlertAddress, AlertService};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::events::record_event;
-use dunlin_core::alerts::Message;
+use dunlin_core::alerts::{Alert, Message};
 use dunlin_core::io::Event;
 use dunlin_outbound::Reach;
 use dunlin_state::model::{ItemKey, Protocol, Receiver};
@@ -42,8 +43,14 @@ const AT_ONCE: usize = 16;
 /// Timeout of one attempt. Web services answer within a second, mail servers within several.
 const TRY: Duration = Duration::from_secs(12);
 
-/// Delays before the retries. After the last retry another node takes over; the total is below the engine's timeout.
+/// Delays before the retries. After the last retry another node takes over.
 const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
+
+/// Timeout of all attempts. It is below the engine's timeout.
+const ALL_TRIES: Duration = Duration::from_secs(57);
+
+/// Seconds before each retry for the recipients that a mail server has deferred. Greylisting lasts for minutes.
+const DEFERRALS: [u64; 6] = [10, 60, 300, 600, 1_200, 1_800];
 
 /// Sends queued messages until `stop` is cancelled.
 pub async fn send_all(
@@ -51,14 +58,23 @@ pub async fn send_all(
     mut messages: mpsc::Receiver<Message>,
     stop: CancellationToken,
 ) {
-    let mut underway = JoinSet::new();
+    let (mut underway, mut deferred) = (JoinSet::new(), JoinSet::new());
+    let mut has_failed = false;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            Some(_sent) = underway.join_next() => {}
+            Some(_sent) = deferred.join_next() => {}
+            Some(outcome) = underway.join_next() => {
+                has_failed = matches!(outcome, Ok(Outcome::Failed));
+                if let Ok(Outcome::Deferred(receiver, letter)) = outcome
+                    && deferred.len() < QUEUE
+                {
+                    deferred.spawn(send_deferred(context.clone(), receiver, letter));
+                }
+            }
             message = messages.recv(), if underway.len() < AT_ONCE => match message {
                 Some(message) => {
-                    underway.spawn(answer(context.clone(), message));
+                    underway.spawn(answer(context.clone(), message, has_failed));
                 }
                 None => return,
             },
@@ -66,50 +82,93 @@ pub async fn send_all(
     }
 }
 
-async fn answer(context: Monitor, message: Message) {
-    let id = message.id;
-    let letter = Letter::new(&context.info.cluster.to_string(), &message, wall_millis());
-    let delivered = match deliver(&context, &message.receiver, &letter).await {
-        Ok(()) => true,
-        Err(Undelivered {
-            reason, partial, ..
-        }) => {
-            let name = Receiver::name(&message.receiver).unwrap_or_default();
-            let text = format!("an alert has not reached {name} from here: {reason}");
-            let event = Event {
-                warning: true,
-                text,
-                slot: None,
-                node: None,
-            };
-            record_event(&context.events, event);
-            partial
+enum Outcome {
+    Delivered,
+    Failed,
+    /// Some recipients have the mail, so the engine does not repeat it for the others.
+    Deferred(ItemKey, Letter),
+}
+
+async fn answer(context: Monitor, message: Message, follows_failure: bool) -> Outcome {
+    let mut letter = Letter::new(&context.info.cluster.to_string(), &message, wall_millis());
+    let sent = timeout(
+        ALL_TRIES,
+        deliver(&context, &message, &letter, follows_failure),
+    )
+    .await;
+    let sent = sent.unwrap_or_else(|_elapsed| Err(Undelivered::transient("it does not answer")));
+    let outcome = match sent.inspect_err(|fault| warn(&context, &message.receiver, fault)) {
+        Err(fault) if !fault.partial => Outcome::Failed,
+        Err(fault) if !fault.deferred.is_empty() => {
+            letter.only = fault.deferred;
+            Outcome::Deferred(message.receiver, letter)
         }
+        _ => Outcome::Delivered,
     };
-    if let Err(error) = context.engine.notified(id, delivered) {
+    if let Err(error) = context
+        .engine
+        .notified(message.id, !matches!(outcome, Outcome::Failed))
+    {
         tracing::debug!(%error, "the engine could not be notified that an alert was sent");
+    }
+    outcome
+}
+
+fn warn(context: &Monitor, receiver: &ItemKey, fault: &Undelivered) {
+    let name = Receiver::name(receiver).unwrap_or_default();
+    let event = Event {
+        warning: true,
+        text: format!(
+            "an alert has not reached {name} from here: {}",
+            fault.reason
+        ),
+        slot: None,
+        node: None,
+    };
+    record_event(&context.events, event);
+}
+
+async fn send_deferred(context: Monitor, receiver: ItemKey, mut letter: Letter) {
+    for pause in DEFERRALS {
+        sleep(Duration::from_secs(pause)).await;
+        let Err(fault) = send_once(&context, &receiver, &letter).await else {
+            return;
+        };
+        warn(&context, &receiver, &fault);
+        if !fault.deferred.is_empty() {
+            letter.only = fault.deferred;
+        } else if fault.permanent {
+            return;
+        }
     }
 }
 
 /// Sends a letter, and retries after transient errors.
 async fn deliver(
     context: &Monitor,
-    receiver: &ItemKey,
+    message: &Message,
     letter: &Letter,
+    mut follows_failure: bool,
 ) -> Result<(), Undelivered> {
-    let address = address(context, receiver)?;
+    let address = address(context, &message.receiver)?;
+    let lost: Vec<_> = message.alerts.iter().filter_map(Alert::lost_node).collect();
     let mut pauses = PAUSES.into_iter();
     loop {
         let reach = context
-            .reach(receiver, Receiver::EVERYTHING, Protocol::Tcp)
+            .reach(&message.receiver, Receiver::EVERYTHING, Protocol::Tcp)
             .await?;
-        match send(&reach, &address, letter).await {
+        let attempt = async {
+            losses::confirm(context, &lost, (&reach, &address.url), follows_failure).await?;
+            send(&reach, &address, letter).await
+        };
+        match attempt.await {
             Err(undelivered) if !undelivered.permanent => match pauses.next() {
                 Some(pause) => sleep(pause).await,
                 None => return Err(undelivered),
             },
             done => return done,
         }
+        follows_failure = true;
     }
 }
 
@@ -127,10 +186,18 @@ fn address(context: &Monitor, receiver: &ItemKey) -> Result<AlertAddress, Undeli
 /// Sends a test message, without retries.
 pub(crate) async fn test(context: &Monitor, receiver: &ItemKey) -> Result<(), Undelivered> {
     let letter = Letter::test(&context.info.cluster.to_string(), wall_millis());
+    send_once(context, receiver, &letter).await
+}
+
+async fn send_once(
+    context: &Monitor,
+    receiver: &ItemKey,
+    letter: &Letter,
+) -> Result<(), Undelivered> {
     let reach = context
         .reach(receiver, Receiver::EVERYTHING, Protocol::Tcp)
         .await?;
-    send(&reach, &address(context, receiver)?, &letter).await
+    send(&reach, &address(context, receiver)?, letter).await
 }
 
 async fn send(reach: &Reach, address: &AlertAddress, letter: &Letter) -> Result<(), Undelivered> {

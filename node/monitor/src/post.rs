@@ -20,6 +20,8 @@ pub(crate) struct Undelivered {
     pub(crate) permanent: bool,
     /// Whether some recipients got the message, so that no node may send it again.
     pub(crate) partial: bool,
+    /// The recipients for which a mail server has asked to try again later.
+    pub(crate) deferred: Vec<String>,
 }
 
 impl Undelivered {
@@ -28,6 +30,7 @@ impl Undelivered {
             reason: reason.into(),
             permanent: false,
             partial: false,
+            deferred: Vec::new(),
         }
     }
 
@@ -36,6 +39,7 @@ impl Undelivered {
             reason: reason.into(),
             permanent: true,
             partial: false,
+            deferred: Vec::new(),
         }
     }
 

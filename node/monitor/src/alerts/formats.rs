@@ -1,6 +1,7 @@
 //! Formats an alert message for each service. User content, such as the last line of a log, is escaped so that no
 //! service interprets it as a link, a mention or markup.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use dunlin_api::{AlertAddress, AlertService};
@@ -23,6 +24,8 @@ pub(super) struct Letter {
     pub(super) lines: Vec<String>,
     /// Creation time, in milliseconds since the Unix epoch.
     pub(super) at: u64,
+    /// The mail recipients that still lack it; empty for all.
+    pub(super) only: Vec<String>,
     cluster: String,
     alerts: Vec<Alert>,
 }
@@ -48,10 +51,14 @@ impl Letter {
                 }
             }
         };
+        // The removal of a service closes all its alerts with the same words.
+        let mut seen = BTreeSet::new();
+        let lines = alerts.iter().map(|alert| one_line(&line(alert)));
         Self {
             id: hash.to_hex()[..16].to_owned(),
             title: format!("Dunlin: {}", one_line(&title)),
-            lines: alerts.iter().map(|alert| one_line(&line(alert))).collect(),
+            lines: lines.filter(|line| seen.insert(line.clone())).collect(),
+            only: Vec::new(),
             at,
             cluster: cluster.to_owned(),
             alerts,
@@ -66,6 +73,7 @@ impl Letter {
             at,
             cluster: cluster.to_owned(),
             alerts: Vec::new(),
+            only: Vec::new(),
         }
     }
 

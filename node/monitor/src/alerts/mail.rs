@@ -44,12 +44,14 @@ pub(super) async fn send(
         .command(Mail::new(Some(sender), Vec::new()))
         .await
         .map_err(failed)?;
-    let mut is_accepted = false;
+    recipients.retain(|to| letter.only.is_empty() || letter.only.contains(&to.to_string()));
+    let (mut is_accepted, mut deferred) = (false, Vec::new());
     for to in recipients {
         match server.command(Rcpt::new(to.clone(), Vec::new())).await {
             Ok(_) => is_accepted = true,
             Err(error) if error.status().is_some() => {
-                refused.push(undelivered(to.as_ref(), &error))
+                deferred.extend(error.is_transient().then(|| to.to_string()));
+                refused.push(undelivered(to.as_ref(), &error));
             }
             Err(error) => return Err(failed(error)),
         }
@@ -73,6 +75,7 @@ pub(super) async fn send(
         reason: format!("{} refuses {reasons}{others}", address.url.host),
         permanent: is_accepted || refused.iter().all(|one| one.permanent),
         partial: is_accepted,
+        deferred,
     })
 }
 

@@ -152,7 +152,14 @@ async fn look(
     let (name, now) = (node.clone(), wall_millis());
     let disks = tokio::task::spawn_blocking(move || {
         let full_in = history.disk_full_in(now);
-        disks(&name, (&data_dir, &of_engine), &volumes, &was_full, full_in)
+        disks(
+            &name,
+            (&data_dir, &of_engine),
+            &volumes,
+            &was_full,
+            full_in,
+            Disk::of,
+        )
     });
     let mut found = disks.await.unwrap_or_default();
     found.extend(context.engine.ask(unverified).await.unwrap_or_default());
@@ -239,6 +246,7 @@ fn disks(
     volumes: &[(VolumeId, Vec<ServiceKey>)],
     was_full: &[String],
     full_in: Option<u64>,
+    measure: impl Fn(&Path) -> Option<(u64, Disk)>,
 ) -> Vec<Problem> {
     let root = VolumeRoot::below(data_dir);
     let daemon = (data_dir.to_owned(), None);
@@ -248,11 +256,11 @@ fn disks(
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     for (path, volume) in std::iter::once(daemon).chain(volumes).chain(images) {
-        let Ok(space) = rustix::fs::statvfs(&path) else {
+        let Some((id, disk)) = measure(&path) else {
             continue;
         };
         // Most volumes share the disk of the data directory.
-        if !seen.insert(space.f_fsid) {
+        if !seen.insert(id) {
             continue;
         }
         let (rule, what, namespace) = match volume {
@@ -271,17 +279,6 @@ fn disks(
                 format!("the disk of node {node}"),
                 None,
             ),
-        };
-        let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
-        let disk = Disk {
-            // As for `df`, space that is reserved for root is neither used nor free.
-            size: bytes(
-                space
-                    .f_blocks
-                    .saturating_sub(space.f_bfree)
-                    .saturating_add(space.f_bavail),
-            ),
-            free: bytes(space.f_bavail),
         };
         let soon = full_in.filter(|full| path == data_dir && *full < SOON_MS);
         let text = match (disk.filling(was_full.contains(&rule)), soon) {
@@ -313,6 +310,19 @@ struct Disk {
 }
 
 impl Disk {
+    /// The ID and the space of a path's file system.
+    fn of(path: &Path) -> Option<(u64, Self)> {
+        let space = rustix::fs::statvfs(path).ok()?;
+        // As for `df`, space that is reserved for root is neither used nor free.
+        let size = space
+            .f_blocks
+            .saturating_sub(space.f_bfree)
+            .saturating_add(space.f_bavail);
+        let [size, free] =
+            [size, space.f_bavail].map(|blocks| blocks.saturating_mul(space.f_frsize));
+        Some((space.f_fsid, Self { size, free }))
+    }
+
     /// The percentage in use.
     fn used(&self) -> Option<u64> {
         let free = self.free.saturating_mul(100).checked_div(self.size)?;
@@ -377,9 +387,35 @@ mod tests {
             &[],
             &["disk-filling/a".to_owned()],
             None,
+            Disk::of,
         );
         assert!(full.len() <= 1, "{full:?}");
         let absent = dir.path().join("absent");
-        assert_eq!(disks("a", (&absent, &[]), &[], &[], None), []);
+        assert_eq!(disks("a", (&absent, &[]), &[], &[], None, Disk::of), []);
+    }
+
+    #[test]
+    fn a_filling_disk_of_images_is_reported_once_by_its_folder() {
+        let folders = ["/data/docker", "/images/content", "/images/snapshots"].map(PathBuf::from);
+        let found = disks(
+            "a",
+            (Path::new("/data"), &folders),
+            &[],
+            &[],
+            None,
+            |path| {
+                let (id, free) = if path.starts_with("/data") {
+                    (1, 50)
+                } else {
+                    (2, 5)
+                };
+                Some((id, Disk { size: 100, free }))
+            },
+        );
+        assert_eq!(
+            (found.len(), found[0].alert.as_str()),
+            (1, "disk-filling/a/images/content")
+        );
+        assert!(found[0].text.contains("95 % full"), "{found:?}");
     }
 }

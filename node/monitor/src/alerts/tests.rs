@@ -59,7 +59,8 @@ fn text_of_users_stays_text_in_every_service() {
 
 #[test]
 fn a_long_message_names_the_first_and_counts_the_rest() {
-    let many = vec!["web: 1 of 2 replicas are ready"; 50];
+    let many = Vec::from_iter((0..50).map(|n| format!("web{n} is down")));
+    let many = Vec::from_iter(many.iter().map(String::as_str));
     let text = letter(&many).text();
     assert!(text.starts_with("Dunlin: 50 problems\n- web"), "{text}");
     assert!(text.ends_with("and 30 more"), "{text}");
@@ -270,4 +271,10 @@ fn a_log_line_brings_no_mention_or_link_into_a_chat() {
         code.contains("channel") && !code.contains(['`', '<']),
         "{code}"
     );
+}
+
+#[test]
+fn alerts_with_the_same_words_share_a_line() {
+    let letter = letter(&["web was removed", "db is down", "web was removed"]);
+    assert_eq!(letter.text().matches("web was removed").count(), 1);
 }

@@ -39,6 +39,7 @@ async fn relay(listener: TcpListener, mut is_encrypted: bool) -> Option<String> 
             "STARTTLS" => "220 go on\r\n554 injected\r\n",
             "AUTH" => "235 fine\r\n",
             "RCPT" if line.contains("gone@") => "550 no such mailbox\r\n",
+            "RCPT" if line.contains("grey@") => "451 try later\r\n",
             "MAIL" | "RCPT" | "." => "250 fine\r\n",
             "DATA" => "354 go on\r\n",
             "QUIT" => return Some(heard),
@@ -53,10 +54,19 @@ async fn relay(listener: TcpListener, mut is_encrypted: bool) -> Option<String> 
 }
 
 async fn deliver(server: &str, query: &str) -> (Result<(), Undelivered>, Option<String>) {
+    deliver_to(server, query, Vec::new()).await
+}
+
+async fn deliver_to(
+    server: &str,
+    query: &str,
+    only: Vec<String>,
+) -> (Result<(), Undelivered>, Option<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let address = format!("{server}:{port}/?{query}").parse().unwrap();
-    let letter = Letter::test("c", 0);
+    let mut letter = Letter::test("c", 0);
+    letter.only = only;
     let relay = relay(listener, server.starts_with("smtps"));
     tokio::join!(send(&Reach::Loopback, &address, &letter), relay)
 }
@@ -95,4 +105,27 @@ async fn a_closed_mailbox_is_reported_and_the_others_get_the_mail_once() {
         );
         assert!(!heard.contains(".invalid"), "{heard}");
     }
+}
+
+#[tokio::test]
+async fn every_to_counts_and_only_a_deferred_recipient_is_tried_again() {
+    let (server, query) = (
+        "smtp://127.0.0.1",
+        "to=a@b.test&to=grey@b.test&to=gone@b.test",
+    );
+    let (sent, heard) = deliver(server, query).await;
+    let fault = sent.unwrap_err();
+    assert_eq!(
+        (fault.partial, heard.unwrap().matches("RCPT").count()),
+        (true, 3)
+    );
+    assert_eq!(fault.deferred, ["grey@b.test"]);
+    let (sent, heard) = deliver_to(server, query, fault.deferred).await;
+    assert_eq!(
+        (
+            sent.unwrap_err().permanent,
+            heard.unwrap().matches("RCPT").count()
+        ),
+        (false, 1)
+    );
 }
