@@ -386,6 +386,7 @@ async fn reports_what_runs_in_an_engine_that_comes_late() {
     let mut way = Way::new();
     let mut lab = lab_over(&way).await;
     let _clean = CleanUp(lab.config.node);
+    wait_for_offer(&lab, true).await;
     let running = lab.start(0, container("exec sleep 1000")).await;
     way.cut().await;
     let mut lab = lab.restart().await;

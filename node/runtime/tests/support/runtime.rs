@@ -170,7 +170,17 @@ impl Lab {
     }
 
     async fn open(config: RuntimesConfig, directory: Arc<TempDir>, live: Vec<WorkloadId>) -> Self {
-        let (runtimes, handle) = Runtimes::open(config.clone()).await.unwrap();
+        let needs_engine = config.allowed == RuntimeKind::Docker
+            && config.docker_socket.is_none()
+            && std::env::var_os("DUNLIN_REQUIRE_DOCKER").is_some();
+        let mut tries = 0..if needs_engine { 10 } else { 0 };
+        // An engine that is busy with other tests may take longer than a daemon waits at its start.
+        let (runtimes, handle) = loop {
+            let (runtimes, handle) = Runtimes::open(config.clone()).await.unwrap();
+            if handle.watch().borrow().engine.is_some() || tries.next().is_none() {
+                break (runtimes, handle);
+            }
+        };
         let (commands, orders) = mpsc::channel(16);
         let (event, events) = mpsc::channel(16);
         let task = tokio::spawn(async move { runtimes.run(orders, event).await.unwrap() });
