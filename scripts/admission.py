@@ -65,6 +65,9 @@ def consent() -> None:
     until("the new one says so", lambda: "dunlin join auto" in new.log())
     ours.refuses("no waiting host has agreed", "admit", "--all")
     ours.ask("admit", "new")
+    ours.ask("ticket", "rm", listing(new)["search"]["code"])
+    require(not listing(ours)["admitted"], "the admission was not taken back")
+    ours.ask("admit", "new")
 
     def seen() -> list[dict[str, Any]]:
         return list(listing(new)["search"]["clusters"])
@@ -118,3 +121,8 @@ def clones() -> None:
     start(late)
     until("the revoked ticket is refused", lambda: late.daemon.poll() and "was revoked" in late.log())
     require(len(first.alive()) == 4, "the revocation has changed the members")
+    until("the first node keeps its key", lambda: not (OPTIONS.work / "first/hardware").exists())
+    # An admin's node keeps its key on any hardware.
+    shutil.copytree(OPTIONS.work / "first", OPTIONS.work / "twin", ignore=shutil.ignore_patterns("*.sock"))
+    boot(beside(first, "twin"))
+    until("the earlier of two daemons with one key stops", lambda: first.daemon.poll() and "no copy" in first.log())

@@ -68,11 +68,16 @@ def address() -> None:
     port_of = f"link set port{10 + hosts.index(old)}"
     first.router.ip(f"{port_of} nomaster")
     until("both sides hold it", lambda: len(holders(hosts, V6)) == 2 and serves(client, V6, port))
+    until("the lone host knows it", lambda: old.alive() == {old.name})
+    # As a client has it that was on the lone host's side.
+    client.ip(f"neigh replace {V6} lladdr {old.sh('ip -brief link show wan').split()[2]} dev wan nud reachable")
     first.router.ip(f"{port_of} master lan")
+    old = settled("when the partition has healed", without=old)
     all_alive(*hosts)
-    old = settled("when the partition has healed")
     old.daemon.kill()
     new = settled("when the daemon is dead", without=old)
+    old.start()
+    until("it stands by again", lambda: old.name in json.loads(new.ask("address", "ls", "--json"))[0]["standbys"])
     until("the list agrees", lambda: json.loads(new.ask("address", "ls", "--json"))[0]["holders"] == [new.name])
     new.ask("address", "rm", V4)
     until("the address is released", lambda: not holders(hosts, V4))

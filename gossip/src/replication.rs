@@ -101,6 +101,7 @@ impl From<Profile> for Tuning {
 
 pub struct Replication {
     me: NodeId,
+    superseded: Option<u64>,
     tuning: Tuning,
     rng: ChaCha8Rng,
     document: Document,
@@ -142,6 +143,7 @@ impl Replication {
     ) -> Self {
         let mut machine = Self {
             me,
+            superseded: None,
             tuning: Tuning::from(Profile::Lan),
             rng: ChaCha8Rng::seed_from_u64(seed),
             document,
@@ -304,6 +306,11 @@ impl Replication {
             changes_waiting: self.document.waiting(),
             ..self.metrics
         }
+    }
+
+    /// A later boot epoch that this node's key has signed. The other nodes ignore this process from then on.
+    pub fn superseded(&self) -> Option<u64> {
+        self.superseded
     }
 
     fn finish(&mut self, now: Now) -> Vec<Effect> {

@@ -38,6 +38,7 @@ pub struct JoinArgs {
 }
 
 /// The argument of `join` and of `--join`.
+#[derive(Debug, PartialEq)]
 pub(super) enum Way {
     Ticket(Ticket),
     /// `auto`, `auto:CLUSTER` or `none`.

@@ -52,7 +52,11 @@ pub async fn run(args: &UpgradeArgs, context: &mut Context) -> Result<Exit, Fail
         report(
             context,
             &answer,
-            "No further node upgrades; one that has begun finishes",
+            if answer.changed {
+                "No further node upgrades; one that has begun finishes"
+            } else {
+                "There is no upgrade"
+            },
         )?;
         return Ok(Exit::Ok);
     }

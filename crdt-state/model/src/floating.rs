@@ -24,6 +24,9 @@ pub struct FloatingReport {
     pub holds: bool,
     /// Whether the node is drained or stopping, and holds the address only if no other node can.
     pub yields: bool,
+    /// Whether the node has just been cut off. Of two holders it gives way, since most clients use the other.
+    #[serde(default)]
+    pub cut_off: bool,
     /// The hardware address of a device outside the cluster that answers for the address.
     pub conflict: Option<[u8; 6]>,
 }

@@ -265,11 +265,10 @@ impl Replication {
                  use copies of one data directory; stop one of them and give it a new directory"
                     .to_owned()
             }
-            Impostor::LaterBoot(boot) => format!(
-                "the cluster knows start {boot} of this node, which is later than this one: the \
-                 data directory was copied or restored from a backup, and what this node reports \
-                 is ignored; remove the directory and join the node anew"
-            ),
+            Impostor::LaterBoot(boot) => {
+                self.superseded = Some(boot);
+                return;
+            }
         };
         self.warn(Topic::Impostor, &text, mono);
     }

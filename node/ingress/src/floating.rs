@@ -19,6 +19,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 const TICK: Duration = Duration::from_millis(100);
 const RENEW: Duration = Duration::from_secs(1);
+const FRESH_REPORT: Duration = Duration::from_secs(2);
 /// For how long a new holder announces the address with each renewal, since a broadcast may be lost.
 const ANNOUNCE: Duration = Duration::from_secs(5);
 /// Interval at which a holder looks for another device with its address, and at which a failed node tries again.
@@ -139,6 +140,9 @@ struct State {
     /// The device that has answered all probes since that time.
     rival: Option<([u8; 6], Instant)>,
     failed: Option<Instant>,
+    peers_alive: usize,
+    /// Since when another holder ranks before this one.
+    outranked: Option<Instant>,
 }
 
 impl State {
@@ -155,6 +159,8 @@ impl State {
             probe_at: now,
             rival: None,
             failed: None,
+            peers_alive: 0,
+            outranked: None,
         }
     }
 
@@ -171,10 +177,11 @@ impl State {
         // After a stall of this process, another node may have the address.
         self.renewed.take_if(|at| at.elapsed() > lease::LIFETIME);
         let address = self.address;
-        if let Err(error) = self
-            .perform(context, peers.step(self.renewed.is_some()), subnets)
-            .await
-        {
+        if std::mem::replace(&mut self.peers_alive, peers.alive()) < peers.alive() {
+            self.announce_until = Instant::now() + ANNOUNCE;
+        }
+        let step = self.step(peers);
+        if let Err(error) = self.perform(context, step, subnets).await {
             context.record(
                 true,
                 format!(
@@ -193,8 +200,20 @@ impl State {
             address,
             holds: self.renewed.is_some(),
             yields: peers.yields,
+            cut_off: peers.cut_off,
             conflict,
         })
+    }
+
+    /// A node that returns is alive a moment before its new report arrives, and the old one still claims the address.
+    fn step(&mut self, peers: &Peers) -> Step {
+        let step = peers.step(self.renewed.is_some());
+        let is_outranked = step == Step::Release && self.renewed.is_some() && !peers.yields;
+        self.outranked = is_outranked.then(|| self.outranked.unwrap_or_else(Instant::now));
+        match self.outranked {
+            Some(since) if since.elapsed() < FRESH_REPORT => Step::Hold { contested: false },
+            _ => step,
+        }
     }
 
     async fn perform(
@@ -231,8 +250,9 @@ impl State {
             .await??
             .filter(|device| subnets.iter().all(|own| own.hardware != *device));
         let since = self.rival.take().map(|(_, since)| since);
-        if since.is_some() && device.is_none() {
-            self.announce_until = now + ANNOUNCE;
+        if device.is_none() {
+            // This repairs the caches of clients, whatever has misled them.
+            self.announce_until = self.announce_until.max(now + RENEW + TICK);
         }
         self.rival = device.map(|device| (device, since.unwrap_or(now)));
         self.probe_at = now

@@ -117,7 +117,7 @@ fn is_among_all(engine: &Engine, host: &WaitingHost) -> bool {
         && !is_revoked(&engine.desired().trust, host)
 }
 
-fn waiting(engine: &Engine) -> Vec<WaitingHost> {
+pub(crate) fn waiting(engine: &Engine) -> Vec<WaitingHost> {
     let uses = &engine.desired().trust.uses;
     let all = engine
         .reachable()
@@ -150,7 +150,7 @@ pub async fn admit(context: &Members, call: Call<op::Admit>) -> Answer<AdmittedH
     let window = match request.for_ms {
         Some(span) if span > MAX_WINDOW_MS => {
             return Err(Failure::new(
-                ErrorCode::BadRequest,
+                ErrorCode::Invalid,
                 "--for can be at most 24h; for longer, give the hosts a ticket",
             ));
         }

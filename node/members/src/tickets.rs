@@ -39,7 +39,7 @@ pub async fn create(context: &Members, call: Call<op::Ticket>) -> Answer<TicketA
             }
     {
         let text = "--ttl must be between 1 s and 30 days, or 10 years for the role node";
-        return Err(Failure::new(ErrorCode::BadRequest, text));
+        return Err(Failure::new(ErrorCode::Invalid, text));
     }
     check_labels(&request.labels)?;
     let mut secret = [0; 16];
@@ -135,16 +135,34 @@ pub async fn list(context: &Members, _call: Call<op::Tickets>) -> Answer<TicketL
 pub async fn revoke(context: &Members, call: Call<op::RevokeTicket>) -> Answer<ChangeResponse> {
     // The code of an admitted host is the beginning of its ticket's id.
     let (trust, start) = (context.access().trust, call.target.replace('-', ""));
-    let ids = trust.invites.keys().map(ToString::to_string);
-    let mut found = ids.filter(|id| start.len() >= 4 && id.starts_with(&start));
+    let mut found = trust
+        .invites
+        .iter()
+        .filter(|(id, _)| start.len() >= 4 && id.to_string().starts_with(&start));
     match (found.next(), found.next()) {
-        (Some(invite), None) => {
-            context
-                .change(
-                    &call.caller,
-                    Command::Trust(TrustCommand::RevokeInvite { invite }),
-                )
-                .await
+        (Some((id, ticket)), None) => {
+            let invite = id.to_string();
+            let waits = context
+                .engine
+                .ask(crate::lan::waiting)
+                .await?
+                .iter()
+                .any(|host| host.invite == invite);
+            // A waiting host keeps its ticket, and may be admitted again.
+            let command = match ticket.uses == 1
+                && ticket.role == "node"
+                && (waits || call.target.contains('-'))
+            {
+                true => TrustCommand::Invite {
+                    invite,
+                    role: ticket.role.clone(),
+                    not_after: 0,
+                    uses: 1,
+                    labels: BTreeMap::new(),
+                },
+                false => TrustCommand::RevokeInvite { invite },
+            };
+            context.change(&call.caller, Command::Trust(command)).await
         }
         (Some(_), Some(_)) => Err(Failure::new(
             ErrorCode::Ambiguous,

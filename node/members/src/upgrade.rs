@@ -37,7 +37,7 @@ pub enum Mode {
 
 pub async fn start(context: &Members, call: Call<op::StartUpgrade>) -> Answer<UpgradeStatus> {
     let mut upgrade = call.body;
-    let refuse = |text: String| Err(Failure::new(ErrorCode::BadRequest, text));
+    let refuse = |text: String| Err(Failure::new(ErrorCode::Invalid, text));
     if !(1..=Upgrade::MAX_FILES).contains(&upgrade.files.len())
         || upgrade.monitor_ms > Upgrade::MAX_MONITOR_MS
     {

@@ -20,8 +20,8 @@ use super::{Ending, Live, Runtime, Shared, StartContext, StartError};
 /// orders.
 pub(super) const QUEUE: usize = 16;
 
-/// How long the exit event may wait for the last lines of the log.
-const LAST_WORDS_LIMIT: Duration = Duration::from_millis(500);
+/// How long the exit event may wait for the last lines of the log. A busy engine takes over a second.
+const LAST_WORDS_LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) enum Order {

@@ -110,17 +110,14 @@ fn a_file_stands_for_the_ticket_that_it_holds() {
     let file = root.path().join("ticket");
     fs::write(&file, format!("{}\n", invitation())).unwrap();
     assert_eq!(
-        ticket::read(&file.display().to_string()).unwrap(),
+        Way::read(&file.display().to_string()).unwrap(),
         invitation()
     );
-    assert_eq!(
-        ticket::read(&invitation().to_string()).unwrap(),
-        invitation()
-    );
-    let missing = ticket::read("/nowhere/ticket").unwrap_err();
+    assert_eq!(Way::read(&invitation().to_string()).unwrap(), invitation());
+    let missing = Way::read("/nowhere/ticket").unwrap_err();
     assert_eq!(missing.exit(), Exit::Usage);
     assert!(missing.to_string().contains("/nowhere/ticket"), "{missing}");
-    assert!(ticket::read("dunlin2-nonsense").is_err());
+    assert!(Way::read("dunlin2-nonsense").is_err());
 }
 
 #[test]

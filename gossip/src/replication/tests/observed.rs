@@ -145,7 +145,8 @@ fn a_later_epoch_is_reported_and_an_earlier_one_is_superseded() {
     machine.handle(Input::Connected(node(1)), at(0));
     machine.handle(Input::Report(named("me")), at(0));
     let effects = machine.handle(push(1, vec![register(0, 4, 1, "later")]), at(10));
-    assert!(matches!(&effects[..], [Effect::Warning(text)] if text.contains("start 4")));
+    assert!(effects.is_empty());
+    assert_eq!(machine.superseded(), Some(4));
     machine.handle_timeout(at(20));
     let effects = machine.handle(push(1, vec![register(0, 2, 900, "earlier")]), at(30));
     assert!(effects.is_empty());

@@ -347,7 +347,9 @@ impl Engine {
     /// A later boot count of this node, if one was seen. This process is then a leftover of an earlier boot and should
     /// exit.
     pub fn superseded(&self) -> Option<u64> {
-        self.membership.superseded()
+        self.membership
+            .superseded()
+            .or(self.replication.superseded())
     }
 }
 

@@ -29,6 +29,7 @@ pub struct Peers {
     address: IpAddr,
     /// Whether this node should give the address away.
     pub yields: bool,
+    pub cut_off: bool,
     reports: Vec<(NodeId, NodeHealth, FloatingReport)>,
 }
 
@@ -54,20 +55,31 @@ impl Peers {
             me,
             address,
             yields,
+            cut_off: !engine.knows_cluster(),
             reports: reports.collect(),
         })
+    }
+
+    /// The number of other live nodes that can hold the address. One that returns may have held it, and released it
+    /// before its report arrived.
+    pub fn alive(&self) -> usize {
+        self.reports
+            .iter()
+            .filter(|(_, health, _)| *health == NodeHealth::Alive)
+            .count()
     }
 
     /// A holder keeps the address when a node with a better rank returns: each move resets the open connections.
     pub fn step(&self, holds: bool) -> Step {
         let address = text_hash(&self.address.to_string());
-        let rank = |node, yields| (yields, mix(address, node_hash(node)));
-        let mine = rank(self.me, self.yields);
+        let rank = |node, yields, cut_off| (yields, cut_off, mix(address, node_hash(node)));
+        let mine = rank(self.me, self.yields, self.cut_off);
         let alive = self
             .reports
             .iter()
             .filter(|(_, health, _)| *health == NodeHealth::Alive);
-        let mut ranks = alive.map(|(node, _, report)| (rank(*node, report.yields), report.holds));
+        let mut ranks = alive
+            .map(|(node, _, report)| (rank(*node, report.yields, report.cut_off), report.holds));
         let holder = ranks
             .clone()
             .filter_map(|(rank, holds)| holds.then_some(rank))
@@ -78,7 +90,7 @@ impl Peers {
                 contested: holder.is_some(),
             },
             _ if ranks.any(|(theirs, _)| theirs < mine) => Step::Release,
-            Some((true, _)) if !self.yields => Step::Hold { contested: true },
+            Some((true, ..)) if !self.yields => Step::Hold { contested: true },
             Some(_) => Step::Release,
             None => Step::Probe,
         }
@@ -103,6 +115,7 @@ mod tests {
                 address,
                 holds: has(holders, node),
                 yields: has(drained, node),
+                cut_off: node == 3,
                 conflict: None,
             };
             (NodeId::from_bytes([node; 32]), health, report)
@@ -111,6 +124,7 @@ mod tests {
             me: NodeId::from_bytes([me; 32]),
             address,
             yields: has(drained, me),
+            cut_off: me == 3,
             reports: reports.collect(),
         };
         peers.step(has(holders, me))
@@ -134,6 +148,13 @@ mod tests {
             if first.count_ones() == 1 && first & (drained | silent) == 0 {
                 assert_eq!(last, first, "{state:x}");
             }
+        }
+    }
+
+    #[test]
+    fn of_two_holders_the_one_that_was_cut_off_gives_way() {
+        for other in 0..3 {
+            assert_eq!(step(3, 8 | 1 << other, 0, 0), Step::Release);
         }
     }
 

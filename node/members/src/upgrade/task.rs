@@ -247,7 +247,7 @@ impl Task<'_> {
             };
             failures = failures.saturating_add(1);
             // The first reports, and nodes that restart, take a moment.
-            if failures > 3 {
+            if failures > 5 {
                 self.report(Phase::Fetching, &trouble).await;
             }
             sleep(LOOK * (1 << failures.min(7))).await;

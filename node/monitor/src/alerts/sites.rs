@@ -67,13 +67,7 @@ impl Sites {
             counts.answered += tally.statuses.iter().sum::<u64>();
             counts.failed += tally.statuses[4];
         }
-        let vault = Arc::clone(&context.vault);
-        let desired = context.engine.ask(move |engine| {
-            // The proxy reads the ACME setting from the vault, which otherwise learns of a config only when a replica
-            // or a secret changes. On the engine's task, this cannot overwrite newer items.
-            vault.set_items(&engine.desired().items);
-            Arc::clone(engine.desired())
-        });
+        let desired = context.engine.ask(|engine| Arc::clone(engine.desired()));
         let Ok(desired) = desired.await else {
             return;
         };

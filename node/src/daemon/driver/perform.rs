@@ -92,6 +92,8 @@ impl Driver {
                     self.sources.note_boots(&self.engine, &out.control);
                 }
                 if changed.desired {
+                    // The HTTP proxy reads its settings from the vault.
+                    out.vault.set_items(&self.engine.desired().items);
                     let followed = measuring::followed(&self.engine);
                     out.followed.send_if_modified(|old| {
                         let differs = *old != followed;

@@ -48,7 +48,9 @@ impl TestCluster {
     pub(crate) fn report_tags(&mut self, id: NodeId, tags: Vec<dunlin_state::model::UncheckedTag>) {
         let now = self.now();
         let controller = self.nodes.get_mut(&id).and_then(|n| n.controller.as_mut());
-        let out = controller.unwrap().tags_unchecked(tags, now);
+        let out = controller
+            .unwrap()
+            .report_part(crate::io::ReportPart::UncheckedTags(tags), now);
         self.perform(id, out);
     }
 
