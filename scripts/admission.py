@@ -36,6 +36,11 @@ def waiting(host: Host) -> dict[str, Any]:
     return {each["name"]: each for each in listing(host)["waiting"]}
 
 
+def named(host: Host) -> int:
+    """The number of different names among the live nodes. A node is alive a moment before its name is known."""
+    return sum(node["state"] == "alive" and bool(node["version"]) for node in host.nodes().values())
+
+
 def rack() -> None:
     """five empty hosts with --join auto become members by one command"""
     first, *others = lan("first", "a", "b", "c", "d", "e")
@@ -48,12 +53,12 @@ def rack() -> None:
     require(code in first.ask("nodes"), "the two sides show different codes")
     begun = time.monotonic()
     first.ask("admit", "--all", "--for", "10m")
-    until("all are members", lambda: len(first.alive()) == 6)
+    until("all are members", lambda: named(first) == 6)
     report("from the command until five hosts are members", f"{time.monotonic() - begun:.1f} s")
     require(first.nodes()["a"]["role"] == "node" and not waiting(first), "they wait on, or may do too much")
     others[0].refuses("may not admit", "admit", "--all", "--for", "1h")
     boot(beside(first, "late"), "--join", "auto", hostname="a")
-    until("a late host joins under a name of its own", lambda: len(first.alive()) == 7)
+    until("a late host joins under a name of its own", lambda: named(first) == 7)
 
 
 def consent() -> None:
@@ -102,7 +107,7 @@ def clones() -> None:
 
     start(one)
     start(two)
-    until("both have names of their own", lambda: len(first.alive()) == 3)
+    until("both have names of their own", lambda: named(first) == 3)
     until("the original has recorded its hardware", (OPTIONS.work / "one/hardware").exists)
     before = {name: node["id"] for name, node in first.nodes().items()}
     one.daemon.terminate()
@@ -110,7 +115,7 @@ def clones() -> None:
     shutil.copytree(OPTIONS.work / "one", OPTIONS.work / "copy", ignore=shutil.ignore_patterns("*.sock"))
     start(one)
     start(copy)
-    until("the copy is a node of its own", lambda: len(first.alive()) == 4)
+    until("the copy is a node of its own", lambda: named(first) == 4)
     nodes = first.nodes()
     require(all(nodes[name]["id"] == key for name, key in before.items()), "a restart has changed a name or a key")
     require(sum(node["labels"].get("kind") == "kiosk" for node in nodes.values()) == 3, "labels are missing")
@@ -120,7 +125,7 @@ def clones() -> None:
     first.ask("ticket", "rm", ticket["id"][:10])
     start(late)
     until("the revoked ticket is refused", lambda: late.daemon.poll() and "was revoked" in late.log())
-    require(len(first.alive()) == 4, "the revocation has changed the members")
+    require(named(first) == 4, "the revocation has changed the members")
     until("the first node keeps its key", lambda: not (OPTIONS.work / "first/hardware").exists())
     # An admin's node keeps its key on any hardware.
     shutil.copytree(OPTIONS.work / "first", OPTIONS.work / "twin", ignore=shutil.ignore_patterns("*.sock"))

@@ -173,7 +173,9 @@ def after_restarts(caller: Host, restarted: Host, service: str) -> float:
     begun = time.monotonic()
     for _ in range(3):
         caller.ask("exec", service, "echo")
-    return time.monotonic() - begun
+    took = time.monotonic() - begun
+    require(took < 8, "a dead connection has lasted until its idle timeout of 9 s")
+    return took
 
 
 def has_connected(host: Host, before: int) -> Callable[[], bool]:

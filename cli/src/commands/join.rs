@@ -34,7 +34,7 @@ pub struct JoinArgs {
     #[arg(value_name = "TICKET")]
     pub ticket: String,
     /// With `auto`: join only the cluster with this id
-    pub cluster: Option<ClusterId>,
+    pub cluster: Option<String>,
 }
 
 /// The argument of `join` and of `--join`.
@@ -137,8 +137,8 @@ impl Joined {
 
 /// Moves this host's daemon to another cluster, and waits until it is a member.
 pub async fn run(args: &JoinArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let way = match args.cluster {
-        Some(cluster) if args.ticket == "auto" => Way::Consent(format!("auto:{cluster}")),
+    let way = match &args.cluster {
+        Some(cluster) if args.ticket == "auto" => Way::read(&format!("auto:{cluster}"))?,
         Some(_) => return Err(Failure::usage("a cluster's id goes only with `auto`")),
         None => Way::read(&args.ticket)?,
     };

@@ -45,6 +45,9 @@ const TAKEN: u8 = 1;
 /// Time to open a stream to another node.
 const OPEN: Duration = Duration::from_secs(10);
 
+/// One for each connection that a node may have left behind.
+const RETRIES: usize = 3;
+
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
@@ -102,7 +105,7 @@ impl Streams {
     /// Opens a stream on behalf of a caller, sends the opening and waits for its acknowledgement.
     ///
     /// The connection may be a stale one from before the node restarted, or the one of two duplicates that gets closed.
-    /// So an opening that is lost before the acknowledgement is retried once. If only the acknowledgement was lost, the
+    /// So an opening that is lost before the acknowledgement is retried. If only the acknowledgement was lost, the
     /// work that the node has started ends with the first stream.
     pub async fn open_for(
         &self,
@@ -121,13 +124,13 @@ impl Streams {
             author: caller.author(),
             chain: credential.map(|own| data_encoding::BASE64.encode(&own.chain().encode())),
         };
-        let opened = match self.try_open(to, opening).await {
-            Err(NotOpened::Lost(_)) => {
+        let mut opened = self.try_open(to, opening).await;
+        for _ in 0..RETRIES {
+            if let Err(NotOpened::Lost(_)) = opened {
                 tracing::debug!(node = to.name, "a stream is opened again");
-                self.try_open(to, opening).await
+                opened = self.try_open(to, opening).await;
             }
-            opened => opened,
-        };
+        }
         opened.map_err(|(NotOpened::Lost(failure) | NotOpened::Failed(failure))| failure)
     }
 

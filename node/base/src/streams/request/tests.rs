@@ -44,7 +44,8 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (json!({"image": {"image": "i", "slot": slot, "there": "a", "after": 1}}), "node", "node"),
         (json!({"blob": {"image": "i", "slot": slot, "digest": "d", "offset": 0}}), "node", "node"),
         (json!({"describe_image": {"image": "i", "slot": slot}}), "node", "node"),
-        (json!({"has_image": {"image": "i"}}), "node", "node"),
+        (json!({"program": {"digest": "d", "offset": 0}}), "node", "node"),
+(json!({"has_image": {"image": "i"}}), "node", "node"),
         (json!({"copy": {"volume": volume, "act": "prepare"}}), "node", "node"),
         (json!({"certificate": {"challenge": "token"}}), "node", "node"),
     ]
