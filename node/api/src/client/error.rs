@@ -83,7 +83,9 @@ impl ClientError {
 
     pub fn hint(&self) -> Option<String> {
         match self {
-            Self::Answered(body) if body.code == ErrorCode::NoSuchRoute && body.hint.is_none() => Some("the daemon may be older than this command: `dunlin version` shows both".to_owned()),
+            Self::Answered(body) if body.code == ErrorCode::NoSuchRoute && body.hint.is_none() => {
+                Some("the daemon may be older than this command: `dunlin version` shows both".to_owned())
+            }
 Self::Answered(body) => body.hint.clone(),
             Self::NotRunning { host: Host::Unix(_) } if !cfg!(target_os = "linux") => Some(
                 "the daemon runs only on Linux: connect to a cluster with `dunlin context add` and `dunlin context use`"
