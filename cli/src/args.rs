@@ -7,8 +7,8 @@ use crate::commands::{
     add, address, admit, alert, audit, backup, completions, context, cordon, cp, deploy, diff,
     doctor, down, drain, events, exec, explain, history, https, image, inspect, item, job, join,
     label, leave, login, logout, logs, ls, maintenance, man, metrics, namespace, nodes, panel,
-    plan, ps, rebalance, remove, restart, rm, rollout, routes, run, scale, ship, start, state,
-    stats, status, stop, ticket, token, upgrade, user, version, volume, webhook,
+    plan, ps, queue, rebalance, remove, restart, rm, rollout, routes, run, scale, ship, start,
+    state, stats, status, stop, ticket, token, upgrade, user, version, volume, webhook,
 };
 #[cfg(feature = "daemon")]
 use crate::{
@@ -178,6 +178,9 @@ pub enum Command {
     /// Run jobs, list their runs, show their logs, cancel them
     #[command(visible_alias = "jobs")]
     Job(job::JobArgs),
+    /// Share the cluster among jobs: list queues, set weights, guarantees and maximums
+    #[command(visible_alias = "queues")]
+    Queue(queue::QueueArgs),
     /// Show the logs of replicas
     Logs(logs::LogsArgs),
     /// Notify people when something is wrong: by webhook, mail, ntfy, Slack, Discord, Telegram or Gotify

@@ -50,6 +50,7 @@ mod outside;
 pub mod panel;
 pub mod plan;
 pub mod ps;
+pub mod queue;
 pub mod rebalance;
 pub mod remove;
 pub mod restart;
@@ -139,6 +140,7 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Start(args) => start::run(&args, context).await,
         Command::Restart(args) => restart::run(&args, context).await,
         Command::Rm(args) => rm::run(&args, context).await,
+        Command::Queue(args) => queue::run(&args, context).await,
         Command::Job(args) => job::run(&args, context).await,
         Command::Logs(args) => logs::run(&args, context).await,
         Command::Alert(args) => alert::run(&args, context).await,

@@ -14,8 +14,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Services",
         &[
             "ls", "run", "inspect", "exec", "cp", "scale", "stop", "start", "restart", "rm",
-            "down", "stats", "images", "port", "job", "plan", "diff", "history", "rollout",
-            "rollback",
+            "down", "stats", "images", "port", "job", "queue", "plan", "diff", "history",
+            "rollout", "rollback",
         ],
     ),
     (

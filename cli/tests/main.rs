@@ -22,6 +22,7 @@ mod moves;
 mod people;
 mod placing;
 mod projects;
+mod queues;
 mod recovery;
 mod remembering;
 mod standby;

@@ -4,6 +4,7 @@
 //! ([`Desired`]), and with each change a list of differences ([`DesiredChange`]). See [`document`] for its guarantees.
 
 mod access;
+mod asks;
 mod audit;
 mod change;
 mod command;
@@ -44,6 +45,7 @@ mod vips;
 
 pub use crate::model::Outcome;
 pub use access::{Grant, GrantKind, GrantRecord, Grants, MAX_TICKET_MS, NoAccess, openid_role};
+pub use asks::{ASKS_PER_CHANGE, Ask, Asks, MAX_ASKS, PastRun};
 pub use audit::AuditRecord;
 pub use change::DesiredChange;
 pub use command::{Command, RolloutChange};
@@ -56,10 +58,9 @@ pub use draft::{MAX_COMMANDS, MAX_SERVICES, preview, revision_of};
 pub use ended::Ended;
 pub use history::{Conflict, HistoryEntry};
 pub use hooks::Tries;
+pub use in_place::is_resize;
 pub use items::{Item, Items, MAX_ITEMS, MAX_SECRET_BOXES, NewItem, items_of, mounted_items};
-pub use jobs::{
-    Ask, Collected, JobOutputs, Jobs, MAX_ASKS, MAX_RUNS, Run, RunRecord, RunResult, RunState,
-};
+pub use jobs::{Collected, Gang, JobOutputs, Jobs, MAX_RUNS, Run, RunRecord, RunResult, RunState};
 pub use keys::Aspect;
 pub use published::PublishedPorts;
 pub use rebase::{Adopted, MAX_LOADED_BYTES, TOMBSTONE_AGE_MS};

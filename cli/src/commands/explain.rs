@@ -125,8 +125,14 @@ fn slots(explanation: &Explanation) -> Table {
 
 /// Each reason gets its own row, so that none is truncated.
 fn nodes(explanation: &Explanation) -> Table {
-    let mut table = Table::new(["NODE", "CAN RUN ANOTHER?", "REASON", "WHAT WOULD HELP"])
-        .prose(&["REASON", "WHAT WOULD HELP"]);
+    let mut table = Table::new([
+        "NODE",
+        "CAN RUN ANOTHER?",
+        "REASON",
+        "WHAT WOULD HELP",
+        "LOAD",
+    ])
+    .prose(&["REASON", "WHAT WOULD HELP"]);
     for node in &explanation.nodes {
         let verdict = match (node.verdict, node.score) {
             // The score only ranks nodes for this service and would mean nothing to the user.
@@ -134,16 +140,26 @@ fn nodes(explanation: &Explanation) -> Table {
             (Verdict::Refused, _) => Cell::toned("no", Tone::Bad),
         };
         let mut first = Some((Cell::from(&node.name), verdict));
+        let mut load = node.load;
+        let mut load = || {
+            Cell::from(
+                load.take()
+                    .map_or(" ".to_owned(), |load| format!("{load}%")),
+            )
+        };
         for reason in &node.reasons {
             let (name, verdict) = first
                 .take()
                 .unwrap_or_else(|| (Cell::toned(" ", Tone::Plain), Cell::toned(" ", Tone::Plain)));
             let fix = Cell::from(reason.fix.as_deref().unwrap_or_default());
-            table.row([name, verdict, Cell::from(&reason.text), fix]);
+            table.row([name, verdict, Cell::from(&reason.text), fix, load()]);
         }
         if let Some((name, verdict)) = first {
-            table.row([name, verdict, Cell::from(""), Cell::from("")]);
+            table.row([name, verdict, Cell::from(""), Cell::from(""), load()]);
         }
     }
-    table
+    match explanation.nodes.iter().any(|node| node.load > Some(0)) {
+        true => table,
+        false => table.without("LOAD"),
+    }
 }

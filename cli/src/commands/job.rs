@@ -1,6 +1,7 @@
 //! `dunlin job`
 
-use std::time::Duration;
+mod graph;
+mod start;
 
 use clap::{Args, Subcommand};
 use dunlin_api::{Exit, JobQuery, JobRun, JobSummary};
@@ -10,10 +11,7 @@ use dunlin_state::model::{RunId, ServiceKey};
 use super::{end, logs};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{Cell, Table, Tone, timestamp};
-
-/// The interval of polling for a run's end; a user would not notice a shorter one.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+use crate::output::{Cell, Table, Tone, timestamp, to_the_second};
 
 /// Arguments of `dunlin job`.
 #[derive(Debug, Args)]
@@ -27,7 +25,11 @@ pub struct JobArgs {
 #[derive(Debug, Subcommand)]
 pub enum Step {
     /// Run a job now and wait until it ends
-    Run(RunArgs),
+    Run(start::RunArgs),
+    /// Continue a run from what has failed
+    Retry(start::RetryArgs),
+    /// Show one run of a workflow, with the times of its jobs
+    Graph(graph::GraphArgs),
     /// List jobs and their runs
     #[command(visible_alias = "list")]
     Ls(LsArgs),
@@ -37,23 +39,15 @@ pub enum Step {
     Cancel(CancelArgs),
 }
 
-/// Arguments of `dunlin job run`.
-#[derive(Debug, Args)]
-pub struct RunArgs {
-    /// The job
-    #[arg(value_name = "SERVICE")]
-    pub service: String,
-    /// Do not wait until the run ends
-    #[arg(short, long)]
-    pub detach: bool,
-}
-
 /// Arguments of `dunlin job ls`.
 #[derive(Debug, Args)]
 pub struct LsArgs {
     /// Only the runs of this job
     #[arg(value_name = "SERVICE")]
     pub service: Option<String>,
+    /// Every requested run that waits or has ended within a week
+    #[arg(short, long)]
+    pub all: bool,
 }
 
 /// Arguments of `dunlin job logs`.
@@ -87,58 +81,63 @@ pub struct CancelArgs {
 
 pub async fn run(args: &JobArgs, context: &mut Context) -> Result<Exit, Failure> {
     match &args.step {
-        Step::Run(args) => begin(args, context).await,
+        Step::Run(args) => start::run(args, context).await,
+        Step::Retry(args) => start::retry(args, context).await,
+        Step::Graph(args) => graph::run(args, context).await,
         Step::Ls(args) => list(args, context).await,
         Step::Logs(args) => show_logs(args, context).await,
         Step::Cancel(args) => cancel(args, context).await,
     }
 }
 
-async fn begin(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let key = context.service(&args.service).await?;
-    let asked = context.client.run_job(&key).await?;
-    let name = context.display(&key);
-    if args.detach {
-        match context.json {
-            true => context.out.json(&asked)?,
-            false => context
-                .out
-                .line(format!("{name}: run {} was requested", asked.run))?,
-        }
-        return Ok(Exit::Ok);
-    }
-    let ended = loop {
-        let job = one(&key, context).await?;
-        let found = job.runs.into_iter().find(|run| run.run == asked.run);
-        // The run ended long ago, for example while this process was suspended.
-        let gone = || format!("{name}: nothing is known of run {} any more", asked.run);
-        let run = found.ok_or_else(|| Failure::Ended(gone()))?;
-        if run.outcome.is_some() {
-            break run;
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
+/// Up to `limit` requested runs, beginning with `from`.
+async fn page(
+    key: &ServiceKey,
+    from: &str,
+    limit: usize,
+    context: &Context,
+) -> Result<Vec<JobRun>, Failure> {
+    let query = JobQuery {
+        from: Some(from.to_owned()),
+        limit: Some(limit),
+        ..JobQuery::of(key)
     };
-    if context.json {
-        context.out.json(&ended)?;
-    } else {
-        let (state, _) = state(&ended);
-        let reason = ended.reason.as_ref().map(|reason| format!(": {reason}"));
-        let reason = reason.unwrap_or_default();
-        context
-            .out
-            .line(format!("{name}: run {} {state}{reason}", ended.run))?;
+    Ok(context
+        .client
+        .jobs(&query)
+        .await?
+        .pop()
+        .map(|job| job.runs)
+        .unwrap_or_default())
+}
+
+async fn complete(job: &mut JobSummary, context: &Context) -> Result<(), Failure> {
+    let mut from = Some(String::new());
+    while let Some(first) = from {
+        let runs = page(&job.service, &first, JobQuery::PAGE, context).await?;
+        from = runs.get(JobQuery::PAGE - 1).map(|last| last.run.clone());
+        job.runs.extend(runs);
     }
-    Ok(match ended.outcome {
-        Some(Outcome::Succeeded) => Exit::Ok,
-        Some(Outcome::Failed | Outcome::Cancelled) | None => Exit::Failed,
-    })
+    job.runs
+        .sort_by_cached_key(|run| (run.since, run.run.clone()));
+    job.runs.dedup_by(|a, b| a.run == b.run);
+    job.unlisted = 0;
+    Ok(())
+}
+
+/// What distinguishes a requested run from the others.
+fn parameters(run: &JobRun) -> String {
+    let is_asked = run.run.parse().is_ok_and(|id: RunId| id.is_asked());
+    let instant = run.scheduled_at.filter(|_| is_asked).map(to_the_second);
+    let pairs = run
+        .parameters
+        .iter()
+        .map(|(name, value)| format!("{name}={}", value.escape_debug()));
+    Vec::from_iter(instant.into_iter().chain(pairs)).join(" ")
 }
 
 async fn one(key: &ServiceKey, context: &mut Context) -> Result<JobSummary, Failure> {
-    let query = JobQuery {
-        namespace: None,
-        service: Some(key.clone()),
-    };
+    let query = JobQuery::of(key);
     let mut jobs = context.client.jobs(&query).await?;
     jobs.pop()
         .ok_or_else(|| Failure::usage(format!("{key} is not a job")))
@@ -152,15 +151,28 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
             Some(_) => None,
             None => context.namespace.clone(),
         },
+        ..JobQuery::default()
     };
-    let jobs = context.client.jobs(&query).await?;
+    let mut jobs = context.client.jobs(&query).await?;
+    for job in jobs.iter_mut().filter(|_| args.all) {
+        complete(job, context).await?;
+    }
     if context.json {
         context.out.json(&jobs)?;
         return Ok(Exit::Ok);
     }
-    let mut table = Table::new(["JOB", "RUN", "STATUS", "DONE", "AGE", "NEXT", "MESSAGE"])
-        .prose(&["MESSAGE"])
-        .optional(&["AGE"]);
+    let mut table = Table::new([
+        "JOB",
+        "RUN",
+        "STATUS",
+        "DONE",
+        "AGE",
+        "NEXT",
+        "MESSAGE",
+        "PARAMETERS",
+    ])
+    .prose(&["MESSAGE", "PARAMETERS"])
+    .optional(&["AGE"]);
     for job in &jobs {
         let name = context.display(&job.service);
         let next = job.next.map(|at| timestamp(at)[..19].replace('T', " "));
@@ -171,24 +183,29 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
                 false => Cell::toned("stopped", Tone::Dim),
             };
             let schedule = job.schedule.clone().unwrap_or_default();
-            let (nothing, age) = (Cell::from(""), Cell::from(""));
-            let done = Cell::from("");
-            table.row([
-                Cell::from(name),
-                nothing,
-                status,
-                done,
-                age,
-                Cell::from(next),
-                Cell::from(schedule),
-            ]);
+            let none = || Cell::from("");
+            let [name, next, schedule] = [name, next, schedule].map(Cell::from);
+            table.row([name, none(), status, none(), none(), next, schedule, none()]);
             continue;
         }
         for run in &job.runs {
             table.row(row(&name, &next, run, context));
         }
     }
+    if jobs
+        .iter()
+        .flat_map(|job| &job.runs)
+        .all(|run| parameters(run).is_empty())
+    {
+        table = table.without("PARAMETERS");
+    }
     context.out.table(&table)?;
+    let unlisted: u32 = jobs.iter().map(|job| job.unlisted).sum();
+    if unlisted > 0 {
+        context
+            .out
+            .note(format!("{unlisted} more wait; --all lists them"))?;
+    }
     if args.service.is_some() {
         show_outputs(&jobs, context)?;
     }
@@ -207,7 +224,7 @@ fn show_outputs(jobs: &[JobSummary], context: &mut Context) -> Result<(), Failur
     Ok(())
 }
 
-fn row(name: &str, next: &str, run: &JobRun, context: &Context) -> [Cell; 7] {
+fn row(name: &str, next: &str, run: &JobRun, context: &Context) -> [Cell; 8] {
     let (text, tone) = state(run);
     let age = run.since.map(|at| context.out.age(at));
     [
@@ -218,6 +235,7 @@ fn row(name: &str, next: &str, run: &JobRun, context: &Context) -> [Cell; 7] {
         Cell::from(age.unwrap_or_default()),
         Cell::from(next),
         Cell::from(run.reason.clone().unwrap_or_default()),
+        Cell::from(parameters(run)),
     ]
 }
 

@@ -104,6 +104,7 @@ fn parts(state: SavedState) -> Result<Vec<SavedState>, Failure> {
     let mut bytes = 0;
     let mut part = SavedState {
         quotas: state.quotas,
+        queues: state.queues,
         rebalancing: state.rebalancing,
         ..SavedState::default()
     };

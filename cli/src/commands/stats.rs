@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use clap::Args;
 use dunlin_api::{Exit, StatsQuery, StatsRecord};
 
+mod advice;
 mod past;
 
 use super::show;
@@ -25,6 +26,9 @@ pub struct StatsArgs {
     /// Show past usage, heaviest users first, and disks that will fill up: since an age such as 1d, or a timestamp
     #[arg(long, value_name = "TIME", value_parser = words::since)]
     pub since: Option<Since>,
+    /// Propose reservations from the use of the last week, or since --since
+    #[arg(long)]
+    pub advise: bool,
     /// Only this service or project
     #[arg(value_name = "SERVICE")]
     pub service: Option<String>,
@@ -40,6 +44,9 @@ pub async fn run(args: &StatsArgs, context: &mut Context) -> Result<Exit, Failur
         since: args.since.map(|since| since.instant(context.out.now())),
         follow: !args.no_stream && args.since.is_none(),
     };
+    if args.advise {
+        return advice::run(query, context).await;
+    }
     let mut records = context.client.stats(&query).await?;
     let mut exit = Exit::Ok;
     let mut round = Vec::new();

@@ -1,5 +1,6 @@
 //! Jobs, their schedules, and the names of their runs.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -29,6 +30,16 @@ pub struct Job {
     pub manual: bool,
     /// When the job runs; once for each revision when absent.
     pub schedule: Option<Schedule>,
+    /// Whether all replicas of a run start together or not at all, and restart together.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub gang: bool,
+    /// How many runs may be active at a time; 16 when absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<u32>,
+    /// The variables that webhooks and operators of single namespaces may set for a run. Those that the environment
+    /// lacks are required.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub parameters: BTreeSet<String>,
 }
 
 impl Default for Job {
@@ -42,11 +53,37 @@ impl Default for Job {
             ttl_ms: 3_600_000,
             manual: false,
             schedule: None,
+            gang: false,
+            concurrency: None,
+            parameters: BTreeSet::new(),
         }
     }
 }
 
+/// Environment variables of one run.
+pub type Parameters = BTreeMap<String, String>;
+
+pub fn check_parameter_name(name: &str) -> Result<(), String> {
+    let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    match is_word && name.starts_with(|c: char| !c.is_ascii_digit()) && !name.starts_with("DUNLIN_")
+    {
+        true => Ok(()),
+        false => Err(format!(
+            "'{name:.60}' cannot name a parameter: take letters, digits and '_', and begin neither with a digit nor with DUNLIN_"
+        )),
+    }
+}
+
 impl Job {
+    pub const MAX_CONCURRENCY: u32 = 1_000;
+    /// The most members of a gang. Each gets the names of all in one variable.
+    pub const MAX_GANG: u32 = 256;
+
+    pub fn concurrency(&self) -> usize {
+        self.concurrency
+            .map_or(MAX_ACTIVE_RUNS, |runs| runs as usize)
+    }
+
     /// Maximum number of concurrent replicas in a run.
     pub fn at_once(&self) -> u32 {
         match self.parallelism {
@@ -156,7 +193,8 @@ pub enum RunId {
     Pre(String, u32),
     /// The hook after a revision is deployed, and its number of retries.
     Post(String, u32),
-    /// A manually requested run, by the time of the request in milliseconds since the Unix epoch.
+    /// A requested run, by the time of the request in milliseconds since the Unix epoch. [`Self::first_number`] appends
+    /// further bits.
     Asked(u64),
 }
 
@@ -177,8 +215,7 @@ pub const MAX_HOOKED_NAME: usize = 36;
 /// The retry count at which a hook's counter wraps around. The first runs are long forgotten by then.
 pub const MAX_TRIES: u32 = 1_000;
 
-/// Maximum number of concurrent runs of one job. More would mean that the job always takes longer than its schedule's
-/// interval.
+/// The usual limit of concurrent runs of one job, and the most whose start is recorded.
 pub const MAX_ACTIVE_RUNS: usize = 16;
 
 /// The result of a run.
@@ -195,6 +232,30 @@ pub enum Outcome {
 }
 
 impl RunId {
+    /// Bits that distinguish the requests of one millisecond.
+    const SERIAL_BITS: u32 = 20;
+
+    /// The number of the first of several runs that are requested together. Two nodes that take requests at the same
+    /// time, or in a partition, must not give two runs one name.
+    pub fn first_number(wall: u64, random: u64) -> u64 {
+        (wall << Self::SERIAL_BITS) | (random % (1 << Self::SERIAL_BITS))
+    }
+
+    /// When the run was scheduled or requested, in milliseconds since the Unix epoch.
+    pub fn time(&self) -> Option<u64> {
+        match *self {
+            Self::Instant(seconds) => Some(seconds.saturating_mul(1_000)),
+            // As milliseconds, such a number would be after the year 10000.
+            Self::Asked(number) if number >= 1 << 48 => Some(number >> Self::SERIAL_BITS),
+            Self::Asked(millis) => Some(millis),
+            Self::Revision(_) | Self::Pre(..) | Self::Post(..) => None,
+        }
+    }
+
+    pub fn is_asked(&self) -> bool {
+        matches!(self, Self::Asked(_))
+    }
+
     /// The service that the replicas of this run belong to; `None` when the job's name is too long.
     pub fn service(&self, job: &ServiceKey) -> Option<ServiceKey> {
         let name = format!("{}{RUN_MARK}{self}", job.name());

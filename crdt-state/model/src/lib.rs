@@ -10,6 +10,7 @@ mod autoscale;
 mod backup;
 mod constraint;
 mod container;
+mod daily;
 mod depend;
 pub mod devices;
 mod floating;
@@ -34,6 +35,7 @@ mod ports;
 mod preferences;
 mod project;
 mod published;
+mod queue;
 mod quota;
 mod rebalancing;
 mod report;
@@ -67,6 +69,7 @@ pub use container::{
     BlkioConfig, ContainerOptions, DeviceMapping, DeviceRequest, HealthTimes, LifecycleHook,
     Logging, MountOptions, NetworkMode, PullPolicy, TmpfsVolume, Ulimit, VolumeDriver,
 };
+pub use daily::{DailyUse, Hours, ReservationBounds, advised_reservation};
 pub use depend::{Condition, Dependency};
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use http::{
@@ -80,7 +83,7 @@ pub use item::{
 };
 pub use job::{
     BadRunId, CatchUp, Hook, Hooks, Job, MAX_ACTIVE_RUNS, MAX_HOOKED_NAME, MAX_JOB_NAME, MAX_TRIES,
-    Outcome, Overlap, RUN_MARK, RunId, Schedule,
+    Outcome, Overlap, Parameters, RUN_MARK, RunId, Schedule, check_parameter_name,
 };
 pub use kept::{KeptData, MAX_KEPT};
 pub use lineage::{BadLineage, Cause, Choice, CopyKind, DataCopy, Fork, Lineage, Wanted};
@@ -102,6 +105,7 @@ pub use project::ProjectFiles;
 pub use published::{
     ClosedPort, FailedStart, MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES, PortFault,
 };
+pub use queue::{Amounts, Queue, QueuePlace, QueuePolicy, QueueStatus};
 pub use quota::{Excess, Quota, QuotaOf, Usage, share};
 pub use rebalancing::Rebalancing;
 pub use report::{

@@ -16,6 +16,16 @@ pub struct Policy {
     /// When there is no room, replicas of services with a lower priority are preempted. Ranges from
     /// -[`Policy::MAX_PRIORITY`] to [`Policy::MAX_PRIORITY`].
     pub priority: i32,
+    /// The queue in which its replicas wait for room. When absent, a job waits in the queue of its namespace, and a
+    /// service in none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<String>,
+    /// Whether replicas may be stopped to return room that their queue has borrowed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub preemptible: bool,
+    /// Lets the reservations of running replicas follow their use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reservations: Option<super::ReservationBounds>,
     /// Milliseconds after which an isolated node stops its replicas; it keeps them running when absent.
     pub stop_isolated_after_ms: Option<u64>,
     /// Whether replicas may be moved to balance the nodes. When absent, only replicas without volumes may.

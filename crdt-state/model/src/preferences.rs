@@ -63,9 +63,9 @@ impl SpreadRule {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScoreWeights {
-    /// Reserved CPU time.
+    /// CPU time that is reserved or used; network traffic instead, if that is nearer to its limit.
     pub cpu: u32,
-    /// Reserved memory.
+    /// Memory that is reserved or used.
     pub memory: u32,
     /// Reserved disk space.
     pub disk: u32,

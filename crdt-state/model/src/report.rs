@@ -51,6 +51,9 @@ pub struct NodeReport {
     pub runtimes: Vec<String>,
     /// Whether the disk accepts writes; a node that cannot write takes no new work.
     pub disk_ok: bool,
+    /// Whether its release knows queues, gangs and the parameters of runs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub queues: bool,
     pub claims: Vec<Claim>,
     /// Replicas that the node preempted for services of higher priority, oldest first, while their slots are still
     /// desired: at most [`super::MAX_PREEMPTED`].
@@ -204,6 +207,12 @@ pub struct Claim {
     /// The addresses at which containers of all hosts reach the replica.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<OwnAddress>,
+    /// For a member of a gang: how often the gang had restarted when the slot was won.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gang: Option<u32>,
+    /// Absent while the replica uses next to nothing. The next replica of the slot inherits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected: Option<Arc<super::DailyUse>>,
 }
 
 /// Prefix of a claim's message when the old replica keeps running because its update hit a transient failure. Commands
@@ -252,6 +261,8 @@ impl Claim {
             failed_update: None,
             addresses: Vec::new(),
             updated_at_restart: None,
+            gang: None,
+            expected: None,
         }
     }
 }

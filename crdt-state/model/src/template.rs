@@ -51,6 +51,8 @@ impl Task<'_> {
             ".Node.Platform.Architecture" => std::env::consts::ARCH.to_owned(),
             ".Task.ID" | ".Task.Name" => task(),
             ".Task.Slot" => slot.to_string(),
+            // Not of Swarm: the members of a gang count from zero.
+            ".Task.Rank" => slot.saturating_sub(1).to_string(),
             _ => return None,
         })
     }

@@ -58,6 +58,8 @@ pub enum Command {
         service: ServiceKey,
         /// Id of the new run, a [`RunId::Asked`].
         run: RunId,
+        #[serde(default)]
+        ask: Box<super::Ask>,
     },
     /// Cancel a run of a job, or keep it from starting.
     CancelRun {

@@ -129,6 +129,9 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         backups,
         standby,
         priority: _,
+        queue: _,
+        preemptible: _,
+        reservations: _,
         stop_isolated_after_ms: _,
         rebalance: _,
         voters: _,
@@ -196,56 +199,67 @@ pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rej
             escape,
         })
     };
-    for command in commands {
-        match command {
-            Command::Deploy { service, spec, .. } => check(service, spec)?,
-            Command::Rollout {
-                // The last two only accompany a deploy.
-                change: RolloutChange::Finish | RolloutChange::Unattended | RolloutChange::Reject(_),
-                ..
-            } => {}
-            // A rollout command rewrites the previous specification.
-            Command::Rollout {
-                service, change, ..
-            } => {
-                let Some(known) = current.services.get(service) else {
-                    continue;
-                };
-                if let Some(previous) = &known.rollout.previous {
-                    check(service, &previous.spec)?;
-                }
-                // Slots outside a canary keep the current specification.
-                if matches!(change, RolloutChange::Canary(_)) {
-                    check(service, &known.spec)?;
-                }
+    commands
+        .iter()
+        .try_for_each(|command| check_command(current, command, &check))
+}
+
+fn check_command(
+    current: &Desired,
+    command: &Command,
+    check: &impl Fn(&ServiceKey, &ServiceSpec) -> Result<(), Rejection>,
+) -> Result<(), Rejection> {
+    match command {
+        Command::Deploy { service, spec, .. } => check(service, spec)?,
+        Command::Rollout {
+            // The last two only accompany a deploy.
+            change: RolloutChange::Finish | RolloutChange::Unattended | RolloutChange::Reject(_),
+            ..
+        } => {}
+        // A rollout command rewrites the previous specification.
+        Command::Rollout {
+            service, change, ..
+        } => {
+            let Some(known) = current.services.get(service) else {
+                return Ok(());
+            };
+            if let Some(previous) = &known.rollout.previous {
+                check(service, &previous.spec)?;
             }
-            Command::PutItem {
-                kind: ItemKind::Config,
-                item,
-                new,
-            } => pushes::check(current, item, Some(&new.stored))?,
-            Command::RemoveItem {
-                kind: ItemKind::Config,
-                item,
-            } => pushes::check(current, item, None)?,
-            Command::Scale { .. }
-            | Command::SetRunning { .. }
-            | Command::Proven { .. }
-            | Command::RunsOn { .. }
-            | Command::AskRun { .. }
-            | Command::CancelRun { .. }
-            | Command::RecordRuns { .. }
-            | Command::RecordEnds { .. }
-            | Command::Remove { .. }
-            | Command::SetAvailability { .. }
-            | Command::SetLabels { .. }
-            | Command::SetWindows { .. }
-            | Command::SetQuota { .. }
-            | Command::SetRebalancing(_)
-            | Command::PutItem { .. }
-            | Command::RemoveItem { .. }
-            | Command::Trust(_) => {}
+            // Slots outside a canary keep the current specification.
+            if matches!(change, RolloutChange::Canary(_)) {
+                check(service, &known.spec)?;
+            }
         }
+        Command::PutItem {
+            kind: ItemKind::Config,
+            item,
+            new,
+        } => pushes::check(current, item, Some(&new.stored))?,
+        Command::RemoveItem {
+            kind: ItemKind::Config,
+            item,
+        } => pushes::check(current, item, None)?,
+        Command::AskRun { service, ask, .. } => current
+            .services
+            .get(service)
+            .map_or(Ok(()), |job| job.check_declared(service, ask))?,
+        Command::Scale { .. }
+        | Command::SetRunning { .. }
+        | Command::Proven { .. }
+        | Command::RunsOn { .. }
+        | Command::CancelRun { .. }
+        | Command::RecordRuns { .. }
+        | Command::RecordEnds { .. }
+        | Command::Remove { .. }
+        | Command::SetAvailability { .. }
+        | Command::SetLabels { .. }
+        | Command::SetWindows { .. }
+        | Command::SetQuota { .. }
+        | Command::SetRebalancing(_)
+        | Command::PutItem { .. }
+        | Command::RemoveItem { .. }
+        | Command::Trust(_) => {}
     }
     Ok(())
 }

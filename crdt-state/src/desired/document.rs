@@ -28,6 +28,7 @@ use bytes::Bytes;
 use dunlin_trust::{Credential, PublicKey};
 use serde::{Deserialize, Serialize};
 
+use super::asks::PastRun;
 use super::command::Command;
 use super::confined::check_commands;
 use super::draft::{Writes, draft};
@@ -300,6 +301,7 @@ impl Document {
         if self.rules.as_ref().is_some_and(Rules::is_confined) {
             check_commands(self.table.desired(), commands)?;
         }
+        self.table.check_room_for_runs(commands, now.wall)?;
         self.registers(writes, author, now).map(Some)
     }
 
@@ -329,6 +331,7 @@ impl Document {
                 time,
                 base,
                 value,
+                past: serde_json::Value::Null,
             };
             if let Key::Trust(TrustKey::Revoked(ended) | TrustKey::Lowered(ended, _)) = &key {
                 for (part, list) in self.complete(&mut value, ended) {
@@ -336,7 +339,10 @@ impl Document {
                     registers.push((key, register(None, list)));
                 }
             }
-            let register = register(self.base(&key), value);
+            let mut register = register(self.base(&key), value);
+            if matches!(key, Key::Ask(..)) && PastRun::is_stored_in(&register.value) {
+                register.past = register.value.take();
+            }
             // A proposal also records virtual addresses, including those of services in namespaces that the author may
             // not write to. Leave those to a node that may.
             let may_not = |rules: &Rules| {

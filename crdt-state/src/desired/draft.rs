@@ -6,6 +6,7 @@
 mod ended;
 mod items;
 mod jobs;
+mod queues;
 mod rollouts;
 mod trust;
 mod voters;
@@ -29,8 +30,8 @@ use super::validate::{MAX_REPLICAS, SpecFault, check_labels, check_new_routes, c
 use super::value::{PORTS, SpecValue, Value as _};
 use super::vips::{MAX_SETTLED, free};
 use crate::model::{
-    Availability, HostPort, Mode, NodeId, PortRange, Quota, RunId, ServiceKey, ServiceSpec,
-    VipIndex, check_label,
+    Availability, HostPort, Mode, NodeId, PortRange, Quota, ServiceKey, ServiceSpec, VipIndex,
+    check_label,
 };
 
 /// Maximum number of services in a cluster: ten times the design size of 1,000 nodes with one service each.
@@ -114,6 +115,7 @@ impl Draft {
                 replicas,
             } => {
                 jobs::check_name(service, spec)?;
+                self.check_queue_of(service, spec)?;
                 check_new_routes(&spec.traffic.http).map_err(|fault| Rejection::InvalidSpec {
                     service: service.clone(),
                     fault,
@@ -137,7 +139,7 @@ impl Draft {
                 self.proven.insert(service.clone());
                 Ok(())
             }
-            Command::AskRun { service, run } => self.ask_run(service, run),
+            Command::AskRun { service, run, ask } => self.ask_run(service, run, ask),
             Command::CancelRun { service, run } => self.cancel_run(service, run),
             Command::RecordRuns { service, record } => self.record_runs(service, record),
             Command::RecordEnds { service, ended } => self.record_ends(service, ended),
@@ -318,11 +320,8 @@ impl Draft {
     }
 
     fn remove(&mut self, key: &ServiceKey) -> Result<(), Rejection> {
-        let asks: Vec<RunId> = self.existing(key)?.jobs.asks.keys().cloned().collect();
-        for run in asks {
-            self.writes
-                .insert(Key::Ask(key.clone(), run), serde_json::Value::Null);
-        }
+        self.existing(key)?;
+        self.drop_asks(key);
         self.desired.services.remove(key);
         for aspect in Aspect::ALL {
             let key = Key::Service(key.clone(), aspect);

@@ -155,3 +155,27 @@ fn without_allowance(mounts: &Value) -> Value {
     }
     mounts
 }
+
+/// Whether a replica of `old` needs nothing but other limits and reservations to be one of `new`.
+pub fn is_resize(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    if old.image != new.image || (old.limit, old.reservation) == (new.limit, new.reservation) {
+        return false;
+    }
+    let (before, after) = (plain_fields(old), plain_fields(new));
+    let stays = |name: &str, was: Option<&Value>| {
+        UNHASHED.contains(&name)
+            || matches!(name, "limit" | "reservation")
+            || is_in_place(
+                name,
+                was.unwrap_or(&Value::Null),
+                after.get(name).unwrap_or(&Value::Null),
+            )
+    };
+    // The replica may have started with the original values.
+    let mut original = old.original.iter().flat_map(|fields| fields.iter());
+    before
+        .keys()
+        .chain(after.keys())
+        .all(|name| stays(name, before.get(name)))
+        && original.all(|(name, was)| stays(name, Some(was)))
+}

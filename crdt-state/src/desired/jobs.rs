@@ -8,9 +8,11 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::asks::{Ask, Asks, PastRun};
 use super::ended::Ended;
 use super::value::Value;
 use crate::model::{BadOutputs, Outcome, Outputs, RunId, ServiceKey};
@@ -18,8 +20,8 @@ use crate::model::{BadOutputs, Outcome, Outputs, RunId, ServiceKey};
 /// Maximum number of recorded runs per job; the oldest finished runs are evicted.
 pub const MAX_RUNS: usize = 48;
 
-/// Maximum number of requests to start or cancel runs of one job.
-pub const MAX_ASKS: usize = 64;
+/// The latest failed runs, which successful ones do not push out of the record: users need their logs.
+const KEPT_FAILURES: usize = 8;
 
 /// Longest reason for the end of a run, in characters.
 const MAX_REASON: usize = 200;
@@ -41,7 +43,7 @@ pub struct Jobs {
     /// job is deployed again.
     pub last_outputs: Option<JobOutputs>,
     /// User requests to start or cancel runs.
-    pub asks: BTreeMap<RunId, Ask>,
+    pub asks: Asks,
     /// For a service that is not a job: the slots that have completed and must not run again.
     pub ended: Ended,
     /// Set if this service represents a run rather than the job itself. Nodes derive this; it is never stored.
@@ -56,6 +58,8 @@ pub struct Run {
     /// Slots that have ended with success.
     pub done: BTreeSet<u32>,
     pub parallelism: u32,
+    pub ask: Option<Arc<Ask>>,
+    pub gang: Option<Gang>,
     pub result: Option<RunResult>,
 }
 
@@ -82,6 +86,14 @@ pub struct RunState {
     /// The outputs of the completed slots, until the run ends.
     #[serde(skip_serializing_if = "Collected::is_empty")]
     pub outputs: Collected,
+    /// The slots that had reported outputs when the run failed. A retry repeats them, since the outputs are gone.
+    #[serde(with = "ranges", skip_serializing_if = "BTreeSet::is_empty")]
+    pub reported: BTreeSet<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gang: Option<Box<Gang>>,
+    /// When its first replica got a node. It is recorded with the result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<RunResult>,
 }
@@ -168,16 +180,25 @@ pub struct RunResult {
     pub reason: Option<String>,
 }
 
-/// A user's request to start or cancel a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// The present attempt of a gang.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Ask {
-    pub cancelled: bool,
+pub struct Gang {
+    /// Claims that were won after another number of restarts are void.
+    pub restarts: u32,
+    /// A hash of the members' claims, once every slot has one. Members start only then.
+    pub members: Option<u32>,
+    /// Restarts that count as retries. The loss of a node does not.
+    pub failures: u32,
+    /// The end of the backoff, in milliseconds since the Unix epoch.
+    pub not_before: u64,
+    /// Why it restarted last.
+    pub reason: Option<String>,
 }
 
-impl Value for Ask {
-    fn read(json: serde_json::Value) -> Result<Self, String> {
-        serde_json::from_value(json).map_err(|e| format!("it cannot be read: {e}"))
+impl Gang {
+    pub fn progress(&self) -> (u32, bool) {
+        (self.restarts, self.members.is_some())
     }
 }
 
@@ -215,38 +236,104 @@ impl Value for JobsValue {
 }
 
 impl Jobs {
+    /// What is known of a run.
+    pub fn state(&self, run: &RunId) -> Option<&RunState> {
+        self.asks
+            .past(run)
+            .map(|past| &past.state)
+            .or_else(|| self.runs.get(run))
+    }
+
+    pub fn result(&self, run: &RunId) -> Option<&RunResult> {
+        self.state(run)?.result.as_ref()
+    }
+
     /// Merges a node's record. Completed slots stay completed, and the first recorded result is final.
     pub fn record(&mut self, record: &RunRecord) {
         self.until = self.until.max(record.until);
         for (id, new) in &record.runs {
-            let state = self.runs.entry(id.clone()).or_insert_with(|| RunState {
-                since: new.since,
-                ..RunState::default()
-            });
-            state.done.extend(&new.done);
-            if state.result.is_none() {
-                let outputs = state.end(id, new);
-                self.last_outputs = outputs.or(self.last_outputs.take());
-            }
+            self.merge(id, new);
         }
         for id in &record.forget {
-            self.runs.remove(id);
-            self.asks.remove(id);
+            self.forget(id);
         }
+        let failed = self.runs.iter().filter_map(|(id, run)| {
+            let result = run
+                .result
+                .as_ref()
+                .filter(|result| result.outcome == Outcome::Failed)?;
+            Some((result.at, id.clone()))
+        });
+        let failed = BTreeSet::from_iter(failed)
+            .into_iter()
+            .rev()
+            .take(KEPT_FAILURES);
+        let failed: BTreeSet<RunId> = failed.map(|(_, id)| id).collect();
         // The recording node may have known of fewer runs than there are here.
         while self.runs.len() > MAX_RUNS {
             let oldest = self.runs.iter().min_by_key(|(id, run)| {
                 let ended = run.result.as_ref().map(|result| result.at);
                 // Evict a just-recorded run last: a client may be waiting for it, and clocks differ.
                 let new = record.runs.contains_key(*id);
-                (ended.is_none(), id.comes_again(), new, ended)
+                (
+                    ended.is_none(),
+                    id.comes_again(),
+                    failed.contains(*id),
+                    new,
+                    ended,
+                )
             });
             let Some(oldest) = oldest.map(|(id, _)| id.clone()) else {
                 return;
             };
-            self.runs.remove(&oldest);
-            // A request without its run would start a new run.
-            self.asks.remove(&oldest);
+            self.forget(&oldest);
+        }
+    }
+
+    fn merge(&mut self, id: &RunId, new: &RunState) {
+        if let Some(past) = self.asks.past(id) {
+            // The record is late, or a concurrent one has lost the result.
+            if let Some(state) = self.runs.get_mut(id) {
+                state.clone_from(&past.state);
+            }
+            return;
+        }
+        let state = self.runs.entry(id.clone()).or_insert_with(|| RunState {
+            since: new.since,
+            ..RunState::default()
+        });
+        state.done.extend(&new.done);
+        let mut outputs = None;
+        if state.result.is_none() {
+            if new.gang.as_deref().map(Gang::progress) > state.gang.as_deref().map(Gang::progress) {
+                state.gang.clone_from(&new.gang);
+            }
+            outputs = state.end(id, new);
+        }
+        if let Some(ask) = self
+            .asks
+            .get(id)
+            .filter(|_| id.is_asked() && state.result.is_some())
+        {
+            let kept = outputs
+                .as_ref()
+                .filter(|_| ask.feeds)
+                .map(|last| last.outputs.clone());
+            let past = PastRun {
+                ask: Arc::clone(ask),
+                state: state.clone(),
+                outputs: kept.unwrap_or_default(),
+            };
+            self.asks.end(id.clone(), past);
+        }
+        self.last_outputs = outputs.or(self.last_outputs.take());
+    }
+
+    fn forget(&mut self, id: &RunId) {
+        let has_ended = self.runs.remove(id).is_none_or(|run| run.result.is_some());
+        // A request without its run would start a new run.
+        if has_ended && self.asks.get(id).is_some() {
+            self.asks.remove(id);
         }
     }
 
@@ -264,6 +351,7 @@ impl RunState {
     /// succeeded.
     fn end(&mut self, id: &RunId, new: &Self) -> Option<JobOutputs> {
         self.result.clone_from(&new.result);
+        self.started = new.started;
         for (slot, outputs) in new.outputs.by_slot() {
             if let Err(error) = self.outputs.add(slot, &outputs) {
                 // The outputs recorded on two sides each fit the limits, but their union does not.
@@ -272,7 +360,10 @@ impl RunState {
             }
         }
         let result = self.result.as_ref()?;
-        let outputs = std::mem::take(&mut self.outputs).outputs;
+        let Collected { outputs, slots } = std::mem::take(&mut self.outputs);
+        if result.outcome != Outcome::Succeeded {
+            self.reported = slots.into_values().collect();
+        }
         (result.outcome == Outcome::Succeeded).then(|| JobOutputs {
             run: id.clone(),
             at: result.at,

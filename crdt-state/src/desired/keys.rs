@@ -21,7 +21,7 @@
 //! | `trust/use/<invite>/<key>` | a key that was admitted with that ticket |
 //! | `trust/grant/<id>` | a user, a login or a token |
 //! | `trust/ended/<id>` | the end of that grant, or of a ticket |
-//! | `trust/setting/<name>/<version>` | an upgrade, a floating address, or the time until which all hosts are admitted |
+//! | `trust/setting/<name>/<version>` | an upgrade, a floating address, a queue, or the time until which all hosts are admitted |
 //! | `trust/keyring/<epoch>-<admission key>/<part>` | the members' shared keys, sealed to each member |
 //! | `meta/format` | written by genesis and by compaction, so that no document is empty |
 //!

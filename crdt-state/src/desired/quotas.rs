@@ -9,7 +9,7 @@ use super::command::Command;
 use super::rejection::Rejection;
 use super::snapshot::{Desired, Service};
 use super::value::Value;
-use crate::model::{Excess, Job, MAX_ACTIVE_RUNS, Mode, Overlap, Quota, RunId, ServiceKey, Usage};
+use crate::model::{Excess, Job, Mode, Overlap, Quota, ServiceKey, Usage};
 
 impl Value for Quota {
     fn read(json: serde_json::Value) -> Result<Self, String> {
@@ -24,7 +24,8 @@ impl Desired {
         let own = services.filter(|(key, _)| key.namespace() == namespace);
         own.fold(Usage::default(), |sum, (_, service)| {
             let replicas = counted(service);
-            let each = service.spec.reservation;
+            let (specified, bounds) = (service.spec.reservation, service.spec.policy.reservations);
+            let each = bounds.map_or(specified, |bounds| bounds.apply(bounds.max, specified));
             let times = |amount: u64| amount.saturating_mul(replicas);
             Usage {
                 cpu_millis: sum.cpu_millis.saturating_add(times(each.cpu_millis)),
@@ -70,20 +71,18 @@ fn runs(service: &Service, job: &Job) -> u64 {
     }
     let by_itself = match &job.schedule {
         Some(schedule) => match schedule.overlap {
-            Overlap::Allow => MAX_ACTIVE_RUNS,
+            Overlap::Allow => job.concurrency(),
             Overlap::Forbid | Overlap::Replace => 1,
         },
         None => usize::from(service.own_run().is_some()),
     };
     let jobs = &service.jobs;
-    let asked = jobs.asks.iter().filter(|(id, ask)| match id {
-        RunId::Asked(_) => {
-            !ask.cancelled && jobs.runs.get(id).is_none_or(|run| run.result.is_none())
-        }
-        // Requests about other runs can only be cancellations.
-        RunId::Revision(_) | RunId::Instant(_) | RunId::Pre(..) | RunId::Post(..) => false,
-    });
-    (by_itself + asked.count()).min(MAX_ACTIVE_RUNS) as u64
+    // Requests about other runs can only be cancellations.
+    let asked = jobs
+        .asks
+        .keys()
+        .filter(|id| id.is_asked() && !jobs.asks.is_cancelled(id) && jobs.result(id).is_none());
+    (by_itself + asked.take(job.concurrency()).count()).min(job.concurrency()) as u64
 }
 
 /// Refuses commands that increase the use of a resource beyond the namespace's quota. Rollout commands are never

@@ -102,8 +102,26 @@ pub enum Rejection {
     #[error("job '{service}' has no run '{run}'; see 'dunlin job ls {service}'")]
     NoSuchRun { service: ServiceKey, run: RunId },
     /// Too many runs.
-    #[error("job '{service}' has {max} requested runs; wait for some to end")]
-    TooManyRuns { service: ServiceKey, max: usize },
+    #[error(
+        "job '{service}' has {open} requested runs that have not ended, and takes at most {max}; wait for some to end"
+    )]
+    TooManyRuns {
+        service: ServiceKey,
+        open: usize,
+        max: usize,
+    },
+    #[error(
+        "the requested runs of namespace '{namespace}' and their results fill its {mib} MiB; results leave after seven days. One run with 'completions' takes far less room than many runs"
+    )]
+    NoRoomForRuns { namespace: String, mib: usize },
+    #[error("job '{service}' cannot run: {why}")]
+    BadRun { service: ServiceKey, why: String },
+    #[error("queue '{queue}': {why}")]
+    BadQueue { queue: String, why: String },
+    #[error(
+        "node {node} runs an earlier release, which would ignore {what}; upgrade or remove it first"
+    )]
+    EarlierRelease { node: String, what: &'static str },
     /// The name conflicts with the naming of job runs.
     #[error("service '{service}' cannot have that name: {why}")]
     BadJobName { service: ServiceKey, why: String },

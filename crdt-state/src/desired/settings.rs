@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{FloatingAddress, Upgrade};
+use crate::model::{FloatingAddress, Queue, Upgrade};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -17,6 +17,7 @@ pub enum Setting {
     AdmitUntil(u64),
     Upgrade(Option<Upgrade>),
     Address(IpAddr, Option<FloatingAddress>),
+    Queue(String, Option<Queue>),
 }
 
 impl Setting {
@@ -25,6 +26,7 @@ impl Setting {
             Self::AdmitUntil(_) => "admit".to_owned(),
             Self::Upgrade(_) => "upgrade".to_owned(),
             Self::Address(address, _) => format!("address-{address}"),
+            Self::Queue(name, _) => format!("queue-{name}"),
         }
     }
 }
@@ -56,6 +58,20 @@ impl Settings {
         all.take(FloatingAddress::MAX)
     }
 
+    pub fn queue(&self, name: &str) -> Option<&Queue> {
+        match self.get(&format!("queue-{name}"))? {
+            Setting::Queue(_, queue) => queue.as_ref(),
+            _ => None,
+        }
+    }
+
+    pub fn queues(&self) -> impl Iterator<Item = (&str, &Queue)> {
+        self.0.values().filter_map(|(_, setting)| match setting {
+            Some(Setting::Queue(name, Some(queue))) => Some((name.as_str(), queue)),
+            _ => None,
+        })
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&Setting> {
         self.0.get(name)?.1.as_ref()
     }
@@ -71,5 +87,15 @@ impl Settings {
                 .filter(|setting| setting.name() == name);
             self.0.insert(name, (version, setting));
         }
+    }
+}
+
+impl FromIterator<Setting> for Settings {
+    fn from_iter<I: IntoIterator<Item = Setting>>(all: I) -> Self {
+        Self(
+            all.into_iter()
+                .map(|setting| (setting.name(), (1, Some(setting))))
+                .collect(),
+        )
     }
 }

@@ -9,8 +9,8 @@ use super::jobs::Jobs;
 use super::trust::TrustRecords;
 use super::vips::Assigned;
 use crate::model::{
-    Availability, Hook, Hooks, ImageRef, Job, NodeId, Outcome, Quota, Rebalancing, RunId,
-    ServiceKey, ServiceSpec, Slot, UpdatePolicy, Window,
+    Amounts, Availability, Hook, Hooks, ImageRef, Job, Mode, NodeId, Outcome, Quota, Rebalancing,
+    RunId, ServiceKey, ServiceSpec, Slot, UpdatePolicy, Window,
 };
 
 /// Desired state at one moment. Cheap to clone and never changed in place.
@@ -176,6 +176,46 @@ impl Service {
         let all = undone.chain(self.rollout.rejected.iter().map(String::as_str));
         all.filter(move |digest| Some(*digest) != runs)
             .take(Rollout::MAX_REJECTED)
+    }
+
+    /// The name of its queue. A queue that is gone, or closed to its namespace, gives way to that of the namespace.
+    pub fn queue<'a>(&'a self, key: &'a ServiceKey, desired: &Desired) -> &'a str {
+        let is_open = |name: &&str| {
+            desired
+                .trust
+                .settings
+                .queue(name)
+                .is_some_and(|queue| queue.admits(key.namespace()))
+        };
+        self.spec
+            .policy
+            .queue
+            .as_deref()
+            .filter(is_open)
+            .unwrap_or(key.namespace())
+    }
+
+    /// Whether its replicas, or those of its runs, wait in a queue. Work that reserves nothing needs no room.
+    pub fn is_queued(&self) -> bool {
+        let spec = &self.spec;
+        let is_hook = self
+            .jobs
+            .run
+            .as_ref()
+            .is_some_and(|run| matches!(run.id, RunId::Pre(..) | RunId::Post(..)));
+        (spec.job.is_some() || spec.policy.queue.is_some())
+            && spec.mode == Mode::Replicated
+            && !is_hook
+            && (self.is_gang() || !Amounts::of(spec).is_zero())
+    }
+
+    pub fn is_gang(&self) -> bool {
+        self.spec.job.as_ref().is_some_and(|job| job.gang)
+    }
+
+    /// The present attempt, if this is the run of a gang.
+    pub fn gang(&self) -> Option<&super::Gang> {
+        self.jobs.run.as_ref()?.gang.as_ref()
     }
 
     /// Whether the service is a job. A job has no replicas itself; its runs have.

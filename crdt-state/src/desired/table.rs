@@ -3,6 +3,7 @@
 //! The table is a pure function of the document. After a change only the touched keys are read again, so the cost of a
 //! write does not grow with the number of services.
 
+mod asks;
 mod cells;
 mod derive;
 
@@ -272,16 +273,7 @@ impl Table {
                     self.nodes.insert(node, cells);
                 }
             }
-            Key::Ask(service, run) => {
-                let mut cells = self.services.remove(&service).unwrap_or_default();
-                match self.decode(text, values) {
-                    Some(cell) => cells.asks.insert(run, cell),
-                    None => cells.asks.remove(&run),
-                };
-                if !cells.is_empty() {
-                    self.services.insert(service, cells);
-                }
-            }
+            Key::Ask(service, run) => self.refresh_ask(text, service, run, values),
             Key::Vip(service) => {
                 match self.decode(text, values) {
                     Some(cell) => self.vips.insert(service, cell),
@@ -323,7 +315,10 @@ impl Table {
             Aspect::Spec => cells.spec = self.cell(all, text, &service, aspect, values),
             Aspect::Image => cells.image = self.cell(all, text, &service, aspect, values),
             Aspect::Scale => cells.scale = self.cell(all, text, &service, aspect, values),
-            Aspect::Run => cells.run = self.cell(all, text, &service, aspect, values),
+            Aspect::Run => {
+                cells.run = self.cell(all, text, &service, aspect, values);
+                cells.asks.cancel_before(cells.stamp(aspect));
+            }
             Aspect::Rollout => cells.rollout = self.cell(all, text, &service, aspect, values),
             Aspect::Done => cells.done = self.cell(all, text, &service, aspect, values),
             Aspect::Jobs => cells.jobs = self.cell(all, text, &service, aspect, values),

@@ -25,6 +25,9 @@ pub(super) const MAX_PARTS: usize = 2 * MAX_CLAIMS;
 /// get the whole register.
 pub(super) const MAX_REMOVED: usize = 64;
 
+/// Bytes of a claim's expected use with large numbers.
+const DAILY_USE: usize = 280;
+
 /// Longest name, version, fact or label, in bytes.
 const MAX_TEXT: usize = 256;
 
@@ -281,6 +284,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         capacity: report.capacity,
         runtimes: report.runtimes.clone(),
         disk_ok: report.disk_ok,
+        queues: report.queues,
         claims: Vec::new(),
         preempted: report.preempted.clone(),
         volumes: report.volumes.clone(),
@@ -431,6 +435,12 @@ pub fn size(register: &NodeRegister) -> usize {
         + size_of_alerts(report)
         + size_of_volumes(report)
         + size_of_addresses(report)
+        + DAILY_USE
+            * report
+                .claims
+                .iter()
+                .flat_map(|claim| &claim.expected)
+                .count()
         + MAX_TEXT
             * (report.waiting.len() + report.floating.len() + 2 * report.upgrade.iter().len())
         + (CLOSED_PORT + MAX_ALERT_TEXT) * report.unchecked_tags.len()

@@ -409,6 +409,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         runtimes,
         disk_ok,
         claims: _,
+        queues,
         preempted,
         volumes,
         loads: _,
@@ -434,6 +435,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *capacity == b.capacity
         && *runtimes == b.runtimes
         && *disk_ok == b.disk_ok
+        && *queues == b.queues
         && *preempted == b.preempted
         && *volumes == b.volumes
         && *unchecked_tags == b.unchecked_tags

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use dunlin_model::{ItemKey, Quota, ServiceKey, VolumeId};
+use dunlin_model::{ItemKey, Queue, Quota, ServiceKey, VolumeId};
 
 pub use credentials::Credentials;
 pub use error::ClientError;

@@ -64,6 +64,9 @@ pub struct NodeVerdict {
     pub verdict: Verdict,
     /// The node's score, if it fits. Higher is better, and only the order is meaningful.
     pub score: Option<f64>,
+    /// How full it is in its busiest hour, in percent: the greater of reservations and expected use.
+    #[serde(default)]
+    pub load: Option<u64>,
     /// All reasons why the node does not fit.
     pub reasons: Vec<RefusalReason>,
 }

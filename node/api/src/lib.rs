@@ -102,7 +102,10 @@ pub use insight::{
     HistoryEntry, NodeVerdict, RefusalReason, ServiceProgress, SlotState, Verdict,
 };
 pub use item::{ItemDetail, ItemList, ItemQuery, ItemRequest, ItemSummary};
-pub use job::{JobList, JobQuery, JobRun, JobSummary, RunResponse};
+pub use job::{
+    GraphQuery, JobGraph, JobList, JobQuery, JobRun, JobStep, JobSummary, QueueList, RunResponse,
+    SubmitRequest, Submitted,
+};
 pub use join::{JoinRequest, JoinStatus};
 pub use lifecycle::{
     DeployReport, ReplaceRequest, ServiceChange, TeardownReport, TeardownRequest, UpdateRequest,

@@ -1,6 +1,6 @@
 //! Generates the OpenAPI document from [the table](crate::operations).
 
-use dunlin_model::Quota;
+use dunlin_model::{Queue, Quota};
 use serde_json::{Map, Value, json};
 use utoipa::openapi::path::ParameterIn;
 use utoipa::{IntoParams, ToSchema};

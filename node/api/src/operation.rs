@@ -1,6 +1,6 @@
 //! The rows of [the table](crate::operations) as types and as data.
 
-use dunlin_model::{ItemKey, Quota, ServiceKey, VolumeId};
+use dunlin_model::{ItemKey, Queue, Quota, ServiceKey, VolumeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_model::{ItemKey, ItemKind, Quota, Rebalancing, ServiceKey, ServiceSpec};
+use dunlin_model::{ItemKey, ItemKind, Queue, Quota, Rebalancing, ServiceKey, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
 /// The desired state of a cluster, without the settings of nodes and members. It holds secrets in plain text.
@@ -17,6 +17,9 @@ pub struct SavedState {
     pub quotas: BTreeMap<String, Quota>,
     /// Whether replicas are moved to even out nodes.
     pub rebalancing: Rebalancing,
+    /// The settings of queues.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub queues: BTreeMap<String, Queue>,
 }
 
 /// A service.

@@ -136,7 +136,37 @@ macro_rules! operations { ($consumer:ident) => { $consumer! {
     /// Runs a job now.
     AskRun: POST "/v1/services/{namespace}/{name}/runs" in "services" needs WriteIn,
         json(target ServiceKey) -> RunResponse,
-        by dunlin_services::jobs::ask, client run_job;
+        by dunlin_services::runs::ask, client run_job;
+
+    /// Runs a job with parameters, for a matrix of values, for past instants, or with its dependencies.
+    SubmitRuns: POST "/v1/services/{namespace}/{name}/submissions" in "services" needs WriteIn,
+        json(target ServiceKey body SubmitRequest) -> Submitted,
+        by dunlin_services::runs::submit, client submit_runs;
+
+    /// Repeats the jobs and slots of a workflow's run that have not succeeded.
+    RetryRun: POST "/v1/services/{namespace}/{name}/retries" in "services" needs WriteIn,
+        json(target ServiceKey query GraphQuery) -> Submitted,
+        by dunlin_services::runs::retry, client retry_run;
+
+    /// Shows one run of the jobs that are connected to this one by dependencies.
+    Graph: GET "/v1/services/{namespace}/{name}/graph" in "services" needs ReadIn,
+        json(target ServiceKey query GraphQuery) -> JobGraph,
+        by dunlin_services::runs::graph, client job_graph;
+
+    /// Lists queues with their shares and what waits in them.
+    Queues: GET "/v1/queues" in "services" needs Read,
+        json() -> QueueList,
+        by dunlin_services::queues::list, client queues;
+
+    /// Replaces the settings of a queue.
+    SetQueue: PUT "/v1/queues/{name}" in "services" needs Admin,
+        json(target String body Queue) -> ChangeResponse,
+        by dunlin_services::queues::set, client set_queue;
+
+    /// Removes the settings of a queue.
+    RemoveQueue: DELETE "/v1/queues/{name}" in "services" needs Admin,
+        json(target String) -> ChangeResponse,
+        by dunlin_services::queues::remove, client remove_queue;
 
     /// Stops a run of a job, or prevents it from starting.
     CancelRun: DELETE "/v1/services/{namespace}/{name}/runs/{run}" in "services" needs WriteIn,

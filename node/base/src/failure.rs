@@ -91,7 +91,11 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::JobHasNoScale(_)
         | Rejection::NoJob(_)
         | Rejection::JobStopped(_)
-        | Rejection::TooManyRuns { .. } => ErrorCode::Refused,
+        | Rejection::TooManyRuns { .. }
+        | Rejection::NoRoomForRuns { .. }
+        | Rejection::BadRun { .. }
+        | Rejection::BadQueue { .. }
+        | Rejection::EarlierRelease { .. } => ErrorCode::Refused,
         Rejection::PortTaken { .. } | Rejection::ItemExists { .. } => ErrorCode::Conflict,
         Rejection::OverQuota { .. } | Rejection::VotersInUse(_) => ErrorCode::Refused,
         Rejection::OverShare { .. } => ErrorCode::Refused,

@@ -121,7 +121,9 @@ fn deed(key: &str, is_confined: bool) -> String {
             return format!("make tickets for the role '{role}'");
         }
         (Some("trust"), Some("grant" | "ended")) => return "change users and tokens".to_owned(),
-        (Some("trust"), Some("setting")) => return "admit, upgrade or configure hosts".to_owned(),
+        (Some("trust"), Some("setting")) => {
+            return "admit, upgrade or configure hosts, or set queues".to_owned();
+        }
         (Some("trust"), Some("revoked")) => return "remove members".to_owned(),
         (Some("trust"), _) => return "change what members may do".to_owned(),
         _ => "change services",

@@ -530,6 +530,7 @@ pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
                 NodeVerdict {
                     node: n.node,
                     name: n.name,
+                    load: Some(n.full_ppm / 10_000),
                     verdict,
                     score,
                     reasons: reasons

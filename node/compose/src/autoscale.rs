@@ -3,25 +3,32 @@
 use std::collections::BTreeMap;
 
 use dunlin_state::desired::MAX_REPLICAS;
-use dunlin_state::model::{Aim, Autoscale, Metric};
+use dunlin_state::model::{Aim, Autoscale, Metric, ReservationBounds, ServiceSpec};
 
 use super::read::View;
 use super::report::Report;
-use super::support::{AUTOSCALE, TARGETS};
+use super::support::{AUTOSCALE, BOUNDED, BOUNDS, TARGETS};
 use crate::units::{bytes, cpu_millis, duration_ms};
 
 /// Upper limit on the target number of connections or requests per replica.
 const MAX_CONNECTIONS: u64 = 1_000_000;
 
 /// Reads `x-dunlin.autoscale`. Returns `None` when a required key is missing.
-pub(super) fn autoscale(report: &mut Report, view: &View<'_>) -> Option<Autoscale> {
+pub(super) fn autoscale(
+    report: &mut Report,
+    view: &View<'_>,
+    bounds: &mut Option<ReservationBounds>,
+) -> Option<Autoscale> {
     let mut autoscale = Autoscale {
         min: 1,
         ..Autoscale::default()
     };
     let (mut max, mut targets) = (None, false);
+    let mut counts_replicas = false;
     for (key, field) in report.section(view, &AUTOSCALE) {
+        counts_replicas |= key != "reservations";
         match key {
+            "reservations" => *bounds = Some(reservations(report, &field)),
             "min" => {
                 if let Some(min) = report.number(&field, 0, MAX_REPLICAS) {
                     autoscale.min = min;
@@ -39,7 +46,7 @@ pub(super) fn autoscale(report: &mut Report, view: &View<'_>) -> Option<Autoscal
             _ => report.unhandled(&field),
         }
     }
-    if !view.is_map() {
+    if !view.is_map() || (bounds.is_some() && !counts_replicas) {
         return None;
     }
     let Some(max) = max else {
@@ -56,6 +63,51 @@ pub(super) fn autoscale(report: &mut Report, view: &View<'_>) -> Option<Autoscal
     }
     // Faults in the targets have already been reported.
     (!autoscale.targets.is_empty()).then_some(autoscale)
+}
+
+fn reservations(report: &mut Report, view: &View<'_>) -> ReservationBounds {
+    let (mut bounds, mut any) = (ReservationBounds::default(), false);
+    for (key, field) in report.section(view, &BOUNDED) {
+        any = true;
+        match key {
+            "cpus" => {
+                (bounds.min.cpu_millis, bounds.max.cpu_millis) = range(report, &field, cpu_millis)
+            }
+            "memory" => (bounds.min.memory, bounds.max.memory) = range(report, &field, bytes),
+            _ => report.unhandled(&field),
+        }
+    }
+    if !any {
+        report.fault_hint(
+            view,
+            "it names no resource",
+            "write 'memory: {min: 64m, max: 1g}'",
+        );
+    }
+    bounds
+}
+
+fn range(
+    report: &mut Report,
+    view: &View<'_>,
+    amount: fn(&str) -> Result<u64, String>,
+) -> (u64, u64) {
+    let (mut min, mut max) = (None, Some(0));
+    for (key, field) in report.section(view, &BOUNDS) {
+        match key {
+            "min" => min = report.parsed(&field, amount),
+            "max" => max = report.parsed(&field, amount),
+            _ => report.unhandled(&field),
+        }
+    }
+    if max == Some(0) {
+        report.fault_hint(
+            view,
+            "it has no maximum",
+            "write 'max:', the most that a replica may reserve",
+        );
+    }
+    (min.unwrap_or(0), max.unwrap_or(0))
 }
 
 fn read_targets(report: &mut Report, view: &View<'_>) -> BTreeMap<Metric, Aim> {
@@ -124,4 +176,17 @@ fn season(text: &str) -> Result<u64, String> {
         ));
     }
     Ok(ms)
+}
+
+/// A replica without a reservation starts at the lower bound.
+pub(super) fn reserve_minimum(spec: &mut ServiceSpec) {
+    let min = spec.policy.reservations.unwrap_or_default().min;
+    for (reserved, min) in [
+        (&mut spec.reservation.cpu_millis, min.cpu_millis),
+        (&mut spec.reservation.memory, min.memory),
+    ] {
+        if *reserved == 0 {
+            *reserved = min;
+        }
+    }
 }

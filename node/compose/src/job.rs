@@ -1,7 +1,7 @@
 //! Jobs: `x-dunlin.job`, `deploy.mode: replicated-job`, and services that others wait for to complete.
 
 use dunlin_state::model::{
-    CatchUp, Condition, Hook, Hooks, Job, Overlap, RestartCondition, Schedule,
+    CatchUp, Condition, Hook, Hooks, Job, Overlap, RestartCondition, Schedule, check_parameter_name,
 };
 use dunlin_state::timetable::Timetable;
 
@@ -65,6 +65,14 @@ pub(super) fn job(report: &mut Report, view: &View<'_>) -> (Job, Said) {
             "deadline" => job.deadline_ms = report.parsed(&field, duration_ms),
             "ttl" => set(&mut job.ttl_ms, report.parsed(&field, duration_ms)),
             "manual" => set(&mut job.manual, report.flag(&field)),
+            "gang" => set(&mut job.gang, report.flag(&field)),
+            "concurrency" => job.concurrency = report.number(&field, 1, Job::MAX_CONCURRENCY),
+            "parameters" => {
+                for item in report.list(&field) {
+                    let name = |name: &str| check_parameter_name(name).map(|()| name.to_owned());
+                    job.parameters.extend(report.parsed(&item, name));
+                }
+            }
             _ => report.unhandled(&field),
         }
     }

@@ -1,6 +1,6 @@
 //! A service's policy: its priority among other services, and its behaviour when its node is isolated.
 
-use dunlin_state::model::{NodeId, Policy, TagRange, is_volume_name};
+use dunlin_state::model::{NodeId, Policy, TagRange, check_label, is_volume_name};
 
 use super::read::View;
 use super::report::Report;
@@ -14,6 +14,8 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
         "on_isolation" => {
             policy.stop_isolated_after_ms = report.parsed(field, isolation).unwrap_or_default();
         }
+        "queue" => policy.queue = report.parsed(field, queue),
+        "preemptible" => policy.preemptible = report.flag(field) == Some(true),
         "rebalance" => policy.rebalance = report.flag(field),
         "together" => policy.apart = report.flag(field) == Some(false),
         "quorum" => policy.quorum = report.parsed(field, group),
@@ -135,4 +137,10 @@ fn group(text: &str) -> Result<String, String> {
             "'{text}' is neither 'false' nor a name of up to 63 letters, digits, '_', '-' and '.'"
         )),
     }
+}
+
+fn queue(name: &str) -> Result<String, String> {
+    check_label("queue", name)
+        .map(|()| name.to_owned())
+        .map_err(|fault| fault.to_string())
 }

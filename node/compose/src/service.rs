@@ -355,7 +355,9 @@ impl<'n> Reader<'n> {
                     self.job = said;
                 }
                 "autoscale" => {
-                    self.spec.autoscale = autoscale::autoscale(report, &field).map(Box::new);
+                    self.spec.autoscale =
+                        autoscale::autoscale(report, &field, &mut self.spec.policy.reservations)
+                            .map(Box::new);
                     self.autoscale = Some(field);
                 }
                 "hooks" => self.spec.hooks = Some(Box::new(job::hooks(report, &field))),
@@ -405,6 +407,7 @@ impl<'n> Reader<'n> {
         let deployment = std::mem::take(&mut self.deployment);
         self.written.has_update = deployment.update.is_some();
         let replicas = deployment.apply(report, &mut self.spec, &mut self.container);
+        autoscale::reserve_minimum(&mut self.spec);
         self.engine(report);
         if let Some(schedule) = self.schedule {
             let job = self.spec.job.get_or_insert_default();

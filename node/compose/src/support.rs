@@ -20,7 +20,7 @@ pub use attached::{
     BIND_DUNLIN, DEPENDS_ON, ENV_FILE, FILE_MOUNT, MOUNT_BIND, MOUNT_VOLUME, PORT, SERVICE_NETWORK,
     VOLUME,
 };
-pub use autoscale::{AUTOSCALE, TARGETS};
+pub use autoscale::{AUTOSCALE, BOUNDED, BOUNDS, TARGETS};
 pub use build::BUILD;
 pub use checks::{HEALTHCHECK, HTTP_CHECK, LIVENESS, READINESS};
 pub use container::{
@@ -168,4 +168,6 @@ pub const SECTIONS: &[Section] = &[
     SPLIT,
     AUTOSCALE,
     TARGETS,
+    BOUNDED,
+    BOUNDS,
 ];

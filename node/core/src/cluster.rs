@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{
-    Claim, HeldVolume, NodeId, NodeRegister, NodeReport, Phase, ServiceKey, Slot, SlotId,
+    Claim, DailyUse, HeldVolume, NodeId, NodeRegister, NodeReport, Phase, ServiceKey, Slot, SlotId,
 };
 
 use filter::Filter;
@@ -59,6 +59,12 @@ pub(crate) struct Cluster {
     held: BTreeSet<ServiceKey>,
     needs: Needs,
     atlas: Atlas,
+    /// Nodes of releases without queues.
+    earlier: BTreeSet<NodeId>,
+    /// This node's place among those that would award the slots of queues.
+    queue_rank: Rank,
+    /// Whether any claim has had an expected use.
+    knows_use: bool,
 }
 
 /// A node, from membership, its register, or both.
@@ -126,6 +132,9 @@ impl Cluster {
             held: BTreeSet::new(),
             needs: Needs::default(),
             atlas: Atlas::default(),
+            earlier: BTreeSet::new(),
+            queue_rank: Rank::of_queues(hash),
+            knows_use: false,
         }
     }
 
@@ -263,6 +272,64 @@ impl Cluster {
         Some(self.ranks.get(service)?.ahead())
     }
 
+    /// How many of these nodes are alive and rank before this one.
+    pub(crate) fn ahead_among(
+        &self,
+        service: &ServiceKey,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> usize {
+        let is_ahead = |hash: &&u64| {
+            self.ranks
+                .get(service)
+                .is_some_and(|rank| rank.weight(**hash) > rank.weight(self.my_hash))
+        };
+        nodes
+            .filter_map(|node| self.alive.get(&node))
+            .filter(is_ahead)
+            .count()
+    }
+
+    pub(crate) fn queue_rank(&self) -> Option<usize> {
+        self.queue_rank.top()
+    }
+
+    /// Whether queues are in effect. A node of an earlier release would auction their slots itself.
+    pub(crate) fn has_queues(&self) -> bool {
+        !self
+            .earlier
+            .iter()
+            .any(|node| self.health(*node).holds_claims())
+    }
+
+    /// Nodes of releases without queues, also those that may return.
+    pub(crate) fn earlier(&self) -> impl Iterator<Item = NodeId> {
+        self.earlier
+            .iter()
+            .copied()
+            .filter(|node| self.health(*node) != NodeHealth::Left)
+    }
+
+    pub(crate) fn knows_use(&self) -> bool {
+        self.knows_use
+    }
+
+    /// What a new replica is expected to use: as much as the slot's previous one, or else as another of its service.
+    pub(crate) fn expected_use(&self, service: &ServiceKey, slot: Slot) -> Option<Arc<DailyUse>> {
+        let registers = self.knows_use.then(|| self.registers())?;
+        let claims = registers.flat_map(|register| {
+            let all = &register.report.claims;
+            let first = all.partition_point(|claim| claim.slot.service < *service);
+            all[first..]
+                .iter()
+                .take_while(|claim| claim.slot.service == *service)
+        });
+        let known = claims.filter(|claim| claim.expected.is_some());
+        known
+            .max_by_key(|claim| (claim.slot.slot == slot, claim.epoch))?
+            .expected
+            .clone()
+    }
+
     /// The nodes that rank first for a service, best first.
     pub(crate) fn auctioneers(&self, service: &ServiceKey) -> Vec<NodeId> {
         let Some(rank) = self.ranks.get(service) else {
@@ -355,6 +422,7 @@ impl Cluster {
 
     /// Updates this node's rank for every service; returns the services for which the change matters.
     fn rerank(&mut self, change: impl Fn(&mut Rank) -> bool) -> Vec<ServiceKey> {
+        change(&mut self.queue_rank);
         let ranks = self.ranks.iter_mut();
         ranks
             .filter_map(|(service, rank)| change(rank).then(|| service.clone()))
@@ -369,6 +437,16 @@ impl Cluster {
     ) -> RegisterChange {
         let node = register.node;
         self.missing.remove(&node);
+        match register.report.queues {
+            true => self.earlier.remove(&node),
+            false => self.earlier.insert(node),
+        };
+        self.knows_use = self.knows_use
+            || register
+                .report
+                .claims
+                .iter()
+                .any(|claim| claim.expected.is_some());
         let entry = self
             .nodes
             .entry(node)
@@ -413,6 +491,7 @@ impl Cluster {
                 }
                 gone.extend(olds.next());
             }
+            change.roomier |= before.is_some_and(|old| !old.resources.fits_in(claim.resources));
             // Few services are watched and claims are large, so run the cheap filter first.
             if self.filter.may_contain(&claim.slot.service) && before != Some(claim) {
                 came.push(claim);
@@ -462,6 +541,7 @@ impl Cluster {
             .services
             .extend(self.set_health(node, NodeHealth::Gone, desired));
         self.nodes.remove(&node);
+        self.earlier.remove(&node);
         change.services
     }
 

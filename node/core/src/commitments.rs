@@ -13,12 +13,12 @@ pub(crate) mod preempt;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::model::{Claim, Resources, ServiceKey, Slot, SlotId};
+use dunlin_state::model::{Amounts, Claim, Resources, ServiceKey, Slot, SlotId};
 
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::io::WorkloadId;
-use crate::placement::{NodeView, Reason};
+use crate::placement::{NodeView, Reason, Shares};
 pub(crate) use evictions::{Evicted, Evictions, Pending};
 pub use offers::RoundId;
 pub(crate) use offers::{Offer, Offers};
@@ -119,7 +119,16 @@ impl<C: AsRef<Claim>> Commitments<C> {
         self.offers.add_to(&mut bare);
         let claims: Vec<&Claim> = self.claims().collect();
         let going: BTreeSet<SlotId> = self.evictions.going().cloned().collect();
+        let borrowed = known.is_queued().then(|| {
+            Shares::of(view).borrowed(
+                known.queue(service, &view.desired),
+                Amounts::of(spec),
+                &claims,
+                &[],
+            )
+        });
         let occupied = preempt::Occupied {
+            borrowed: &borrowed.unwrap_or_default(),
             desired: &view.desired,
             bare: &bare,
             claims: &claims,

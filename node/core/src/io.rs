@@ -18,6 +18,7 @@ use dunlin_state::model::{
 
 use crate::cluster::liveness::NodeHealth;
 use crate::commitments::lease::Memory;
+use crate::placement::Sample;
 use crate::secrets::{Answer, Order};
 use crate::wire::PeerMessage;
 use crate::{alerts, auction, handover};
@@ -412,6 +413,8 @@ pub enum ReportPart {
     Waiting(Vec<WaitingHost>),
     Floating(Vec<FloatingReport>),
     Upgrade(Option<UpgradeReport>),
+    /// What running replicas have used in the last minute.
+    Used(Vec<(WorkloadId, Sample)>),
 }
 
 /// Other nodes, each with the time since which it has been missing, in milliseconds since the Unix epoch.

@@ -18,6 +18,7 @@ pub mod images;
 pub mod io;
 pub mod placement;
 pub mod planning;
+mod queues;
 mod replicas;
 pub mod secrets;
 pub mod services;

@@ -8,8 +8,10 @@
 pub(crate) mod devices;
 mod facts;
 mod judge;
+mod meter;
 mod reason;
 mod score;
+mod shares;
 mod spread;
 #[cfg(test)]
 mod tests;
@@ -19,7 +21,10 @@ mod view;
 pub use crate::cluster::volumes::{DataNode, Elsewhere, Spare};
 pub(crate) use judge::reserves_anything;
 pub use judge::{Verdict, judge, marginal_scores, matches_constraints, resolve_runtime};
+pub(crate) use meter::Meter;
+pub use meter::Sample;
 pub use reason::Reason;
-pub(crate) use score::{fullness, preference_scores};
+pub(crate) use score::{fullness, fullness_with, preference_scores};
+pub(crate) use shares::{Shares, amounts_of, capacity_of, job_of};
 pub(crate) use spread::Domains;
 pub use view::NodeView;

@@ -12,6 +12,7 @@ mod pins;
 pub(crate) mod rollout;
 mod turns;
 mod voters;
+pub mod workflow;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,6 +29,8 @@ use jobs::{Ahead, Ends, Expanded, Recorder, expand};
 use pins::Pins;
 use rollout::Steering;
 
+pub use jobs::scheduled_at;
+
 /// Maximum milliseconds until the wall clock is read again, since it may be set forward or back.
 const LOOK_AGAIN_MS: u64 = 60_000;
 
@@ -41,7 +44,7 @@ pub(crate) struct Services {
     ahead: Ahead,
     /// When the derived state next changes with the passing of time.
     due: Option<u64>,
-    recorder: Recorder,
+    pub(crate) recorder: Recorder,
     ends: Ends,
     steering: Steering,
     dependents: Dependents,
@@ -90,7 +93,12 @@ impl Services {
             desired,
             jobs,
             again,
-        } = expand(&self.ahead.without(&written, now), now.wall, held);
+        } = expand(
+            &self.ahead.without(&written, now),
+            &view.desired,
+            now.wall,
+            held,
+        );
         self.written = written;
         self.pins.changed();
         self.jobs = jobs;
@@ -140,18 +148,17 @@ impl Services {
         self.pins.review(&self.written, view, now, out);
     }
 
-    /// Proposes recording the outcome of a rollout or of a job's runs. Returns the services that depend on this one, if
+    /// Proposes recording the outcome of a rollout. Returns the services that depend on this one, if
     /// its conditions have changed.
     pub(crate) fn review(
         &mut self,
         service: &ServiceKey,
-        held: impl Fn(&ServiceKey) -> bool,
         view: &ClusterView,
         now: Now,
         out: &mut Outbox,
     ) -> BTreeSet<ServiceKey> {
         self.steering.review(service, view, now, out);
-        self.recorder.review(service, held, view, now, out);
+        self.recorder.note_change(service, view);
         self.ends.review(service, view, now, out);
         self.dependents.review(service, view)
     }

@@ -8,7 +8,7 @@ use dunlin_base::Caller;
 use dunlin_base::handle::EngineHandle;
 use dunlin_core::engine::Engine;
 use dunlin_runtime::SecretVault;
-use dunlin_state::desired::{Command, Desired, MAX_COMMANDS, NewItem};
+use dunlin_state::desired::{Command, Desired, MAX_COMMANDS, NewItem, Setting, TrustCommand};
 use dunlin_state::model::{
     BACKUP_TARGETS, Failover, ItemKey, ItemKind, Rebalancing, ServiceSpec, Standby,
 };
@@ -40,12 +40,16 @@ pub(crate) fn gather(engine: &Engine) -> SavedState {
             labels: item.labels.clone(),
         })
     });
+    let queues = desired.trust.settings.queues();
     SavedState {
         services: services.collect(),
         items: items
             .filter(|item| ![BACKUP_TARGETS, RECOVERY].contains(&item.name.namespace()))
             .collect(),
         quotas: BTreeMap::clone(&desired.quotas),
+        queues: queues
+            .map(|(name, queue)| (name.to_owned(), queue.clone()))
+            .collect(),
         rebalancing: Rebalancing {
             asked: None,
             ..desired.rebalancing
@@ -83,6 +87,14 @@ pub(crate) fn items(
         namespace: namespace.clone(),
         quota: *quota,
     }));
+    for (name, queue) in &state.queues {
+        if desired.trust.settings.queue(name).is_none() {
+            commands.push(Command::Trust(TrustCommand::Set(Setting::Queue(
+                name.clone(),
+                Some(queue.clone()),
+            ))));
+        }
+    }
     if desired.rebalancing == Rebalancing::default() && state.rebalancing != desired.rebalancing {
         commands.push(Command::SetRebalancing(state.rebalancing));
     }

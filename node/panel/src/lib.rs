@@ -14,6 +14,7 @@ mod lost_data;
 mod nodes;
 mod overview;
 mod parts;
+mod queues;
 mod service;
 mod spec;
 mod state;

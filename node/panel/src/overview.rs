@@ -6,7 +6,7 @@ use dunlin_api::{
     ClusterStatus, Level, Node, NodeState, Replica, ReplicaList, ServiceSummary, StatsRecord,
     Volume,
 };
-use dunlin_model::ServiceKey;
+use dunlin_model::{QueueStatus, ServiceKey};
 use maud::{Markup, html};
 
 use crate::frame::{Frame, Screen};
@@ -29,6 +29,7 @@ pub struct Overview {
     pub status: ClusterStatus,
     pub replicas: ReplicaList,
     pub volumes: Vec<Volume>,
+    pub queues: Vec<QueueStatus>,
     /// Resource usage in the last minutes, from the nodes that answered in time.
     pub used: Vec<StatsRecord>,
     /// Number of services with a newer image for their tag, if known.
@@ -77,6 +78,7 @@ impl Overview {
             p.lead { (self.lead(&glances)) }
             @if !items.is_empty() { (attention::section(&items)) }
             (self.nodes(&used))
+            (crate::queues::section(&self.queues))
             (self.services(&glances, &used))
         };
         frame.page(Some(Screen::Overview), &title, true, content)

@@ -36,6 +36,8 @@ pub(super) enum Order {
     },
     /// Update the attempt's secrets and configs.
     Refresh(Arc<ServiceSpec>),
+    /// Apply the limits of this revision without a restart.
+    Resize(String, Arc<ServiceSpec>),
     /// Delete the attempt's remains.
     Remove,
 }
@@ -130,7 +132,7 @@ impl Attempt {
                         stop = Some((signal, grace_ms));
                     }
                     // The attempt is already starting, and an attempt that is about to run is not removed.
-                    Order::Start(..) | Order::Remove => {}
+                    Order::Start(..) | Order::Remove | Order::Resize(..) => {}
                     Order::Extend(later) => dead_by = Some(later),
                     // A refresh that arrives during startup is applied once the attempt runs.
                     Order::Refresh(spec) => refresh = Some(spec),
@@ -206,6 +208,7 @@ impl Attempt {
                         runtime.extend(&id, later).await;
                     }
                     Some(Order::Refresh(spec)) => self.refresh(&spec, &runtime).await,
+                    Some(Order::Resize(revision, spec)) => self.resize(revision, &spec, &runtime).await,
                     // Only attempts that have ended are removed.
                     Some(Order::Remove) => {}
                     // The daemon is shutting down. The replica keeps running.
@@ -251,6 +254,23 @@ impl Attempt {
         if let Some(signal) = spec.secret_signal.as_deref().filter(|_| changed) {
             runtime.notify(&self.id, signal).await;
         }
+    }
+
+    async fn resize(&self, revision: String, spec: &ServiceSpec, runtime: &Arc<dyn Runtime>) {
+        let (id, limit) = (self.id.clone(), spec.limit.memory);
+        let used = runtime.usage(&id).await.and_then(|used| used.ok()?.memory);
+        // The kernel would kill it, without its grace period.
+        let result = match limit > 0 && used.is_some_and(|used| used > limit - limit / 10) {
+            true => Err("it uses nearly all of the new memory limit, or more".to_owned()),
+            false => runtime.resize(&id, &revision, spec).await,
+        };
+
+        self.send(RuntimeEvent::Resized {
+            id,
+            revision,
+            result,
+        })
+        .await;
     }
 
     /// The exit event, with the last lines of the log if the attempt failed.

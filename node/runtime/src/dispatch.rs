@@ -108,6 +108,9 @@ impl Dispatch {
             RuntimeCommand::Extend { id, lease_ms } => {
                 self.order(id, Order::Extend(Deadline::after(lease_ms)));
             }
+            RuntimeCommand::Resize { id, revision, spec } => {
+                self.order(id, Order::Resize(revision, spec))
+            }
             RuntimeCommand::Refresh { id, spec } => self.order(id, Order::Refresh(spec)),
             RuntimeCommand::Remove { id } => {
                 self.preparations.cancel(&id);
@@ -184,7 +187,10 @@ impl Dispatch {
                 self.remove(id);
             }
             // The attempt has ended, or has not been adopted yet. In that case the order is sent again after adoption.
-            (Some(Entry::Ended(_)) | None, Order::Refresh(_) | Order::Extend(_)) => {}
+            (
+                Some(Entry::Ended(_)) | None,
+                Order::Refresh(_) | Order::Extend(_) | Order::Resize(..),
+            ) => {}
             (None, Order::Start(workload, dead_by)) => {
                 self.spawn(id, Begin::Start(workload, dead_by));
             }

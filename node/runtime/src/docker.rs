@@ -26,7 +26,7 @@ use bollard::errors::Error;
 use bollard::models::{ContainerInspectResponse, ContainerSummary};
 use bollard::query_parameters::ListContainersOptions;
 use dunlin_core::io::{Workload, WorkloadId};
-use dunlin_state::model::{self, ServiceKey, SlotId};
+use dunlin_state::model::{self, ServiceKey, ServiceSpec, SlotId};
 use futures::future::{BoxFuture, FutureExt as _};
 use tokio::sync::{Mutex, Notify, Semaphore, watch};
 
@@ -73,6 +73,7 @@ mod prepare;
 mod previous;
 mod reach;
 mod read_log;
+mod resize;
 mod resolv;
 mod restarted;
 mod rules;
@@ -420,6 +421,15 @@ impl Runtime for DockerRuntime {
 
     fn extend<'a>(&'a self, id: &'a WorkloadId, dead_by: Deadline) -> BoxFuture<'a, ()> {
         self.inner.fence(id, dead_by).boxed()
+    }
+
+    fn resize<'a>(
+        &'a self,
+        id: &'a WorkloadId,
+        revision: &'a str,
+        spec: &'a ServiceSpec,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        self.inner.resize(id, revision, spec).boxed()
     }
 
     fn notify<'a>(&'a self, id: &'a WorkloadId, signal: &'a str) -> BoxFuture<'a, ()> {

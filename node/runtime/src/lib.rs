@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use dunlin_core::io::{Adopted, Running, RuntimeEvent, Workload, WorkloadId};
 use dunlin_state::model::{
-    BadOutputs, Outputs, PacketFacts, RuntimeKind, ServiceKey, SlotId, VolumeId,
+    BadOutputs, Outputs, PacketFacts, RuntimeKind, ServiceKey, ServiceSpec, SlotId, VolumeId,
 };
 use futures::future::BoxFuture;
 use thiserror::Error;
@@ -264,6 +264,14 @@ trait Runtime: Send + Sync {
         signal: Option<String>,
         grace_ms: u64,
     ) -> BoxFuture<'a, ()>;
+
+    /// Gives a running attempt the limits of another revision, under which it is adopted from then on.
+    fn resize<'a>(
+        &'a self,
+        id: &'a WorkloadId,
+        revision: &'a str,
+        spec: &'a ServiceSpec,
+    ) -> BoxFuture<'a, Result<(), String>>;
 
     /// Sends a signal to a running attempt without stopping it.
     fn notify<'a>(&'a self, id: &'a WorkloadId, signal: &'a str) -> BoxFuture<'a, ()>;

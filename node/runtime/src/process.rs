@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use dunlin_clients::Peer;
 use dunlin_core::io::{Running, Workload, WorkloadId};
-use dunlin_state::model::{Endpoint, Networks, ServiceKey};
+use dunlin_state::model::{Endpoint, Networks, ServiceKey, ServiceSpec};
 use futures::future::{BoxFuture, FutureExt as _};
 use tokio::sync::Semaphore;
 use tracing::warn;
@@ -57,6 +57,7 @@ mod adopt;
 mod directory;
 mod exec;
 mod read_log;
+mod resize;
 mod sources;
 mod spawn;
 mod sys;
@@ -214,6 +215,21 @@ impl Runtime for ProcessRuntime {
 
     fn extend<'a>(&'a self, id: &'a WorkloadId, dead_by: Deadline) -> BoxFuture<'a, ()> {
         watch::extend(self.inner.paths(id), dead_by).boxed()
+    }
+
+    fn resize<'a>(
+        &'a self,
+        id: &'a WorkloadId,
+        revision: &'a str,
+        spec: &'a ServiceSpec,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        let (paths, revision, limit) = (self.inner.paths(id), revision.to_owned(), spec.limit);
+        let resized = blocking(move || {
+            resize::resize(&paths, revision, limit).map_err(|error| error.to_string())
+        });
+        resized
+            .map(|result| result.unwrap_or_else(|| Err("the daemon is stopping".to_owned())))
+            .boxed()
     }
 
     fn notify<'a>(&'a self, id: &'a WorkloadId, signal: &'a str) -> BoxFuture<'a, ()> {

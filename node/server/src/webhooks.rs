@@ -14,11 +14,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use data_encoding::HEXLOWER_PERMISSIVE;
 use dunlin_services::Services;
-use dunlin_services::tags::{CALL, Looked, look_now};
-use dunlin_state::model::{PanelSite, ServiceKey};
+use dunlin_services::tags::{CALL, Looked, declared, look_now};
+use dunlin_state::model::{PanelSite, Parameters, ServiceKey};
 use futures::TryStreamExt as _;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use serde::Deserialize;
+
 use sha2::Sha256;
 
 use self::fields::Fields;
@@ -40,20 +40,15 @@ pub(crate) fn router<S: Clone + Send + Sync + 'static>(context: Services) -> Rou
         .with_state(context)
 }
 
-/// The secret as a query parameter, for callers that cannot send it any other way.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct InAddress {
-    secret: String,
-}
-
 async fn call(
     State(context): State<Services>,
     Path((namespace, name)): Path<(String, String)>,
-    Query(InAddress { secret: given }): Query<InAddress>,
+    Query(mut parameters): Query<Parameters>,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
+    // Some callers can send the secret in no other way.
+    let given = parameters.remove("secret").unwrap_or_default();
     let service = ServiceKey::new(&namespace, &name).ok();
     let key = service
         .as_ref()
@@ -79,7 +74,13 @@ async fn call(
         return format!("{service} has this webhook; the event is no push or successful build\n")
             .into_response();
     }
-    match look_now(&context, &service, &author(caller, hash)).await {
+    let parameters = match declared(&context, &service, parameters).await {
+        Ok(parameters) => parameters,
+        Err(failure) => {
+            return (StatusCode::UNPROCESSABLE_ENTITY, failure.0.message + "\n").into_response();
+        }
+    };
+    match look_now(&context, &service, parameters, &author(caller, hash)).await {
         Ok(Looked::Updated) => {
             (StatusCode::ACCEPTED, format!("{service} is updated\n")).into_response()
         }

@@ -1,38 +1,17 @@
-//! Jobs: starts, cancels and lists their runs.
+//! Jobs: cancels and lists their runs.
 
-use dunlin_api::{ChangeResponse, JobList, JobQuery, JobSummary, RunResponse, op};
-use dunlin_base::clock::wall_millis;
-use dunlin_base::views::jobs::summary;
-use dunlin_base::{Answer, Call, Failure};
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
+use dunlin_api::{ChangeResponse, JobList, JobQuery, JobRun, JobSummary, op};
+
+use dunlin_base::views::jobs::{run, summary};
+use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::Command;
 use dunlin_state::model::{RunId, ServiceKey};
 
 use crate::Services;
-
-/// Maximum number of runs requested in the same millisecond. Each needs its own name.
-const MAX_TWINS: u64 = 32;
-
-pub async fn ask(context: &Services, call: Call<op::AskRun>) -> Answer<RunResponse> {
-    let (caller, service) = (call.caller, call.target);
-    let now = wall_millis();
-    for twin in 0..MAX_TWINS {
-        let run = RunId::Asked(now.saturating_add(twin));
-        let command = Command::AskRun {
-            service: service.clone(),
-            run: run.clone(),
-        };
-        // There is no change if another client has just requested a run with the same name.
-        if context.change(&caller, command).await?.changed {
-            let run = run.to_string();
-            return Ok(RunResponse { run });
-        }
-    }
-    Err(Failure::new(
-        dunlin_api::ErrorCode::Busy,
-        format!("{service} was asked to run too often at once; try again"),
-    ))
-}
 
 pub async fn cancel(context: &Services, call: Call<op::CancelRun>) -> Answer<ChangeResponse> {
     let (caller, (service, run)) = (call.caller, call.target);
@@ -48,9 +27,14 @@ pub async fn list(context: &Services, call: Call<op::Jobs>) -> Answer<JobList> {
         caller.may_read(namespace)?;
     }
     let asked = query.service.clone();
+    let from = query.from.as_deref().map(|from| match from {
+        "" => Ok(RunId::Asked(0)),
+        run => run_named(run),
+    });
+    let from = from.transpose()?;
     let jobs = context
         .engine
-        .ask(move |engine| jobs(engine, &query, |namespace| caller.sees(namespace)))
+        .ask(move |engine| jobs(engine, &query, from.as_ref(), &caller))
         .await?;
     match asked {
         Some(service) if jobs.is_empty() => Err(Failure::new(
@@ -61,16 +45,88 @@ pub async fn list(context: &Services, call: Call<op::Jobs>) -> Answer<JobList> {
     }
 }
 
-fn jobs(engine: &Engine, query: &JobQuery, sees: impl Fn(&str) -> bool) -> Vec<JobSummary> {
+fn jobs(
+    engine: &Engine,
+    query: &JobQuery,
+    from: Option<&RunId>,
+    caller: &Caller,
+) -> Vec<JobSummary> {
     let wanted = |key: &ServiceKey| {
         let namespace = query.namespace.as_deref();
         namespace.is_none_or(|n| n == key.namespace())
             && query.service.as_ref().is_none_or(|s| s == key)
-            && sees(key.namespace())
+            && caller.sees(key.namespace())
     };
+    let reader = Reader::new(engine, caller);
     let services = engine.desired().services.iter();
     services
         .filter(|(key, service)| service.has_runs() && wanted(key))
-        .map(|(key, service)| summary(engine, key, service))
+        .map(|(key, service)| {
+            let mut job = summary(engine, key, service);
+            if let Some(from) = from {
+                let limit = query.limit.unwrap_or(usize::MAX).min(JobQuery::PAGE);
+                let page = service.jobs.asks.page(from, limit).into_iter();
+                (job.runs, job.unlisted) =
+                    (page.map(|id| run(engine, key, service, id)).collect(), 0);
+            }
+            job.runs = job
+                .runs
+                .into_iter()
+                .map(|run| reader.show(key, run))
+                .collect();
+            job
+        })
         .collect()
+}
+
+pub(crate) fn run_named(name: &str) -> Answer<RunId> {
+    name.parse::<RunId>()
+        .map_err(|error| Failure::new(dunlin_api::ErrorCode::BadRequest, error.to_string()))
+}
+
+/// Adds the place in its queue to a run, and hides what the caller may not see.
+pub(crate) struct Reader<'a> {
+    engine: &'a Engine,
+    caller: &'a Caller,
+    places: OnceCell<BTreeMap<ServiceKey, String>>,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(engine: &'a Engine, caller: &'a Caller) -> Self {
+        Self {
+            engine,
+            caller,
+            places: OnceCell::new(),
+        }
+    }
+
+    pub(crate) fn show(&self, job: &ServiceKey, mut run: JobRun) -> JobRun {
+        if self.caller.may_write(job.namespace()).is_err() {
+            run.parameters
+                .values_mut()
+                .for_each(|value| "(hidden)".clone_into(value));
+        }
+        if run.outcome.is_none() && run.reason.is_none() && run.active == 0 {
+            run.reason = self.place(job, &run.run);
+        }
+        run
+    }
+
+    fn place(&self, job: &ServiceKey, run: &str) -> Option<String> {
+        let places = self.places.get_or_init(|| {
+            let queues = self.engine.queues();
+            queues
+                .iter()
+                .flat_map(|queue| {
+                    queue
+                        .places
+                        .iter()
+                        .map(|place| (place.service.clone(), queue.describe(place)))
+                })
+                .collect()
+        });
+        places
+            .get(&run.parse::<RunId>().ok()?.service(job)?)
+            .cloned()
+    }
 }

@@ -8,9 +8,11 @@ pub mod namespaces;
 mod pending;
 pub mod plan;
 pub mod projects;
+pub mod queues;
 pub mod replace;
 pub mod resume;
 pub mod rollouts;
+pub mod runs;
 mod scaling;
 pub mod services;
 pub mod snapshot;
@@ -33,6 +35,8 @@ pub struct Services {
     pub images: Images,
     deploys: Arc<Turns>,
     pending: Arc<pending::Pending>,
+    /// The next unused number of a run. Its holder checks and writes requests without others in between.
+    run_numbers: Arc<tokio::sync::Mutex<u64>>,
 }
 
 impl Deref for Services {
@@ -48,6 +52,7 @@ impl Services {
         Self {
             data: Data::new(context.clone()),
             images: Images::new(context.clone()),
+            run_numbers: Arc::default(),
             deploys: Arc::new(Turns::new(projects::AT_ONCE)),
             pending: pending::Pending::new(
                 &context.info.data_dir,

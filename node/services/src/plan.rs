@@ -65,6 +65,7 @@ fn show(engine: &Engine, plan: ServicePlan) -> PlannedService {
         name: name(engine, node),
         verdict: Verdict::Refused,
         score: None,
+        load: None,
         reasons: reasons.iter().map(views::refusal).collect(),
     });
     PlannedService {

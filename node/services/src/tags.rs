@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame};
-use dunlin_base::Caller;
-use dunlin_base::clock::wall_millis;
+use dunlin_base::{Answer, Caller};
+use dunlin_core::services::workflow::Submission;
+
 use dunlin_base::handle::Assumed;
 use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{Destination, Stream, StreamRequest};
@@ -15,12 +16,12 @@ use dunlin_core::engine::Engine;
 use dunlin_core::images::choice::Choice;
 use dunlin_core::images::tags::{TagQuery, hindrance, poller};
 use dunlin_images::updates::{Newest, decide, resolve};
-use dunlin_state::desired::{AuditRecord, Command, RolloutChange, Service};
-use dunlin_state::model::{ImageRef, RunId, ServiceKey, ServiceSpec};
+use dunlin_state::desired::{Ask, AuditRecord, Command, Rejection, RolloutChange, Service};
+use dunlin_state::model::{ImageRef, Parameters, ServiceKey, ServiceSpec};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
-use crate::Services;
+use crate::{Services, runs};
 
 mod poller;
 
@@ -106,10 +107,45 @@ impl Looked {
     }
 }
 
+/// Checks the parameters of a webhook's call. A service that declares none ignores them.
+pub async fn declared(
+    context: &Services,
+    service: &ServiceKey,
+    parameters: Parameters,
+) -> Answer<Parameters> {
+    let key = service.clone();
+    let checked = context.engine.ask(move |engine| {
+        let declares = |found: &&Service| {
+            found
+                .spec
+                .job
+                .as_ref()
+                .is_some_and(|job| !job.parameters.is_empty())
+        };
+        let Some(job) = engine.desired().services.get(&key).filter(declares) else {
+            return Ok(Parameters::new());
+        };
+        let ask = Ask {
+            parameters,
+            ..Ask::default()
+        };
+        if let Some(node) = engine.earlier_node().filter(|_| !ask.is_plain()) {
+            return Err(Rejection::BadRun {
+                service: key,
+                why: format!("{node} is of an earlier release, which knows no parameters"),
+            });
+        }
+        job.check_declared(&key, &ask)?;
+        job.check_asks(&key, &ask, 1).map(|()| ask.parameters)
+    });
+    checked.await?.map_err(runs::refused)
+}
+
 /// Asks the node that polls a service's tag to check it now. For a job, this also starts a run.
 pub async fn look_now(
     context: &Services,
     service: &ServiceKey,
+    parameters: Parameters,
     author: &str,
 ) -> Result<Looked, String> {
     let asked = service.clone();
@@ -123,7 +159,10 @@ pub async fn look_now(
     let to = to.ok_or("no node that answers can ask its registry and may update it")?;
     let trigger = Caller::image_trigger(service.clone(), author.to_owned());
     let service = service.clone();
-    let request = StreamRequest::LookAtTag { service };
+    let request = StreamRequest::LookAtTag {
+        service,
+        parameters,
+    };
     let stream = context.streams.open_for(&trigger, &to, request).await;
     let mut frames = Frames::new(stream.map_err(|failure| failure.0.message)?);
     let old = || format!("{} is of an earlier release", to.name);
@@ -139,15 +178,19 @@ pub async fn look_now(
 async fn look_here(
     context: &Services,
     service: ServiceKey,
+    parameters: Parameters,
     author: String,
 ) -> Result<Looked, String> {
     let engine = &context.engine;
+    let parameters = declared(context, &service, parameters)
+        .await
+        .map_err(|failure| failure.0.message)?;
     let (asked, by) = (service.clone(), author.clone());
     let known = engine.ask(move |engine| {
         let found = engine.desired().services.get(&asked)?;
         let follower = found.clone();
         let query = TagQuery::of(engine, &asked, &found.spec);
-        let is_repeated = found.is_job() && has_run_for(engine, &asked, &found.spec, &by);
+        let is_repeated = found.is_job() && has_run_for(engine, &asked, found, &by);
         Some((follower, query, found.is_job(), is_repeated))
     });
     let known = known.await.map_err(|error| error.to_string())?;
@@ -176,28 +219,38 @@ async fn look_here(
     match looked {
         _ if !is_job => looked,
         // A job that has no schedule and is not manual runs once for each new image.
-        Ok(Looked::Updated) if runs_by_itself(&follower.spec) => Ok(Looked::Runs),
+        Ok(Looked::Updated) if runs_by_itself(&follower.spec) && parameters.is_empty() => {
+            Ok(Looked::Runs)
+        }
         Ok(_) | Err(_) => {
             if let Err(reason) = looked {
                 tracing::warn!(%service, reason, "a job runs with the image that it has");
             }
+            let call = author.split_once(CALL).map(|(_, call)| call.to_owned());
             let trigger = Caller::image_trigger(service.clone(), author);
-            let run = RunId::Asked(wall_millis());
-            let run = Command::AskRun { service, run };
-            let asked = engine.propose(&trigger, vec![run]);
-            asked.await.map_err(|error| error.to_string())?;
-            Ok(Looked::Runs)
+            let submission = Submission {
+                parameters,
+                ..Submission::default()
+            };
+            let asked = runs::request(context, &trigger, service, submission, call).await;
+            asked
+                .map(|_runs| Looked::Runs)
+                .map_err(|failure| failure.0.message)
         }
     }
 }
 
 /// Whether this author has already caused a run of the job. Only authors with a call id count.
-fn has_run_for(engine: &Engine, job: &ServiceKey, spec: &ServiceSpec, author: &str) -> bool {
+fn has_run_for(engine: &Engine, job: &ServiceKey, service: &Service, author: &str) -> bool {
+    let Some((_, call)) = author.split_once(CALL) else {
+        return false;
+    };
+    let (spec, mut asks) = (&service.spec, service.jobs.asks.all());
     let (asked, deployed) = (format!("job/{job}/"), format!("svc/{job}/"));
     let begins =
         |key: &str| key.starts_with(&asked) || (runs_by_itself(spec) && key.starts_with(&deployed));
     let is_cause = |record: &AuditRecord| record.author == author && begins(&record.key);
-    author.contains(CALL) && engine.audit().iter().any(is_cause)
+    asks.any(|(_, ask)| ask.call.as_deref() == Some(call)) || engine.audit().iter().any(is_cause)
 }
 
 fn runs_by_itself(spec: &ServiceSpec) -> bool {
@@ -210,9 +263,10 @@ pub async fn look_at_tag(
     server: &Services,
     mut stream: Stream,
     service: ServiceKey,
+    parameters: Parameters,
     author: String,
 ) {
-    let looked = look_here(server, service, author);
+    let looked = look_here(server, service, parameters, author);
     let answer = match looked.await {
         Ok(looked) => ExecFrame::Exit(looked.code()),
         Err(reason) => ExecFrame::Failed(ErrorBody::new(ErrorCode::Refused, reason)),

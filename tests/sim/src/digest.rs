@@ -207,6 +207,9 @@ impl Entry {
             } => {
                 self.kind("stop").workload(id).value(&(signal, grace_ms));
             }
+            RuntimeCommand::Resize { id, .. } => {
+                self.kind("resize").workload(id);
+            }
             RuntimeCommand::Refresh { id, .. } => {
                 self.kind("refresh").workload(id);
             }

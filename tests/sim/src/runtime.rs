@@ -153,6 +153,7 @@ impl Runtime {
             RuntimeCommand::Start(workload) => self.start(*workload, now, rng),
             RuntimeCommand::Stop { id, .. } => self.stop(id, now, rng),
             RuntimeCommand::Expect { .. } | RuntimeCommand::Refresh { .. } => Vec::new(),
+            RuntimeCommand::Resize { id, revision, .. } => vec![(1_000, self.resize(id, revision))],
             RuntimeCommand::Extend { id, lease_ms } => {
                 if let Some(process) = self.processes.get_mut(&id) {
                     process.dies_at = Some(now + lasts(lease_ms, self.drift));
@@ -193,6 +194,19 @@ impl Runtime {
             !lost || matches!(answer, RuntimeEvent::Adopted(_))
         });
         answers
+    }
+
+    fn resize(&mut self, id: WorkloadId, revision: String) -> RuntimeEvent {
+        let process = self
+            .processes
+            .get_mut(&id)
+            .ok_or_else(|| "it is gone".to_owned());
+        let result = process.map(|process| process.revision.clone_from(&revision));
+        RuntimeEvent::Resized {
+            id,
+            revision,
+            result,
+        }
     }
 
     pub fn crash_one(&mut self, rng: &mut ChaCha8Rng) -> Option<RuntimeEvent> {

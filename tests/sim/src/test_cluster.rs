@@ -378,6 +378,7 @@ impl TestCluster {
             | RuntimeCommand::Probe(_)
             | RuntimeCommand::Expect { .. }
             | RuntimeCommand::Refresh { .. }
+            | RuntimeCommand::Resize { .. }
             | RuntimeCommand::Extend { .. } => {}
         }
         let runtime = &mut self.members[index].runtime;

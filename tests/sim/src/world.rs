@@ -290,6 +290,7 @@ impl Simulation {
             | RuntimeEvent::Started(_)
             | RuntimeEvent::StartFailed { .. }
             | RuntimeEvent::Exited { .. }
+            | RuntimeEvent::Resized { .. }
             | RuntimeEvent::Lost(_) => self.note(what),
         }
     }
@@ -549,6 +550,7 @@ impl Simulation {
             | RuntimeCommand::Probe(_)
             | RuntimeCommand::Expect { .. }
             | RuntimeCommand::Refresh { .. }
+            | RuntimeCommand::Resize { .. }
             | RuntimeCommand::Extend { .. } => {}
         }
         let boot = self.hosts[host].boot;
@@ -581,6 +583,7 @@ fn describe(event: &RuntimeEvent) -> String {
         RuntimeEvent::Exited { id, code, .. } => {
             format!("{} #{} exits {code}", id.slot, id.attempt)
         }
+        RuntimeEvent::Resized { id, .. } => format!("resizes {}", id.slot),
         RuntimeEvent::Lost(id) => format!("{} is lost", id.slot),
         RuntimeEvent::Listening { id, learned, .. } => {
             format!("{} listens on {} further ports", id.slot, learned.len())

@@ -153,10 +153,7 @@ async fn attend(job: &ServiceKey, context: &mut Context) -> Result<Exit, Failure
 }
 
 async fn newest(job: &ServiceKey, context: &Context) -> Result<Option<JobRun>, Failure> {
-    let query = JobQuery {
-        namespace: None,
-        service: Some(job.clone()),
-    };
+    let query = JobQuery::of(job);
     let mut jobs = context.client.jobs(&query).await?;
     Ok(jobs.pop().and_then(|mut job| job.runs.pop()))
 }

@@ -260,6 +260,7 @@ async fn explain() {
         ],
         nodes: vec![
             NodeVerdict {
+                load: None,
                 node: node("n1", 1).id,
                 name: "n1".into(),
                 verdict: Verdict::Fits,
@@ -267,6 +268,7 @@ async fn explain() {
                 reasons: vec![],
             },
             NodeVerdict {
+                load: None,
                 node: node("n2", 2).id,
                 name: "n2".into(),
                 verdict: Verdict::Refused,

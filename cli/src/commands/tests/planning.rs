@@ -55,6 +55,7 @@ fn example_plan() -> DeployPlan {
             slot(2, PlannedStep::Nowhere, None),
         ],
         refusals: vec![NodeVerdict {
+            load: None,
             node: node("n1", 1).id,
             name: "n1".to_owned(),
             verdict: Verdict::Refused,

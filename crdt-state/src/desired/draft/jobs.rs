@@ -3,48 +3,65 @@
 use std::sync::Arc;
 
 use super::{Draft, json};
-use crate::desired::jobs::{Ask, Jobs, MAX_ASKS, RunRecord};
+use crate::desired::asks::{ASKS_PER_CHANGE, Ask, PastRun};
+use crate::desired::jobs::{Jobs, RunRecord};
 use crate::desired::keys::{Aspect, Key};
 use crate::desired::rejection::Rejection;
 use crate::model::{MAX_HOOKED_NAME, MAX_JOB_NAME, RUN_MARK, RunId, ServiceKey, ServiceSpec};
 
 impl Draft {
-    pub(super) fn ask_run(&mut self, key: &ServiceKey, run: &RunId) -> Result<(), Rejection> {
+    pub(super) fn ask_run(
+        &mut self,
+        key: &ServiceKey,
+        run: &RunId,
+        ask: &Ask,
+    ) -> Result<(), Rejection> {
         let service = self.existing(key)?;
-        if !service.is_job() {
-            return Err(Rejection::NoJob(key.clone()));
-        }
-        if !service.running {
-            return Err(Rejection::JobStopped(key.clone()));
-        }
-        let jobs = self.jobs(key)?;
-        if jobs.asks.len() >= MAX_ASKS && !jobs.asks.contains_key(run) {
-            let service = key.clone();
-            return Err(Rejection::TooManyRuns {
-                service,
-                max: MAX_ASKS,
-            });
-        }
-        if jobs.asks.contains_key(run) || jobs.runs.contains_key(run) {
+        service.check_asks(key, ask, 1)?;
+        if service.jobs.asks.of(run).is_some() || service.jobs.runs.contains_key(run) {
             return Ok(());
         }
-        self.write_ask(key, run, Ask::default())
+        self.write_ask(key, run, ask.clone())
+    }
+
+    /// Removes the requests of a service that has no runs any more. If they are too many, it cancels the rest.
+    pub(super) fn drop_asks(&mut self, key: &ServiceKey) {
+        let Some(service) = self.desired.services.get(key) else {
+            return;
+        };
+        for run in service.jobs.asks.keys().take(ASKS_PER_CHANGE) {
+            self.writes
+                .insert(Key::Ask(key.clone(), run.clone()), serde_json::Value::Null);
+        }
+        if service.jobs.asks.len() > ASKS_PER_CHANGE {
+            self.writes.insert(
+                Key::Service(key.clone(), Aspect::Run),
+                json(&service.running),
+            );
+        }
     }
 
     pub(super) fn cancel_run(&mut self, key: &ServiceKey, run: &RunId) -> Result<(), Rejection> {
         let jobs = self.jobs(key)?;
-        let known = jobs.asks.contains_key(run) || jobs.runs.contains_key(run);
+        let known = jobs.asks.of(run).is_some() || jobs.runs.contains_key(run);
         if !known {
             return Err(Rejection::NoSuchRun {
                 service: key.clone(),
                 run: run.clone(),
             });
         }
-        let ended = jobs.runs.get(run).is_some_and(|r| r.result.is_some());
-        if ended || jobs.asks.get(run).is_some_and(|ask| ask.cancelled) {
+        if jobs.result(run).is_some() || jobs.asks.is_cancelled(run) {
             return Ok(());
         }
-        self.write_ask(key, run, Ask { cancelled: true })
+        let ask = self.own_copy(key, run);
+        self.write_ask(
+            key,
+            run,
+            Ask {
+                cancelled: true,
+                ..ask
+            },
+        )
     }
 
     pub(super) fn record_runs(
@@ -59,18 +76,34 @@ impl Draft {
             return Ok(());
         }
         let value = json(&jobs.stored());
-        let gone: Vec<RunId> = before
-            .asks
-            .into_keys()
-            .filter(|run| !jobs.asks.contains_key(run))
-            .collect();
+        let after = jobs.asks.clone();
         self.writes
             .insert(Key::Service(key.clone(), Aspect::Jobs), value);
-        for run in gone {
-            let key = Key::Ask(key.clone(), run);
-            self.writes.insert(key, serde_json::Value::Null);
+        for run in before
+            .runs
+            .keys()
+            .chain(record.runs.keys())
+            .chain(&record.forget)
+        {
+            if before.asks.get(run).is_some() && after.get(run).is_none() {
+                let past = after.past(run).map(|past| PastRun {
+                    ask: Arc::new(self.own_copy(key, run)),
+                    ..past.clone()
+                });
+                self.writes
+                    .insert(Key::Ask(key.clone(), run.clone()), json(&past));
+            }
         }
         Ok(())
+    }
+
+    /// A request for this node to sign. That must not give effect to parameters that its author could not set.
+    fn own_copy(&self, key: &ServiceKey, run: &RunId) -> Ask {
+        let service = self.desired.services.get(key);
+        service
+            .and_then(|service| service.ask(run))
+            .map(Arc::unwrap_or_clone)
+            .unwrap_or_default()
     }
 
     fn jobs(&mut self, key: &ServiceKey) -> Result<&mut Jobs, Rejection> {
@@ -82,7 +115,7 @@ impl Draft {
     }
 
     fn write_ask(&mut self, key: &ServiceKey, run: &RunId, ask: Ask) -> Result<(), Rejection> {
-        self.jobs(key)?.asks.insert(run.clone(), ask);
+        self.jobs(key)?.asks.insert(run.clone(), ask.clone());
         self.writes
             .insert(Key::Ask(key.clone(), run.clone()), json(&ask));
         Ok(())

@@ -85,9 +85,7 @@ impl Draft {
             self.writes.insert(jobs, serde_json::Value::Null);
         } else if had_runs && !service.has_runs() {
             // Drop the run requests too: it could not be determined later which of them have ended.
-            let asks = service.jobs.asks.keys().cloned();
-            let asks = asks.map(|run| (Key::Ask(key.clone(), run), serde_json::Value::Null));
-            self.writes.extend(asks);
+            self.drop_asks(key);
         }
         self.write_rollout(key);
     }

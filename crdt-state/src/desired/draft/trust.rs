@@ -1,6 +1,7 @@
 //! Commands about cluster membership: keys, tickets and roles.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use dunlin_trust::{KeyringOrder, PublicKey, Role};
 
@@ -96,16 +97,22 @@ impl Draft {
     }
 
     fn set(&mut self, setting: &Setting) -> Result<(), Rejection> {
+        if let Setting::Queue(name, queue) = setting {
+            self.check_queue(name, queue.as_ref())?;
+        }
         let (settings, name) = (&self.desired.trust.settings, setting.name());
         if settings.get(&name) != Some(setting) {
             let version = settings
                 .version(&name)
                 .checked_add(1)
                 .ok_or_else(|| bad_trust(&name))?;
-            self.writes.insert(
-                Key::Trust(TrustKey::Setting(name, version)),
-                super::json(setting),
-            );
+            let value = super::json(setting);
+            // A later command of this change may name the queue.
+            Arc::make_mut(&mut self.desired.trust)
+                .settings
+                .add(name.clone(), version, &value);
+            self.writes
+                .insert(Key::Trust(TrustKey::Setting(name, version)), value);
         }
         Ok(())
     }

@@ -140,6 +140,8 @@ fn as_many_slots_are_open_as_may_run() {
         done: BTreeSet::from([0, 2]),
         parallelism: 2,
         result: None,
+        ask: None,
+        gang: None,
     };
     assert_eq!(run.closed(6), BTreeSet::from([0, 2, 4, 5]));
 }

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::asks::AskCells;
 use crate::desired::confined::check_confined;
 use crate::desired::ended::Ended;
-use crate::desired::jobs::{Ask, Jobs, JobsValue};
+
+use crate::desired::jobs::{Jobs, JobsValue};
 use crate::desired::keys::Aspect;
 use crate::desired::register::Stamp;
 use crate::desired::snapshot::Service;
 use crate::desired::value::{Cell, DoneValue, ImageValue, RolloutValue, ScaleValue, SpecValue};
-use crate::model::{Availability, RunId, Window};
+use crate::model::{Availability, Window};
 
 #[derive(Debug, Clone, Default)]
 pub(in crate::desired) struct ServiceCells {
@@ -22,7 +24,7 @@ pub(in crate::desired) struct ServiceCells {
     pub(super) done: Option<Cell<DoneValue>>,
     pub(super) jobs: Option<Cell<JobsValue>>,
     pub(super) ended: Option<Cell<Ended>>,
-    pub(super) asks: BTreeMap<RunId, Cell<Ask>>,
+    pub(super) asks: AskCells,
 }
 
 impl ServiceCells {
@@ -108,7 +110,7 @@ impl ServiceCells {
     fn jobs(&self) -> Jobs {
         let stored = self.jobs.as_ref().and_then(|c| c.value.clone());
         let stored = stored.unwrap_or_default();
-        let asks = self.asks.iter();
+
         let since = self.spec.as_ref().map_or(0, |c| c.time);
         Jobs {
             since,
@@ -116,9 +118,7 @@ impl ServiceCells {
             until: stored.until,
             runs: stored.runs,
             last_outputs: stored.last_outputs,
-            asks: asks
-                .filter_map(|(id, c)| Some((id.clone(), c.value?)))
-                .collect(),
+            asks: self.asks.all.clone(),
             ended: Ended::default(),
             run: None,
         }

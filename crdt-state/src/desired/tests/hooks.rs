@@ -116,6 +116,7 @@ fn a_job_that_is_stopped_is_not_asked_to_run() {
     write(&mut document, deploy("batch", job), 1);
     write(&mut document, stop("batch"), 2);
     let ask = Command::AskRun {
+        ask: Box::default(),
         service: key("batch"),
         run: RunId::Asked(1),
     };
@@ -187,6 +188,7 @@ fn runs_that_were_asked_for_do_not_outlive_the_job() {
     };
     write(&mut document, deploy("backup", job()), 1);
     let ask = Command::AskRun {
+        ask: Box::default(),
         service: key("backup"),
         run: RunId::Asked(1),
     };

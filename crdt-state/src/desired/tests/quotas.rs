@@ -164,6 +164,7 @@ fn job(change: impl FnOnce(&mut Job)) -> ServiceSpec {
 
 fn ask(name: &str, at: u64) -> Command {
     Command::AskRun {
+        ask: Box::default(),
         service: key(name),
         run: RunId::Asked(at),
     }
@@ -240,6 +241,8 @@ fn a_schedule_counts_with_the_runs_that_may_overlap() {
             done: Default::default(),
             parallelism: 3,
             result: None,
+            ask: None,
+            gang: None,
         });
         expanded.services.insert(key("work--at-9"), run);
         assert_eq!(usage(&expanded), 3 * runs, "{overlap:?}");

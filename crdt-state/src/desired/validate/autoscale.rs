@@ -7,6 +7,7 @@ use crate::model::{Aim, Autoscale, Mode, PublishMode, ServiceSpec};
 const MAX_PERCENT: u32 = 10_000;
 
 pub(super) fn check_autoscale(spec: &ServiceSpec) -> Result<(), SpecFault> {
+    check_reservations(spec).map_err(|text| SpecFault::BadAutoscale(text.to_owned()))?;
     let Some(autoscale) = spec.autoscale.as_deref() else {
         return Ok(());
     };
@@ -102,4 +103,21 @@ fn check_times(autoscale: &Autoscale) -> Result<(), SpecFault> {
         return bad("has a season that is shorter than 160 s or longer than a week");
     }
     Ok(())
+}
+
+fn check_reservations(spec: &ServiceSpec) -> Result<(), &'static str> {
+    let Some(bounds) = spec.policy.reservations else {
+        return Ok(());
+    };
+    if spec.job.is_some() || spec.policy.queue.is_some() {
+        Err("sets no reservations of jobs or of services in a queue, whose shares depend on them")
+    } else if !bounds.min.fits_in(bounds.max) {
+        Err("needs a maximum at or above the minimum for each reservation")
+    } else if bounds.apply(spec.reservation, spec.reservation) != spec.reservation {
+        Err("has bounds that exclude 'deploy.resources.reservations'; widen them, or remove that")
+    } else if super::check_limits(bounds.max, spec.limit).is_err() {
+        Err("could reserve more than 'deploy.resources.limits'; lower its maximum")
+    } else {
+        Ok(())
+    }
 }

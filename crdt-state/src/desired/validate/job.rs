@@ -1,7 +1,9 @@
 //! Validates job settings.
 
 use super::{MAX_COMPLETIONS, SpecFault};
-use crate::model::{Failover, Mode, ServiceSpec};
+use crate::model::{
+    Failover, Job, MAX_ACTIVE_RUNS, Mode, ServiceSpec, Slot, SlotId, check_parameter_name,
+};
 use crate::timetable::Timetable;
 
 /// Maximum number of retries of a replica: with backoff they take more than a day.
@@ -61,7 +63,65 @@ pub(super) fn check_job(spec: &ServiceSpec) -> Result<(), SpecFault> {
     if let Some(schedule) = &job.schedule {
         Timetable::of(schedule)?;
     }
-    Ok(())
+    fault_of_runs(spec, job)
+        .or_else(|| fault_of_gang(spec, job))
+        .map_or(Ok(()), |fault| Err(SpecFault::BadJob(fault)))
+}
+
+fn fault_of_runs(spec: &ServiceSpec, job: &Job) -> Option<&'static str> {
+    let lacks_default = job
+        .parameters
+        .iter()
+        .any(|name| !spec.environment.contains_key(name));
+    Some(
+        if job
+            .concurrency
+            .is_some_and(|runs| runs == 0 || runs > Job::MAX_CONCURRENCY)
+        {
+            "has a concurrency of 1 to 1000"
+        } else if job.concurrency() > MAX_ACTIVE_RUNS
+            && (job.completions > 1
+                || job.gang
+                || job.schedule.is_some()
+                || spec.policy.is_strict())
+        {
+            "with several completions, a schedule, 'gang' or 'singleton' has a concurrency of at most 16"
+        } else if job
+            .parameters
+            .iter()
+            .any(|name| check_parameter_name(name).is_err())
+        {
+            "has a parameter whose name no variable can have"
+        } else if lacks_default && (!job.manual || job.schedule.is_some()) {
+            "that starts by itself needs a value in 'environment' for each of its parameters; or say 'manual: true'"
+        } else {
+            return None;
+        },
+    )
+}
+
+fn fault_of_gang(spec: &ServiceSpec, job: &Job) -> Option<&'static str> {
+    if !job.gang {
+        return None;
+    }
+    let slot = SlotId {
+        service: "gang".parse().ok()?,
+        slot: Slot::Replica(0),
+    };
+    let mut volumes = spec.volumes.iter().filter_map(|mount| mount.pinning(&slot));
+    Some(if job.completions > Job::MAX_GANG {
+        "with 'gang' has at most 256 replicas"
+    } else if job.at_once() < job.completions {
+        "with 'gang' runs all its replicas at once; remove 'parallelism'"
+    } else if spec.mode == Mode::Global || spec.policy.is_strict() {
+        "with 'gang' can be neither global nor a singleton"
+    } else if spec.hostname.is_some() {
+        "with 'gang' gets its host names from Dunlin; remove 'hostname', and read DUNLIN_GANG_HOSTS"
+    } else if volumes.any(|volume| volume.replica().is_none()) {
+        "with 'gang' cannot share a volume, which is on one node; give it 'scope: replica', or a network file system"
+    } else {
+        return None;
+    })
 }
 
 fn check_hooks(spec: &ServiceSpec) -> Result<(), SpecFault> {

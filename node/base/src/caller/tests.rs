@@ -89,6 +89,7 @@ fn a_trigger_changes_only_its_own_service() {
     let [own, other] = ["web", "db"].map(|name| ServiceKey::new("shop", name).unwrap());
     let trigger = Caller::image_trigger(own.clone(), "push".to_owned());
     let run = |service| Command::AskRun {
+        ask: Box::default(),
         service,
         run: dunlin_state::model::RunId::Asked(1),
     };

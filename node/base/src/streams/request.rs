@@ -2,7 +2,7 @@
 
 use dunlin_api::{Backup, ExecStart, RecoverOrder, Right};
 use dunlin_runtime::transfer::CopyState;
-use dunlin_state::model::{KeptData, NodeId, ServiceKey, SlotId, VolumeId};
+use dunlin_state::model::{KeptData, NodeId, Parameters, ServiceKey, SlotId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use crate::Caller;
@@ -64,6 +64,8 @@ pub enum StreamRequest {
     /// Resolve a service's tag at its registry and update the service. Older releases close the stream.
     LookAtTag {
         service: ServiceKey,
+        #[serde(default)]
+        parameters: Parameters,
     },
     Certificate(CertificateRequest),
     /// A file of the present upgrade, from an offset on.
@@ -245,7 +247,7 @@ impl StreamRequest {
                 StoredAct::List => Member,
                 StoredAct::Prune { .. } => Remotely(Everywhere, ""),
             },
-            Self::LookAtTag { service } => Webhook(service),
+            Self::LookAtTag { service, .. } => Webhook(service),
             Self::Image { .. }
             | Self::Blob { .. }
             | Self::DescribeImage { .. }

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use dunlin_api::{JobRun, JobSummary};
 use dunlin_core::engine::Engine;
+use dunlin_core::services::scheduled_at;
 use dunlin_state::desired::{Outcome, RunState, Service};
 use dunlin_state::model::{Mode, Outputs, Phase, RunId, ServiceKey};
 use dunlin_state::timetable::Timetable;
 
 use crate::clock::wall_millis;
+
+const LISTED_REQUESTS: usize = 100;
 
 /// The key under which a service's replicas run: its own, or that of the newest run for a job.
 pub fn running(engine: &Engine, key: ServiceKey) -> ServiceKey {
@@ -73,6 +76,12 @@ fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
+/// Why a gang can never start. Other jobs may wait for a larger node to join.
+pub fn impossible_gang(engine: &Engine, key: &ServiceKey) -> Option<String> {
+    let job = engine.desired().services.get(key)?.spec.job.as_ref()?;
+    job.gang.then(|| engine.never_fits(key))?
+}
+
 pub fn summary(engine: &Engine, key: &ServiceKey, service: &Service) -> JobSummary {
     let job = service.spec.job.as_deref();
     let schedule = job.and_then(|job| job.schedule.as_ref());
@@ -82,8 +91,16 @@ pub fn summary(engine: &Engine, key: &ServiceKey, service: &Service) -> JobSumma
     });
     let derived = engine.desired().services.values();
     let derived = derived.filter_map(|s| s.jobs.run.as_ref().filter(|run| run.job == *key));
-    let known = service.jobs.runs.keys().chain(service.jobs.asks.keys());
+    let known = service
+        .jobs
+        .runs
+        .keys()
+        .chain(service.jobs.asks.keys().take(LISTED_REQUESTS));
     let ids: BTreeSet<&RunId> = derived.map(|run| &run.id).chain(known).collect();
+    let listed = ids
+        .iter()
+        .filter(|id| service.jobs.asks.get(id).is_some())
+        .count();
     let mut runs: Vec<JobRun> = ids
         .into_iter()
         .map(|id| run(engine, key, service, id))
@@ -95,11 +112,12 @@ pub fn summary(engine: &Engine, key: &ServiceKey, service: &Service) -> JobSumma
         schedule: schedule.map(|s| format!("{} {}", s.cron, s.timezone)),
         next,
         runs,
+        unlisted: count(service.jobs.asks.len() - listed),
     }
 }
 
-fn run(engine: &Engine, key: &ServiceKey, service: &Service, id: &RunId) -> JobRun {
-    let state = service.jobs.runs.get(id);
+pub fn run(engine: &Engine, key: &ServiceKey, service: &Service, id: &RunId) -> JobRun {
+    let (state, ask) = (service.jobs.state(id), service.ask(id));
     let result = state.and_then(|state| state.result.as_ref());
     let name = id.service(key);
     let claims = engine
@@ -121,15 +139,24 @@ fn run(engine: &Engine, key: &ServiceKey, service: &Service, id: &RunId) -> JobR
     };
     JobRun {
         run: id.to_string(),
-        scheduled_at: match id {
-            RunId::Instant(seconds) => Some(seconds.saturating_mul(1_000)),
-            RunId::Revision(_) | RunId::Asked(_) | RunId::Pre(..) | RunId::Post(..) => None,
-        },
-        since: state.map(|state| state.since),
+        scheduled_at: scheduled_at(id, ask.as_deref()).map(|seconds| seconds.saturating_mul(1_000)),
+        since: id
+            .time()
+            .filter(|_| id.is_asked())
+            .or(state.map(|state| state.since)),
+        started_at: state
+            .and_then(|state| state.started)
+            .or(claims.iter().map(|claim| claim.since).min()),
+        parameters: ask.map(|ask| ask.parameters.clone()).unwrap_or_default(),
         outcome: result.map(|result| result.outcome),
         ended_at: result.map(|result| result.at),
         reason: match result {
             Some(result) => result.reason.clone(),
+            None if name.is_some_and(|name| !engine.desired().services.contains_key(&name))
+                && service.running =>
+            {
+                Some("it waits for earlier runs of its job".to_owned())
+            }
             None => wait.map(|wait| wait.text).or(message),
         },
         active: count(with(Phase::Running)),
@@ -148,5 +175,6 @@ fn outputs(service: &Service, id: &RunId) -> Outputs {
         .filter(|last| last.run == *id);
     let so_far = service.jobs.runs.get(id).map(|run| run.outputs.outputs());
     let last = last.map(|last| &last.outputs);
-    last.or(so_far).cloned().unwrap_or_default()
+    let fed = service.jobs.asks.past(id).map(|past| &past.outputs);
+    last.or(fed).or(so_far).cloned().unwrap_or_default()
 }

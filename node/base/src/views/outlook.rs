@@ -127,7 +127,7 @@ fn of_job(engine: &Engine, key: &ServiceKey, service: &Service) -> Option<Servic
             true => None,
             false => engine.explain(key).and_then(|e| e.cause),
         },
-        halted: failed,
+        halted: failed.or_else(|| jobs::impossible_gang(engine, key).filter(|_| done < wanted)),
         stuck: None,
         undone: None,
         closed_ports: Vec::new(),

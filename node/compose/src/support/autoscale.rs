@@ -27,6 +27,10 @@ pub const AUTOSCALE: Section = Section {
             "time without a connection after which there is no replica, with `min: 0`; default `10m`",
         ),
         yes(
+            "reservations",
+            "bounds within which [reservations follow the use](../guides/resources.md#let-reservations-follow); needs no other key",
+        ),
+        yes(
             "forecast",
             "the period in which the load repeats, such as `1d` or `1w`: replicas are added in advance",
         ),
@@ -45,4 +49,14 @@ pub const TARGETS: Section = Section {
         yes("new_connections", "a second"),
         yes("requests", "a second"),
     ],
+};
+
+pub const BOUNDED: Section = Section {
+    path: "services.<name>.x-dunlin.autoscale.reservations",
+    keys: &[yes("cpus", ""), yes("memory", "")],
+};
+
+pub const BOUNDS: Section = Section {
+    path: "services.<name>.x-dunlin.autoscale.reservations.<name>",
+    keys: &[yes("min", "default 0"), yes("max", "required")],
 };

@@ -50,6 +50,14 @@ pub const SERVICE_DUNLIN: Section = Section {
             "how much each resource counts in the load of nodes",
         ),
         yes(
+            "queue",
+            "the [queue](../guides/queues.md) in which it waits for room",
+        ),
+        yes(
+            "preemptible",
+            "its replicas may be stopped to return room that their queue has borrowed",
+        ),
+        yes(
             "priority",
             "-1000 to 1000, default 0: decides [which replicas are preempted](../guides/placement.md#priorities) when there is no room",
         ),
@@ -178,6 +186,18 @@ pub const JOB: Section = Section {
             "how long logs of a run are kept after its end; default `1h`",
         ),
         yes("manual", "runs only by `dunlin job run`"),
+        yes(
+            "gang",
+            "[all replicas start or none](../guides/queues.md#gangs)",
+        ),
+        yes(
+            "concurrency",
+            "runs that are active at a time, up to 1000; default 16",
+        ),
+        yes(
+            "parameters",
+            "the [variables](../guides/runs.md#parameters) that a webhook may set",
+        ),
     ],
 };
 

@@ -253,7 +253,8 @@ fn scores(
         let found = commitments.victims(service, &call.revision, call.slots, view);
         found.map(|found| found.into_iter().map(|eviction| eviction.score).collect())
     } else {
-        let node = commitments.node_view(view, None);
+        let mut node = commitments.node_view(view, None);
+        node.newcomer = view.cluster.expected_use(service, first);
         marginal_scores(spec, service, &node, call.slots)
     };
     match scores {

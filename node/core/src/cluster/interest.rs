@@ -106,5 +106,6 @@ fn wanted_slots(service: Option<&Service>) -> (u32, BTreeSet<u32>) {
 fn concerns_all(service: &Service) -> bool {
     let rollout = &service.rollout;
     let underway = rollout.previous.is_some() && !rollout.done && !service.is_job();
-    service.jobs.run.is_some() || underway
+    // Every node can work out the order of a queue.
+    service.jobs.run.is_some() || underway || service.is_queued()
 }

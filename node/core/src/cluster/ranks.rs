@@ -8,7 +8,7 @@
 
 use dunlin_state::model::ServiceKey;
 
-use crate::hashing::{mix, service_hash};
+use crate::hashing::{mix, service_hash, text_hash};
 
 /// Number of nodes that stand by to auction a service. The second and third take over when the ones before them do
 /// nothing. All three failing before membership notices is too unlikely to handle.
@@ -41,6 +41,17 @@ impl Rank {
         };
         rank.recount(others);
         rank
+    }
+
+    /// The place of a lone node in the one order that all queues have.
+    pub(super) fn of_queues(me: u64) -> Self {
+        let service = text_hash("queues");
+        Self {
+            service,
+            mine: mix(service, me),
+            ahead: 0,
+            exact: true,
+        }
     }
 
     fn recount(&mut self, others: &[u64]) {

@@ -16,7 +16,7 @@ use dunlin_state::model::{
     Claim, Mode, Phase, Policy, Resources, ServiceKey, ServiceSpec, Slot, SlotId, Strategy,
 };
 
-use crate::placement::{NodeView, Reason, Verdict, judge};
+use crate::placement::{NodeView, Reason, Verdict, amounts_of, judge};
 
 /// Maximum number of candidates, lowest priorities first. Each costs an evaluation of the whole node.
 const MAX_CANDIDATES: usize = 64;
@@ -58,6 +58,8 @@ pub(crate) struct Occupied<'a> {
     pub(crate) claims: &'a [&'a Claim],
     /// Slots that are already being evicted, and so do not count as using capacity.
     pub(crate) going: &'a BTreeSet<SlotId>,
+    /// Slots on room that their queue has borrowed, which may be evicted at equal priority.
+    pub(crate) borrowed: &'a BTreeSet<SlotId>,
 }
 
 impl Occupied<'_> {
@@ -91,8 +93,12 @@ impl Occupied<'_> {
                 Slot::Node(_) => false,
             };
             let goes_anyway = claim.leaving || claim.phase == Phase::Stopping;
-            let takes = claim.resources != Resources::ZERO || !claim.host_ports.is_empty();
-            let may = priority < below && moves && !goes_anyway && takes;
+            let takes = claim.resources != Resources::ZERO
+                || !claim.host_ports.is_empty()
+                || amounts_of(claim, service).gpus > 0;
+            let yields =
+                priority < below || (priority == below && self.borrowed.contains(&claim.slot));
+            let may = yields && moves && !goes_anyway && takes;
             (may && !self.going.contains(&claim.slot)).then(|| Candidate {
                 priority,
                 size: size(claim.resources),

@@ -30,6 +30,7 @@ use crate::commitments::lease::Memory;
 use crate::io::{KnownNodes, NodeConfig, Outbox, Request, Write};
 use crate::planning::prediction::Predictor;
 use crate::planning::rebalance::Rebalancer;
+use crate::queues::Dispatcher;
 use crate::replicas::Reconciler;
 use crate::services::Services;
 use crate::timers::Timers;
@@ -68,6 +69,7 @@ pub struct Controller {
     services: Services,
     auctioneer: Auctioneer,
     bidder: Bidder,
+    dispatcher: Dispatcher,
     predictor: Predictor,
     rebalancer: Rebalancer,
     replicas: Reconciler,
@@ -108,6 +110,7 @@ impl Controller {
             services: Services::new(&start.claims),
             auctioneer: Auctioneer::new(me, boot, seed ^ 1),
             bidder: Bidder::default(),
+            dispatcher: Dispatcher::new(boot),
             predictor: Predictor::default(),
             rebalancer: Rebalancer::new(boot, seed ^ 4, now.mono),
             replicas: Reconciler::new(me, boot, seed, start.parts, now.mono),
@@ -144,6 +147,7 @@ impl Controller {
             self.services.poll_timeout(),
             self.auctioneer.poll_timeout(),
             self.bidder.poll_timeout(),
+            self.dispatcher.poll_timeout(),
             self.predictor.poll_timeout(),
             self.rebalancer.poll_timeout(),
             self.replicas.poll_timeout(),
@@ -198,6 +202,9 @@ impl Controller {
 
     /// Re-evaluates dirty services until none is left, then publishes the changes.
     fn settle(&mut self, now: Now, out: &mut Outbox) {
+        if self.dispatcher.follow(&self.view.cluster, now) {
+            self.dirty.extend(self.view.cluster.watched().cloned());
+        }
         loop {
             self.absorb_own_changes(now);
             self.review_addresses();
@@ -207,6 +214,7 @@ impl Controller {
                 self.review(&service, now, out);
             } else if !self.replicas.pursue_evictions(&self.view, now, out)
                 && !self.replicas.pursue_handovers(&self.view, now, out)
+                && !self.dispatcher.dispatch(&self.view, now, out)
             {
                 break;
             }
@@ -216,6 +224,8 @@ impl Controller {
             let volumes = self.replicas.volumes_mut();
             volumes.report_outdated(&self.view, out);
         }
+        let held = |key: &ServiceKey| self.replicas.commitments.holds_any(key);
+        self.services.recorder.record(held, &self.view, now, out);
         self.services.follow_files(&self.view, now, out);
         self.services.replace_voters(&self.view, now, out);
         self.replicas.review_keys(&self.view, now, out);
@@ -245,8 +255,8 @@ impl Controller {
         // Index the reconciler's changes before the auctioneer runs.
         self.absorb_own_changes(now);
         self.auctioneer.review(service, &self.view, now, out);
-        let held = |key: &ServiceKey| self.replicas.commitments.holds_any(key);
-        let waiting = self.services.review(service, held, &self.view, now, out);
+        self.dispatcher.review(service, &self.view);
+        let waiting = self.services.review(service, &self.view, now, out);
         self.dirty.extend(waiting);
     }
 
@@ -324,6 +334,7 @@ impl Controller {
         self.addresses_changed |= !self.view.address_conflicts.is_empty()
             || own.is_some_and(|own| addresses::may_conflict(&own.report, &register.report));
         if change.roomier {
+            self.dispatcher.changed();
             self.auctioneer.retry_now(now.mono);
             if is_own {
                 self.dirty.extend(self.globals.iter().cloned());
@@ -550,6 +561,7 @@ fn host(config: &NodeConfig, now: Now) -> NodeReport {
         capacity: config.capacity,
         runtimes: config.runtimes.clone(),
         disk_ok: true,
+        queues: true,
         claims: Vec::new(),
         preempted: Vec::new(),
         volumes: Vec::new(),

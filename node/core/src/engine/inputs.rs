@@ -6,16 +6,16 @@ use std::net::SocketAddr;
 use dunlin_gossip::membership::{self, MemberEvent};
 use dunlin_gossip::{overlay, replication};
 use dunlin_state::Now;
-use dunlin_state::desired::{Command, Rules};
+use dunlin_state::desired::{Command, Rejection, Rules};
 use dunlin_state::model::{ClosedPort, Load, NodeId, ServiceKey, StandbyCopy};
 
 use super::{Engine, FORGET_GONE_MS, FORGET_LEFT_MS, OWN_PERSIST, STALL_MS, note};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::voters;
-use crate::handover;
 use crate::io::{Effect, Input, ReportPart, VolumeEvent, Write};
 use crate::secrets::Answer;
 use crate::wire::{PeerMessage, decode};
+use crate::{handover, queues};
 
 /// Minimum milliseconds between warnings about other nodes' messages.
 const COMPLAINT_INTERVAL_MS: u64 = 10_000;
@@ -102,14 +102,7 @@ impl Engine {
                 id,
                 commands,
                 author,
-            } => {
-                let input = replication::Input::Propose {
-                    id,
-                    commands: self.with_proofs(commands),
-                    author,
-                };
-                self.replication_input(input, out);
-            }
+            } => self.propose(id, commands, author, out),
             Input::Persisted(id) => self.on_persisted(id, out),
             Input::PersistFailed { id, reason } => self.on_persist_failed(id, reason, out),
             Input::Runtime(event) => {
@@ -278,6 +271,31 @@ impl Engine {
         let requests = self.controller.set_authority(&rules, self.now);
         self.carry_out(requests, out);
         self.replication_input(replication::Input::Rules(rules), out);
+    }
+
+    fn propose(
+        &mut self,
+        id: replication::ProposalId,
+        commands: Vec<Command>,
+        author: String,
+        out: &mut Vec<Effect>,
+    ) {
+        if let Some((node, what)) = self
+            .earlier_node()
+            .zip(commands.iter().find_map(queues::needs_release))
+        {
+            let result = Err(Rejection::EarlierRelease { node, what });
+            return out.push(Effect::Proposed { id, result });
+        }
+        let commands = self.with_proofs(commands);
+        self.replication_input(
+            replication::Input::Propose {
+                id,
+                commands,
+                author,
+            },
+            out,
+        );
     }
 
     /// Precedes each deploy with a record that the replaced revision has proven itself, if it has. Only claims show

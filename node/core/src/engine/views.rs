@@ -13,7 +13,7 @@ use dunlin_state::desired::{
 };
 use dunlin_state::model::{
     BackupPolicy, ClusterStatus, ItemKey, NodeId, NodeRegister, NodeReport, Phase, PortProblem,
-    ScaleDecision, ServiceKey, ServiceSpec, SlotId, VolumeId,
+    QueueStatus, ScaleDecision, ServiceKey, ServiceSpec, SlotId, VolumeId,
 };
 use dunlin_state::route::RouteTable;
 use dunlin_trust::Credential;
@@ -268,6 +268,20 @@ impl Engine {
     /// Whether the record of a local volume is fully saved to disk.
     pub fn is_volume_saved(&self, volume: &VolumeId) -> bool {
         self.controller.is_volume_saved(volume)
+    }
+
+    pub fn queues(&self) -> Vec<QueueStatus> {
+        self.controller.queues()
+    }
+
+    /// Why no run of a job could start even if nothing else ran.
+    pub fn never_fits(&self, job: &ServiceKey) -> Option<String> {
+        self.controller.never_fits(job)
+    }
+
+    /// The name of a member whose release has no queues.
+    pub fn earlier_node(&self) -> Option<String> {
+        self.controller.earlier_node()
     }
 
     pub fn rebalance_forecast(&self) -> Forecast {

@@ -33,7 +33,7 @@ pub struct Workload {
     pub volumes: BTreeSet<VolumeId>,
     /// Files of bind mounts without which it must not be started.
     pub files: Vec<NeededFiles>,
-    /// Outputs of the jobs that it depends on, as environment variables.
+    /// Further environment variables: outputs of the jobs that it depends on, and those of its run.
     pub given: BTreeMap<String, String>,
     /// Whether it may report outputs itself, as a part of a job.
     pub reports_outputs: bool,
@@ -93,6 +93,13 @@ pub enum RuntimeCommand {
     /// signal that the specification names. Not answered.
     Refresh {
         id: WorkloadId,
+        spec: Arc<ServiceSpec>,
+    },
+    /// Give a running attempt the limits of this specification, and remember its revision; answered by
+    /// [`RuntimeEvent::Resized`].
+    Resize {
+        id: WorkloadId,
+        revision: String,
         spec: Arc<ServiceSpec>,
     },
     /// Replace the deadline of a running attempt. The runtime kills it at the deadline, if possible even when the
@@ -155,6 +162,11 @@ pub enum RuntimeEvent {
         result: Result<(), Obstacle>,
     },
     Started(Running),
+    Resized {
+        id: WorkloadId,
+        revision: String,
+        result: Result<(), String>,
+    },
     StartFailed {
         id: WorkloadId,
         reason: String,

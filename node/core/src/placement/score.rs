@@ -4,7 +4,7 @@
 //! service on the node, preferences, load, and a hash that breaks ties identically on every node. Spreading over labels
 //! is not included, because it depends on other nodes too ([`super::Domains`]).
 
-use dunlin_state::model::{Preferred, ServiceKey, ServiceSpec, Strategy};
+use dunlin_state::model::{DailyUse, Preferred, Resources, ServiceKey, ServiceSpec, Strategy};
 
 use super::{NodeView, facts};
 use crate::hashing::{mix, node_hash, service_hash};
@@ -24,6 +24,10 @@ pub(super) const PREFERENCE_WEIGHT: i64 = LOAD_WEIGHT * FULL_PPM as i64 / 100;
 /// Replicas per core that count as a full node when nothing is reserved: an idle process or container is counted as
 /// about a sixteenth of a core. Only relative sizes matter.
 const REPLICAS_PER_CORE: u64 = 16;
+
+/// The node label with its bandwidth in Mbit/s, and the value without it.
+const BANDWIDTH_LABEL: &str = "bandwidth";
+const USUAL_BANDWIDTH: u64 = 1_000;
 
 /// A full node, in millionths.
 const FULL_PPM: u64 = 1_000_000;
@@ -88,13 +92,22 @@ pub(crate) fn preference_scores(spec: &ServiceSpec, node: &NodeView) -> Preferen
 
 /// How full a node is, in millionths, by its most used resource. Unlike scores, this is the same for all services.
 pub(crate) fn fullness(node: &NodeView) -> u64 {
-    let taken = node.committed.plus(node.offered);
+    fullness_with(node, None)
+}
+
+/// Like [`fullness`], with one more replica that has this reservation and expected use.
+pub(crate) fn fullness_with(node: &NodeView, more: Option<(Resources, Option<&DailyUse>)>) -> u64 {
+    let (reservation, expected) = more.unwrap_or_default();
+    let (taken, network) = node.load_with(reservation, expected);
+    let taken = taken.plus(node.offered);
     let room = u64::from(node.facts.cpus.max(1)) * REPLICAS_PER_CORE;
+    // Use may exceed the capacity, and a move from such a node must show as relief.
     let parts = [
-        fraction_ppm(taken.cpu_millis, node.capacity.cpu_millis),
-        fraction_ppm(taken.memory, node.capacity.memory),
+        share_ppm(taken.cpu_millis, node.capacity.cpu_millis),
+        share_ppm(taken.memory, node.capacity.memory),
         fraction_ppm(taken.disk, node.capacity.disk),
-        fraction_ppm(u64::from(node.replicas()), room),
+        fraction_ppm(u64::from(node.replicas()) + u64::from(more.is_some()), room),
+        network_ppm(network, node),
     ];
     parts.into_iter().max().unwrap_or(0)
 }
@@ -107,13 +120,14 @@ fn small(hash: u64, end: i64) -> i64 {
 /// How full the node would be with one more replica, in millionths: the weighted mean of what is
 /// taken of each resource.
 fn load_after(spec: &ServiceSpec, node: &NodeView) -> i64 {
-    let taken = node.committed.plus(spec.reservation);
+    let (taken, network) = node.load_with(spec.reservation, node.newcomer.as_deref());
     let room = u64::from(node.facts.cpus.max(1)) * REPLICAS_PER_CORE;
     let weights = spec.placement.weights;
     let parts = [
         (
             weights.cpu,
-            fraction_ppm(taken.cpu_millis, node.capacity.cpu_millis),
+            fraction_ppm(taken.cpu_millis, node.capacity.cpu_millis)
+                .max(network_ppm(network, node)),
         ),
         (
             weights.memory,
@@ -130,10 +144,22 @@ fn load_after(spec: &ServiceSpec, node: &NodeView) -> i64 {
     i64::try_from(parts.sum::<u64>() / total.max(1)).unwrap_or(i64::MAX)
 }
 
+fn network_ppm(mbit: u64, node: &NodeView) -> u64 {
+    let bandwidth = node
+        .labels
+        .get(BANDWIDTH_LABEL)
+        .and_then(|text| text.parse().ok());
+    fraction_ppm(mbit, bandwidth.unwrap_or(USUAL_BANDWIDTH))
+}
+
 fn fraction_ppm(part: u64, whole: u64) -> u64 {
+    share_ppm(part, whole).min(FULL_PPM)
+}
+
+fn share_ppm(part: u64, whole: u64) -> u64 {
     if part == 0 {
         return 0;
     }
     let ppm = u128::from(part) * u128::from(FULL_PPM) / u128::from(whole.max(1));
-    u64::try_from(ppm).unwrap_or(FULL_PPM).min(FULL_PPM)
+    u64::try_from(ppm).unwrap_or(u64::MAX)
 }

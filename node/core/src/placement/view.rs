@@ -1,11 +1,12 @@
 //! The node properties that placement uses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{
-    Availability, Claim, Facts, HeldVolume, HostPort, NodeId, NodeReport, Resources, ServiceKey,
-    ServiceSpec,
+    Availability, Claim, DailyUse, Facts, HeldVolume, HostPort, NodeId, NodeReport, Resources,
+    ServiceKey, ServiceSpec,
 };
 
 use crate::cluster::liveness::NodeHealth;
@@ -24,6 +25,10 @@ pub struct NodeView {
     pub committed: Resources,
     /// Resources offered in open auctions; they count as taken.
     pub offered: Resources,
+    /// What replicas are expected to use beyond their reservations.
+    pub unreserved: Option<Box<DailyUse>>,
+    /// What the replica that is being placed is expected to use.
+    pub newcomer: Option<Arc<DailyUse>>,
     /// Host ports taken, including offered ones.
     pub host_ports: BTreeSet<HostPort>,
     /// GPUs that replicas use exclusively, including offered ones.
@@ -77,6 +82,8 @@ impl NodeView {
             capacity: report.capacity,
             committed: Resources::ZERO,
             offered: Resources::ZERO,
+            unreserved: None,
+            newcomer: None,
             host_ports: BTreeSet::new(),
             gpus_reserved: 0,
             gpus_named: BTreeSet::new(),
@@ -96,7 +103,12 @@ impl NodeView {
         self.committed = self.committed.plus(claim.resources);
         self.host_ports.extend(claim.host_ports.iter().copied());
         let known = desired.services.get(&claim.slot.service);
-        if let Some(known) = known {
+        add_unreserved(
+            &mut self.unreserved,
+            claim.expected.as_deref(),
+            claim.resources,
+        );
+        if let Some(known) = known.filter(|_| !claim.phase.has_ended()) {
             // Claims do not list devices, since releases that do not count devices also write claims.
             let spec = known.spec_of(&claim.revision).unwrap_or(&known.spec);
             self.take_gpus(spec);
@@ -121,8 +133,33 @@ impl NodeView {
     pub(crate) fn add_replica(&mut self, service: &ServiceKey, spec: &ServiceSpec) {
         self.committed = self.committed.plus(spec.reservation);
         self.host_ports.extend(spec.host_ports());
+        add_unreserved(
+            &mut self.unreserved,
+            self.newcomer.as_deref(),
+            spec.reservation,
+        );
         self.take_gpus(spec);
         *self.services.entry(service.clone()).or_default() += 1;
+    }
+
+    /// Reservations, and what is used beyond them in the busiest hour, with one more replica. The second value is the
+    /// network traffic in Mbit/s. Replicas that are busy at different hours do not add up.
+    pub(super) fn load_with(
+        &self,
+        reservation: Resources,
+        expected: Option<&DailyUse>,
+    ) -> (Resources, u64) {
+        let mut unreserved = self.unreserved.clone();
+        add_unreserved(&mut unreserved, expected, reservation);
+        let [cpu_millis, mib, network] = unreserved.map_or([0; 3], |daily| daily.peaks());
+        (
+            self.committed.plus(reservation).plus(Resources {
+                cpu_millis,
+                memory: mib << 20,
+                disk: 0,
+            }),
+            network,
+        )
     }
 
     /// Counts the GPUs of one more replica.
@@ -159,4 +196,24 @@ fn files(volumes: &[HeldVolume]) -> BTreeSet<ServiceKey> {
             ServiceKey::new(volume.namespace(), service).ok()
         });
     owners.collect()
+}
+
+fn add_unreserved(
+    sum: &mut Option<Box<DailyUse>>,
+    expected: Option<&DailyUse>,
+    reserved: Resources,
+) {
+    let Some(expected) = expected else { return };
+    let reserved = [reserved.cpu_millis, reserved.memory >> 20, 0]
+        .map(|amount| u32::try_from(amount).unwrap_or(u32::MAX));
+    let rows = sum
+        .get_or_insert_default()
+        .rows_mut()
+        .into_iter()
+        .zip(expected.rows());
+    for ((sums, hours), reserved) in rows.zip(reserved) {
+        for (sum, used) in sums.iter_mut().zip(hours) {
+            *sum = sum.saturating_add(used.saturating_sub(reserved));
+        }
+    }
 }

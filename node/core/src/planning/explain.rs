@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::services::depend::Gate;
 
-use crate::placement::{Domains, NodeView, Reason, Verdict, judge};
+use crate::placement::{Domains, NodeView, Reason, Verdict, fullness, judge};
 use preempted::Preemptions;
 
 /// The state of a service, slot by slot and node by node.
@@ -73,6 +73,8 @@ pub struct NodeExplanation {
     /// The node's score if it fits; otherwise every reason why not, each with its fix
     /// ([`crate::placement::Reason::fix`]).
     pub verdict: Verdict,
+    /// How full the node is in its busiest hour, in millionths, as rebalancing counts it.
+    pub full_ppm: u64,
 }
 
 pub(crate) struct Sources<'a> {
@@ -81,6 +83,8 @@ pub(crate) struct Sources<'a> {
     pub(crate) last_round: Option<&'a LastRound>,
     /// Slots awarded to nodes that have not claimed them yet.
     pub(crate) pending: Vec<(Slot, NodeId)>,
+    /// Where and why it waits in a queue.
+    pub(crate) queued: Option<String>,
     /// Why this node refuses to start a revision, apart from placement.
     pub(crate) own_refusal: &'a dyn Fn(&str) -> Option<Reason>,
 }
@@ -134,6 +138,7 @@ pub(crate) fn explain(key: &ServiceKey, sources: &Sources<'_>) -> Option<Explana
     let cause = wait
         .or_else(|| impossible(service, &slots))
         .or_else(|| unstartable.clone())
+        .or_else(|| sources.queued.clone())
         .or_else(|| cause::cause(&slots, &nodes, Preemptions::of(key, sources).cause()))
         .or(late_update);
     data::keep_apart(service, &slots, &mut nodes);
@@ -324,12 +329,16 @@ fn judge_all(
     domains: &Domains,
 ) -> Vec<NodeExplanation> {
     let project = company::project(key, sources);
+    let expected = sources
+        .cluster
+        .expected_use(key, Slot::Replica(service.replicas));
     let mut nodes: Vec<NodeExplanation> = sources
         .cluster
         .nodes()
         .filter_map(|(node, known)| {
             let report = &known.register.as_ref()?.report;
-            let view = NodeView::of_report(node, report, known.health, sources.desired);
+            let mut view = NodeView::of_report(node, report, known.health, sources.desired);
+            view.newcomer.clone_from(&expected);
             let mut verdict = judge(&service.spec, key, &view);
             if let (Verdict::Fit { score }, Some(project)) = (&mut verdict, &project) {
                 *score = score.saturating_add(project.bonus(&view));
@@ -347,6 +356,7 @@ fn judge_all(
                 health: known.health,
                 silent_since: known.silent_since,
                 verdict,
+                full_ppm: fullness(&view),
             })
         })
         .collect();
@@ -414,6 +424,7 @@ fn summarise(service: &Service, wanted: u32, ready: u32, cause: Option<&str>) ->
     match cause {
         _ if !service.running => "the service is stopped".to_owned(),
         None if service.is_job() => job(service),
+        Some(cause) if service.is_job() && wanted == 0 => format!("a job; {cause}"),
         None => ready_count(ready as usize, wanted as usize),
         Some(cause) => format!("{}; {cause}", ready_count(ready as usize, wanted as usize)),
     }

@@ -12,7 +12,7 @@ pub(crate) mod room;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dunlin_state::desired::{Command, Desired, Rejection, Service, preview};
+use dunlin_state::desired::{Command, Desired, Rejection, Service, is_resize, preview};
 use dunlin_state::model::{
     Claim, Mode, NodeId, Phase, ServiceKey, Slot, SlotId, UpdateOrder, beats,
 };
@@ -297,6 +297,10 @@ impl Planner<'_, '_> {
         let view = self.room.without(node, &claim.slot);
         let serves = claim.phase == Phase::Running && claim.ready;
         let start_first = self.after.update().order == UpdateOrder::StartFirst
+            && !self
+                .after
+                .spec_of(&claim.revision)
+                .is_some_and(|old| is_resize(old, spec))
             && !spec.policy.is_strict()
             && volumes::pin(self.key, spec, claim.slot.slot).is_none();
         match view.map(|view| judge(spec, self.key, &view)) {

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
 use dunlin_state::desired::{Desired, Service};
-use dunlin_state::model::{Availability, NodeId, ServiceKey, Slot};
+use dunlin_state::model::{Availability, NodeId, ServiceKey, Slot, SlotId};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -111,6 +111,8 @@ pub(crate) struct Rebalancer {
     look_at: u64,
     quiet_since: u64,
     attempt: Option<Attempt>,
+    /// The better move of another node that this one waits for, and since when.
+    yields: Option<(SlotId, u64)>,
     avoided: BTreeMap<(ServiceKey, NodeId), u64>,
 }
 
@@ -123,6 +125,7 @@ impl Rebalancer {
             look_at: now.saturating_add(LOOK_MS),
             quiet_since: now,
             attempt: None,
+            yields: None,
             avoided: BTreeMap::new(),
         }
     }
@@ -165,7 +168,7 @@ impl Rebalancer {
         // Add jitter: nodes that search at the same time would count on the same capacity.
         let jitter = self.rng.next_u64() % pause;
         self.look_at = now.mono.saturating_add(pause / 2).saturating_add(jitter);
-        let Some(next) = mode.and_then(|mode| self.choose(mode, view, now)) else {
+        let Some(next) = mode.and_then(|mode| self.next_move(mode, view, now)) else {
             return;
         };
         let key = &next.slot.service;
@@ -199,13 +202,34 @@ impl Rebalancer {
         }
     }
 
-    /// The best move among the services that this node decides for.
-    fn choose(&self, mode: Mode, view: &ClusterView, now: Now) -> Option<Move> {
+    /// This node's best move, once other nodes have had time for a better one. A request moves each replica only once,
+    /// so the order matters where their sizes differ.
+    fn next_move(&mut self, mode: Mode, view: &ClusterView, now: Now) -> Option<Move> {
+        let yielded = self.yields.take();
+        let own = self.choose(mode, false, view, now)?;
+        let is_ordered = mode != Mode::Automatic
+            && view.cluster.knows_use()
+            && view.cluster.alive().len() < 2 * NODES_PER_MOVE;
+        let best = is_ordered
+            .then(|| self.choose(mode, true, view, now))
+            .flatten();
+        let Some(best) = best.filter(|best| best.slot != own.slot) else {
+            return Some(own);
+        };
+        let since = yielded
+            .filter(|(slot, _)| *slot == best.slot)
+            .map_or(now.mono, |(_, since)| since);
+        self.yields = Some((best.slot, since));
+        (now.mono >= since + 2 * ANSWER_MS).then_some(own)
+    }
+
+    /// The best move among the services that this node decides for, or among `all`.
+    fn choose(&self, mode: Mode, all: bool, view: &ClusterView, now: Now) -> Option<Move> {
         let cluster = &view.cluster;
         let desired: &Desired = &view.desired;
         // A move with data is decided by the node that has the data and sends it.
         let decides = |key: &ServiceKey, service: &Service| {
-            takes_data(key, service, desired) || cluster.my_rank(key) == Some(0)
+            all || takes_data(key, service, desired) || cluster.my_rank(key) == Some(0)
         };
         let mut mine = placed(desired)
             .filter(|(key, s)| decides(key, s))
@@ -228,7 +252,7 @@ impl Rebalancer {
                 // So that one request moves each replica once.
                 Mode::Asked(at) => since < at,
             };
-            let is_mine = |node: NodeId| !with_data || node == view.me();
+            let is_mine = |node: NodeId| all || !with_data || node == view.me();
             let rested = held.iter();
             let rested = rested.filter(|(_, (node, claim))| may(claim.since) && is_mine(*node));
             let rested: BTreeSet<u32> = rested.map(|(index, _)| *index).collect();
@@ -253,7 +277,7 @@ impl Rebalancer {
             };
             search.best()
         });
-        moves.reduce(|best, next| if next.gain > best.gain { next } else { best })
+        moves.reduce(|best, next| if next.worth > best.worth { next } else { best })
     }
 
     fn ask(&mut self, next: Move, view: &ClusterView, now: Now, out: &mut Outbox) {

@@ -14,7 +14,10 @@ use super::{Reconciler, Shared, Surroundings, votes};
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::lease::Message;
 use crate::handover::Change;
-use crate::io::{Effect, Event, Outbox, Request, RuntimeCommand, RuntimeEvent, WorkloadId, Write};
+use crate::io::{
+    Effect, Event, Obstacle, Outbox, Request, RuntimeCommand, RuntimeEvent, WorkloadId, Write,
+};
+use crate::placement::Sample;
 use crate::wire::PeerMessage;
 
 /// Maximum endpoints in all claims of a node, including undeclared ones: a quarter of a register's size limit.
@@ -48,14 +51,7 @@ impl Reconciler {
                 id,
                 revision,
                 result,
-            } => {
-                let random = self.shared.random();
-                let Some((replica, mut around)) = self.find(&id.slot, view, now, out) else {
-                    return out.runtime(remove(id));
-                };
-                let next = replica.on_prepared(&id, &revision, result, random, &mut around);
-                self.go_on(&id.slot, next, view, now, out);
-            }
+            } => self.on_prepared(id, &revision, result, view, now, out),
             RuntimeEvent::Started(running) => {
                 match self.current(&running.id, view, now, out) {
                     Some((replica, mut around)) => replica.on_started(running, &mut around),
@@ -90,6 +86,11 @@ impl Reconciler {
                 let outputs = self.take_outputs(outputs);
                 self.on_ended(&id, End { exit, outputs }, view, now, out);
             }
+            RuntimeEvent::Resized {
+                id,
+                revision,
+                result,
+            } => self.on_resized(&id, &revision, result, view, now, out),
             RuntimeEvent::Lost(id) => self.on_ended(&id, End::unknown(), view, now, out),
             RuntimeEvent::Listening {
                 id,
@@ -101,6 +102,54 @@ impl Reconciler {
                 if let Some((replica, mut around)) = self.current(&id.workload, view, now, out) {
                     replica.on_probed(&id, &result, random, &mut around);
                 }
+            }
+        }
+    }
+
+    fn on_prepared(
+        &mut self,
+        id: WorkloadId,
+        revision: &str,
+        result: Result<(), Obstacle>,
+        view: &ClusterView,
+        now: Now,
+        out: &mut Outbox,
+    ) {
+        let random = self.shared.random();
+        let Some((replica, mut around)) = self.find(&id.slot, view, now, out) else {
+            return out.runtime(remove(id));
+        };
+        let next = replica.on_prepared(&id, revision, result, random, &mut around);
+        self.go_on(&id.slot, next, view, now, out);
+    }
+
+    fn on_resized(
+        &mut self,
+        id: &WorkloadId,
+        revision: &str,
+        result: Result<(), String>,
+        view: &ClusterView,
+        now: Now,
+        out: &mut Outbox,
+    ) {
+        if let Some((replica, mut around)) = self.current(id, view, now, out) {
+            let next = replica.on_resized(revision, result, &mut around);
+            self.go_on(&id.slot, next, view, now, out);
+        }
+    }
+
+    /// Takes what replicas have used in the last minute.
+    pub(crate) fn used(
+        &mut self,
+        samples: Vec<(WorkloadId, Sample)>,
+        view: &ClusterView,
+        now: Now,
+        out: &mut Outbox,
+    ) {
+        let mut free = self.commitments.node_view(view, None).free();
+        for (id, sample) in samples {
+            if let Some((replica, mut around)) = self.current(&id, view, now, out) {
+                replica.on_used(sample, &mut free, &mut around);
             }
         }
     }

@@ -45,7 +45,16 @@ impl Reconciler {
             .ok_or(Reason::StaleSpec)?;
         let evictions = &mut self.commitments.evictions;
         for victim in &victims {
-            let text = format!("{victim} is preempted by {slot}, which has a higher priority");
+            let priority = view
+                .desired
+                .services
+                .get(&victim.service)
+                .map(|own| own.spec.policy.priority);
+            let why = match priority == Some(spec.policy.priority) {
+                true => "whose queue takes back its share",
+                false => "which has a higher priority",
+            };
+            let text = format!("{victim} is preempted by {slot}, {why}");
             out.event(victim, true, text);
             evictions.note_preempted(victim, &slot, now.wall);
             self.shared.changes.held.insert(victim.service.clone());

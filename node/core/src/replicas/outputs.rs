@@ -2,25 +2,46 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_state::desired::Service;
 use dunlin_state::model::{
     Condition, Dependency, Mode, RunId, ServiceSpec, SlotId, output_variable,
 };
 
 use crate::cluster::ClusterView;
+use crate::services::jobs::gangs;
 
-/// The environment variables that hold the outputs of awaited jobs.
-pub(super) fn given(spec: &ServiceSpec, view: &ClusterView) -> BTreeMap<String, String> {
+/// The variables beside those of the specification: outputs of awaited jobs, parameters, and the members of a gang.
+pub(super) fn given(
+    slot: &SlotId,
+    spec: &ServiceSpec,
+    view: &ClusterView,
+) -> BTreeMap<String, String> {
+    let own = view.desired.services.get(&slot.service);
     let mut variables = BTreeMap::new();
     for job in awaited_jobs(spec) {
         let service = view.desired.services.get(&job.service);
-        let Some(last) = service.and_then(|service| service.jobs.last_outputs.as_ref()) else {
+        let Some(jobs) = service.map(|service| &service.jobs) else {
             continue;
         };
-        for (name, value) in last.outputs.iter() {
+        let named = own.and_then(|own| jobs.asks.past(awaited_run(own, job)?));
+        let outputs = named
+            .map(|past| &past.outputs)
+            .or(jobs.last_outputs.as_ref().map(|last| &last.outputs));
+        for (name, value) in outputs.iter().flat_map(|outputs| outputs.iter()) {
             variables.insert(output_variable(job.service.name(), name), value.to_owned());
         }
     }
+    if let Some(own) = own {
+        let ask = own.jobs.run.iter().flat_map(|run| &run.ask);
+        variables.extend(ask.flat_map(|ask| ask.parameters.clone()));
+        variables.extend(gangs::variables(slot, own, &view.cluster));
+    }
     variables
+}
+
+/// The run of a dependency that a requested run names.
+pub(super) fn awaited_run<'a>(own: &'a Service, job: &Dependency) -> Option<&'a RunId> {
+    own.jobs.run.as_ref()?.ask.as_ref()?.after.get(&job.service)
 }
 
 /// Whether a replica's outputs file is read. True for parts of runs, but not for hooks, and not for global jobs, where

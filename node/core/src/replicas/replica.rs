@@ -12,6 +12,8 @@
 //! | [`end`] | a failed start or an exit |
 //! | [`decision`], [`stop`] | deciding whether to keep, replace or stop it, and carrying that out |
 //! | [`update`], [`trial`], [`surge`] | changing to the next specification, and proving it |
+//! | [`resize`], [`usage`] | other limits without a restart, and what it is expected to use |
+//! | [`gang`] | starting and ending with the other members of a gang |
 //! | [`adopt`], [`engine`], [`moving`] | adoption after a restart, a missing engine, a move from another node |
 
 mod addresses;
@@ -20,9 +22,11 @@ mod checks;
 mod decision;
 mod end;
 mod engine;
+mod gang;
 mod health;
 mod moving;
 mod ports;
+mod resize;
 mod restart;
 mod settings;
 mod start;
@@ -32,6 +36,7 @@ mod surge;
 mod tests;
 mod trial;
 mod update;
+mod usage;
 mod waits;
 
 use std::sync::Arc;
@@ -45,6 +50,7 @@ use dunlin_state::model::{
 use super::surroundings::Surroundings;
 use crate::cluster::volumes::files;
 use crate::io::{Running, WorkloadId};
+use crate::placement::Meter;
 pub(crate) use decision::forbids_update;
 pub(super) use decision::{done, unwanted};
 pub(super) use end::{End, cut_words, remove};
@@ -119,6 +125,10 @@ pub(crate) struct LocalReplica {
     is_stranded: bool,
     /// How often it has changed its addresses after a conflict.
     renumberings: u32,
+    /// Since when it waits for the other members of its gang.
+    gathers_since: Option<u64>,
+    resize: Option<resize::Resize>,
+    meter: Option<Box<Meter>>,
 }
 
 /// The replica's state, in more detail than its reported [`Phase`].
@@ -216,13 +226,20 @@ impl LocalReplica {
             engineless_since: None,
             is_stranded: false,
             renumberings: 0,
+            gathers_since: None,
+            resize: None,
+            meter: None,
         }
     }
 
     /// A slot that was won just now.
     pub(super) fn new(slot: SlotId, epoch: u64, service: &Service, wall: u64, mono: u64) -> Self {
         let (revision, spec) = service.target(slot.slot);
-        let claim = Claim::won(slot, epoch, revision, spec, wall);
+        let gang = service.gang().map(|gang| gang.restarts);
+        let claim = Claim {
+            gang,
+            ..Claim::won(slot, epoch, revision, spec, wall)
+        };
         let stage = Stage::Waiting { at: mono };
         Self {
             monitor_ms: service.monitor_ms(),
@@ -445,5 +462,7 @@ impl LocalReplica {
         self.claim.resources = Resources::ZERO;
         self.claim.host_ports.clear();
         self.claim.addresses.clear();
+        self.claim.expected = None;
+        self.gathers_since = None;
     }
 }

@@ -59,6 +59,8 @@ pub(crate) struct Conditions {
     failed: bool,
     /// The recorded times of its last run's start and end. Runs scheduled for the same time wait for these.
     runs: (Option<u64>, Option<u64>),
+    /// Changes when a requested run ends, whatever the clock of the recording node says.
+    asked: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -108,14 +110,19 @@ impl<'a> Gate<'a> {
         })
     }
 
+    /// The state of a dependency for this service or run.
+    pub(crate) fn state_for(&self, waiting: &Service, dependency: &Dependency) -> State {
+        instants::state(self.desired, waiting, dependency)
+            .unwrap_or_else(|| self.state(&dependency.service, dependency.condition))
+    }
+
     fn unmet(&self, waiting: &Service, dependency: &Dependency) -> Option<Wait> {
         let Dependency {
             service,
             condition,
             required,
         } = dependency;
-        let state = instants::state(self.desired, waiting, dependency);
-        let state = state.unwrap_or_else(|| self.state(service, *condition));
+        let state = self.state_for(waiting, dependency);
         let (why, in_vain) = match state {
             State::Met => return None,
             State::Failed(_) if !required => return None,
@@ -140,6 +147,11 @@ impl<'a> Gate<'a> {
             rolled_out: self.state(key, Condition::ServiceRolledOut) == State::Met,
             failed: failed(&healthy) || failed(&completed),
             runs: self.last_runs(key),
+            asked: self
+                .desired
+                .services
+                .get(key)
+                .map_or(0, |job| job.jobs.asks.len()),
         }
     }
 

@@ -16,12 +16,14 @@
 mod ahead;
 mod derive;
 mod ends;
+pub(crate) mod gangs;
 mod record;
 mod recorder;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use ahead::Ahead;
+pub use derive::scheduled_at;
 pub(crate) use derive::{Expanded, expand, stand_in};
 pub(crate) use ends::Ends;
 pub(crate) use record::due;

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use dunlin_state::Now;
-use dunlin_state::model::ServiceKey;
+use dunlin_state::model::{NodeId, ServiceKey};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ClusterView};
 use crate::timers::Timers;
 
 /// Milliseconds until a proposed change that has not appeared is proposed again. The disk write may have failed.
@@ -68,13 +68,6 @@ impl Turns {
         has_come
     }
 
-    /// Clears the retry delay, because the missing record differs from the one that was proposed.
-    pub(super) fn renew(&mut self, service: &ServiceKey) {
-        if let Some(turn) = self.known.get_mut(service) {
-            turn.again = 0;
-        }
-    }
-
     /// Ends the turn, because no record is missing any more.
     pub(super) fn end(&mut self, service: &ServiceKey) {
         self.known.remove(service);
@@ -87,4 +80,21 @@ pub(super) fn turn(service: &ServiceKey, cluster: &Cluster) -> u64 {
     let ahead = cluster.ahead_of_me(service).unwrap_or(usize::MAX);
     let ahead = u64::try_from(ahead).unwrap_or(u64::MAX);
     ahead.saturating_mul(TURN_MS).min(LATEST_TURN_MS)
+}
+
+/// Like [`turn`], without waiting for nodes that are known to lack the right.
+pub(super) fn turn_among_writers(service: &ServiceKey, view: &ClusterView) -> u64 {
+    let roles = view
+        .desired
+        .trust
+        .roles
+        .iter()
+        .filter(|(_, record)| record.role.may_write_in(service.namespace()));
+    let writers = roles.map(|(key, _)| NodeId::from_bytes(key.0));
+    let ahead = view.cluster.ahead_among(service, writers.clone()) as u64 * TURN_MS;
+    let unknown = match writers.into_iter().any(|node| node == view.me()) {
+        true => 0,
+        false => turn(service, &view.cluster),
+    };
+    (ahead + unknown).min(LATEST_TURN_MS)
 }

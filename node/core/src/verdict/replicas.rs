@@ -312,6 +312,7 @@ impl<'a> Replicas<'a> {
             desired: &self.view.desired,
             last_round: None,
             pending: Vec::new(),
+            queued: None,
             own_refusal: &own_refusal,
         };
         (self.explained <= MAX_EXPLAINED).then(|| explain(key, &sources))?

@@ -6,7 +6,8 @@ use std::time::Duration;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::host;
 use dunlin_core::engine::Engine;
-use dunlin_core::io::WorkloadId;
+use dunlin_core::io::{ReportPart, WorkloadId};
+use dunlin_core::placement::Sample;
 use dunlin_runtime::{Usage, VolumeRoot, disk_usage};
 use dunlin_state::model::{Phase, ServiceKey, SlotId, VolumeId};
 use futures::future::join_all;
@@ -66,6 +67,19 @@ async fn look(context: &Monitor, history: &History, before: &mut Before) {
         before.volumes.clear();
     }
     let used = replicas(context, before).await;
+    let samples = used.iter().map(|(id, used)| {
+        let network = used.received.max(used.sent) / EVERY.as_secs();
+        (
+            id.clone(),
+            Sample {
+                cpu_millis: used.cpu_millis,
+                memory: used.memory,
+                network,
+            },
+        )
+    });
+    // A busy engine misses one minute of an hour's mean.
+    let _busy = context.engine.report(ReportPart::Used(samples.collect()));
     let ticks = host::cpu_ticks();
     let cpu_millis = ticks
         .zip(before.host)

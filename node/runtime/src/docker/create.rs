@@ -108,7 +108,7 @@ fn environment(workload: &Workload) -> Vec<String> {
         .collect()
 }
 
-fn limits(limit: Resources) -> HostConfig {
+pub(super) fn limits(limit: Resources) -> HostConfig {
     let cpus = std::thread::available_parallelism().map_or(u64::MAX, |n| n.get() as u64);
     // The engine refuses a limit above what the host has, which would limit nothing anyway.
     let cpu = (limit.cpu_millis > 0 && limit.cpu_millis < cpus.saturating_mul(1000))

@@ -1,4 +1,4 @@
-//! Tracks containers that are reused after a user-requested restart.
+//! Tracks containers that are reused after a user-requested restart, or were resized.
 //!
 //! Such a restart gives the service a new revision, so that its replicas restart one after another. Their containers
 //! were created for the previous revision, and labels cannot be changed. Nothing else differs, however, and the

@@ -163,6 +163,22 @@ impl CgroupPlan {
         failed
     }
 
+    /// Changes the limits of a group that has processes.
+    pub(crate) fn resize(&mut self, limit: Resources) -> io::Result<()> {
+        if (limit.memory == 0 && self.memory > 0) || (limit.cpu_millis == 0 && self.cpu_millis > 0)
+        {
+            return Err(io::Error::other("a limit is removed"));
+        }
+        if let Group::V1 { memory, .. } = &self.group {
+            // The limit of memory cannot be raised above that of memory and swap.
+            let _ = fs::write(memory.join("memory.memsw.limit_in_bytes"), "-1");
+        }
+        (self.cpu_millis, self.memory) = (limit.cpu_millis, limit.memory);
+        self.apply_limits()
+            .pop()
+            .map_or(Ok(()), |fault| Err(io::Error::other(fault)))
+    }
+
     fn limit_memory(&self) -> io::Result<()> {
         let bytes = self.memory.to_string();
         match &self.group {

@@ -6,9 +6,9 @@ use axum::extract::{Path, Query, State};
 use axum::response::IntoResponse;
 use dunlin_api::{
     AlertList, BackupList, BackupTargetList, ClusterStatus, Convergence, ErrorBody, EventQuery,
-    Explanation, History, LogQuery, Node, NodeList, NodeQuery, ReplicaList, RevisionList, Right,
-    RouteList, RouteQuery, ServiceDetail, ServiceList, StatsQuery, StatsRecord, VolumeList, op,
-    routes,
+    Explanation, History, LogQuery, Node, NodeList, NodeQuery, QueueList, ReplicaList,
+    RevisionList, Right, RouteList, RouteQuery, ServiceDetail, ServiceList, StatsQuery,
+    StatsRecord, VolumeList, op, routes,
 };
 use dunlin_panel::{
     EventFilter, Events, LogFilter, Nodes, Overview, Past, Service, Updates, Volumes,
@@ -114,13 +114,14 @@ pub(super) async fn overview(
     Query(asked): Query<Asked>,
 ) -> Answer<impl IntoResponse> {
     let api = &reader.api;
-    let (nodes, services, status, replicas, volumes, used) = tokio::join!(
+    let (nodes, services, status, replicas, volumes, used, queues) = tokio::join!(
         reader.nodes(),
         api.get::<ServiceList>(op::Services::PATH),
         api.get::<ClusterStatus>(op::Status::PATH),
         api.get::<ReplicaList>(op::Replicas::PATH),
         api.get::<VolumeList>(op::Volumes::PATH),
         reader.used(None),
+        api.get::<QueueList>(op::Queues::PATH),
     );
     let services = reader.or_trouble(services)?.services;
     let found = lock(&panel.kept.found);
@@ -137,6 +138,7 @@ pub(super) async fn overview(
         volumes: reader.or_trouble(volumes)?.volumes,
         used,
         newer,
+        queues: reader.or_trouble(queues)?.queues,
         filter: asked.q,
     };
     Ok(html(screen.page(&reader.frame)))

@@ -120,8 +120,11 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
             image::describe(images, stream, order).await;
         }
         StreamRequest::StoredImages { act } => stored::serve(images, stream, act).await,
-        StreamRequest::LookAtTag { service } => {
-            tags::look_at_tag(services, stream, service, caller.author()).await;
+        StreamRequest::LookAtTag {
+            service,
+            parameters,
+        } => {
+            tags::look_at_tag(services, stream, service, parameters, caller.author()).await;
         }
         StreamRequest::Program { digest, offset } => {
             dunlin_members::upgrade::serve(&subjects.members, stream, &digest, offset).await;

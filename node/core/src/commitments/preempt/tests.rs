@@ -78,6 +78,7 @@ impl Node {
             bare: &self.bare,
             claims: &claims,
             going: &BTreeSet::new(),
+            borrowed: &BTreeSet::new(),
         };
         let spec = spec(cpu, priority);
         evictions(&key("new"), &spec, &spec.policy, occupied, slots)

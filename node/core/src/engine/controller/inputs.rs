@@ -21,6 +21,7 @@ use crate::cluster::liveness::Heard;
 use crate::commitments::lease;
 use crate::io::{Effect, Event, Outbox, ReportPart, RuntimeEvent};
 use crate::placement::Reason;
+use crate::queues::Dispatcher;
 use crate::{handover, secrets};
 
 /// Milliseconds before a failed write of the volume list is retried.
@@ -96,6 +97,9 @@ impl Controller {
                 if self.rebalancer.asked(round) =>
             {
                 self.on_move_answer(from, &message, now, out);
+            }
+            _ if Dispatcher::has_asked(&message) => {
+                self.dispatcher.handle(from, message, view, now, out)
             }
             Message::Bid { .. } | Message::Refusal { .. } | Message::AwardRefused { .. } => {
                 auctioneer.handle(from, message, view, now, out);
@@ -320,6 +324,7 @@ impl Controller {
             ReportPart::Waiting(hosts) => host.waiting = hosts,
             ReportPart::Floating(addresses) => host.floating = addresses,
             ReportPart::Upgrade(upgrade) => host.upgrade = upgrade,
+            ReportPart::Used(samples) => self.replicas.used(samples, &self.view, now, &mut out),
         }
         self.publish_own(now);
         self.settle(now, &mut out);

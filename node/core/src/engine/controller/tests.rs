@@ -23,6 +23,7 @@ pub(crate) mod test_cluster;
 mod together;
 mod unwell;
 mod updating;
+mod usage;
 mod verdicts;
 mod volumes;
 mod windows;

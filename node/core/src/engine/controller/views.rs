@@ -6,8 +6,8 @@ use std::sync::Arc;
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Desired, Rejection};
 use dunlin_state::model::{
-    BackupPolicy, Claim, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport, Resources,
-    ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange, VolumeId,
+    BackupPolicy, Claim, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport, QueueStatus,
+    Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange, VolumeId,
 };
 use dunlin_state::route::{self, Contact, RouteTable};
 
@@ -19,6 +19,7 @@ use crate::planning::explain::{Explanation, Sources, explain};
 use crate::planning::plan::{Plan, plan};
 use crate::planning::rebalance::{Forecast, forecast};
 use crate::planning::standby::{Copied, wanted};
+use crate::queues;
 use crate::replicas::quorum;
 use crate::secrets::recipients;
 use crate::services::backups::{self, DueBackup};
@@ -112,6 +113,7 @@ impl Controller {
     /// Explains a service's state; `None` if there is no such service.
     pub fn explain(&self, service: &ServiceKey, now: u64) -> Option<Explanation> {
         let sources = Sources {
+            queued: queues::explain(service, &self.view),
             cluster: &self.view.cluster,
             desired: &self.view.desired,
             last_round: self.auctioneer.last_round(service),
@@ -130,6 +132,26 @@ impl Controller {
     pub fn waits_for(&self, key: &ServiceKey) -> Option<Wait> {
         let service = self.view.desired.services.get(key)?;
         Gate::of(&self.view).wait(key, service)
+    }
+
+    pub fn queues(&self) -> Vec<QueueStatus> {
+        queues::status(&self.view)
+    }
+
+    /// Why no run of a job could start even if nothing else ran.
+    pub fn never_fits(&self, key: &ServiceKey) -> Option<String> {
+        queues::never_fits(key, self.view.desired.services.get(key)?, &self.view)
+    }
+
+    /// The name of a member whose release has no queues.
+    pub fn earlier_node(&self) -> Option<String> {
+        let removed = &self.view.desired.trust.revoked;
+        let node = self
+            .view
+            .cluster
+            .earlier()
+            .find(|node| !removed.keys().any(|key| key.0 == *node.as_bytes()))?;
+        Some(self.view.name(node))
     }
 
     /// Whether the current specification of a service has proven itself everywhere.

@@ -25,6 +25,7 @@ pub(super) fn best(
                 bare,
                 claims: &claims,
                 going: &BTreeSet::new(),
+                borrowed: &BTreeSet::new(),
             };
             let Seeker {
                 service: key, spec, ..

@@ -2,9 +2,10 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dunlin_state::desired::Desired;
-use dunlin_state::model::{Claim, NodeId, ServiceKey, ServiceSpec, SlotId};
+use dunlin_state::model::{Claim, DailyUse, NodeId, ServiceKey, ServiceSpec, Slot, SlotId};
 
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
@@ -18,6 +19,7 @@ const MAX_REFUSALS: usize = 64;
 pub(crate) struct FreeCapacity<'d> {
     desired: &'d Desired,
     places: BTreeMap<NodeId, Place>,
+    expected: BTreeMap<SlotId, Arc<DailyUse>>,
 }
 
 /// A slot that needs a node.
@@ -59,10 +61,30 @@ impl<'d> FreeCapacity<'d> {
             let view = filled(&bare, &claims, desired);
             Some((node, Place { bare, claims, view }))
         });
+        let claims = cluster
+            .registers()
+            .flat_map(|register| &register.report.claims);
+        let expected =
+            claims.filter_map(|claim| Some((claim.slot.clone(), claim.expected.clone()?)));
         Self {
             desired,
             places: places.collect(),
+            expected: expected.collect(),
         }
+    }
+
+    /// What a new replica of the slot would inherit.
+    pub(crate) fn expected(&self, service: &ServiceKey, slot: Slot) -> Option<&Arc<DailyUse>> {
+        let id = |slot| SlotId {
+            service: service.clone(),
+            slot,
+        };
+        let mut others = self
+            .expected
+            .range(id(Slot::Replica(0))..=id(Slot::Replica(u32::MAX)));
+        self.expected
+            .get(&id(slot))
+            .or_else(|| Some(others.next()?.1))
     }
 
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
@@ -148,7 +170,16 @@ impl<'d> FreeCapacity<'d> {
             if !seeker.may_go(*node) {
                 return None;
             }
-            match judge(seeker.spec, seeker.service, &place.view) {
+            let newcomer = self.expected(seeker.service, Slot::Replica(0)).cloned();
+            let view = newcomer.is_some().then(|| NodeView {
+                newcomer,
+                ..place.view.clone()
+            });
+            match judge(
+                seeker.spec,
+                seeker.service,
+                view.as_ref().unwrap_or(&place.view),
+            ) {
                 Verdict::Fit { score } => {
                     let data = seeker.data.as_ref();
                     let bonus = data.map_or(0, |data| data.bonus(&place.view));
@@ -182,8 +213,12 @@ impl<'d> FreeCapacity<'d> {
     }
 
     pub(crate) fn take(&mut self, node: NodeId, slot: SlotId, revision: &str, spec: &ServiceSpec) {
+        let expected = self.expected(&slot.service, slot.slot).cloned();
         if let Some(place) = self.places.get_mut(&node) {
-            let claim = Claim::won(slot, 0, revision, spec, 0);
+            let claim = Claim {
+                expected,
+                ..Claim::won(slot, 0, revision, spec, 0)
+            };
             place.view.add_claim(&claim, self.desired);
             place.claims.push(claim);
         }

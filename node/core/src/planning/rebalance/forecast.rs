@@ -115,7 +115,7 @@ fn best(
         };
         search.best()
     });
-    moves.reduce(|best, next| if next.gain > best.gain { next } else { best })
+    moves.reduce(|best, next| if next.worth > best.worth { next } else { best })
 }
 
 fn uses(room: &FreeCapacity<'_>) -> BTreeMap<NodeId, (u32, u64)> {

@@ -18,11 +18,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Service};
-use dunlin_state::model::{Claim, NodeId, ServiceKey, Slot, SlotId, Strategy};
+use dunlin_state::model::{NodeId, ServiceKey, Slot, SlotId, Strategy};
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{has_own_files, takes_data};
-use crate::placement::{Domains, NodeView, Verdict, fullness, preference_scores};
+use crate::placement::{Domains, NodeView, Verdict, fullness, fullness_with, preference_scores};
 use crate::planning::plan::room::FreeCapacity;
 
 /// The cost of sharing a node with a replica of the same service, in preference weights.
@@ -62,6 +62,9 @@ pub struct Move {
     pub from: NodeId,
     pub to: NodeId,
     pub gain: Gain,
+    /// Orders moves. For room it is the relief of the fuller of both nodes, so that large replicas move first and small
+    /// ones even out the rest.
+    pub(super) worth: (Gain, Gain),
 }
 
 pub(super) struct Search<'a, 'd> {
@@ -94,6 +97,8 @@ struct Source<'a> {
     node: NodeId,
     view: &'a NodeView,
     without: NodeView,
+    /// How much emptier the node is without it, in millionths.
+    relief: u64,
     domains: Domains,
 }
 
@@ -106,12 +111,20 @@ impl Search<'_, '_> {
                 let Some(gain) = self.gain(&source, target) else {
                     continue;
                 };
-                if best.as_ref().is_none_or(|known| gain > known.gain) {
+                let worth = match gain {
+                    Gain::Room(room) => {
+                        Gain::Room(room.min(i64::try_from(source.relief).unwrap_or(room)))
+                    }
+                    other => other,
+                };
+                let worth = (worth, gain);
+                if best.as_ref().is_none_or(|known| worth > known.worth) {
                     best = Some(Move {
                         slot: source.slot.clone(),
                         from: source.node,
                         to: target.node,
                         gain,
+                        worth,
                     });
                 }
             }
@@ -139,7 +152,7 @@ impl Search<'_, '_> {
                     node,
                     view,
                     replicas: self.replicas(view),
-                    full: fullness(&self.with_one_more(view)),
+                    full: self.with_one_more(view, Slot::Replica(0)),
                 }),
                 Verdict::Refused(_) => None,
             }
@@ -150,13 +163,15 @@ impl Search<'_, '_> {
         targets
     }
 
-    fn with_one_more(&self, view: &NodeView) -> NodeView {
-        let mut view = view.clone();
-        let spec = &self.service.spec;
-        let slot = self.slot(0);
-        let claim = Claim::won(slot, 0, &self.service.revision, spec, 0);
-        view.add_claim(&claim, self.desired);
-        view
+    fn with_one_more(&self, view: &NodeView, slot: Slot) -> u64 {
+        let (spec, expected) = (&self.service.spec, self.room.expected(self.key, slot));
+        fullness_with(
+            view,
+            Some((
+                spec.settled_reservation(expected.map(AsRef::as_ref)),
+                expected.map(AsRef::as_ref),
+            )),
+        )
     }
 
     fn slot(&self, index: u32) -> SlotId {
@@ -192,6 +207,7 @@ impl Search<'_, '_> {
                 false => self.room.domains(&self.service.spec, others),
             };
             Some(Source {
+                relief: fullness(view).saturating_sub(fullness(&without)),
                 slot,
                 node,
                 view,
@@ -231,9 +247,9 @@ impl Search<'_, '_> {
         let crowd = self.replicas(&source.without) - target.replicas;
         let crowd = if spreads { crowd * COMPANY_WEIGHT } else { 0 };
         let company = crowd + there.node - here.node;
-        let (full, left) = (fullness(source.view), fullness(&source.without));
-        let relieved = full.saturating_sub(left) >= LEAST_RELIEF_PPM;
-        let room = full.saturating_sub(target.full);
+        let relieved = source.relief >= LEAST_RELIEF_PPM;
+        let room =
+            fullness(source.view).saturating_sub(self.with_one_more(target.view, source.slot.slot));
         match () {
             () if even > 0 => Some(Gain::Evenness(even)),
             () if even < 0 => None,

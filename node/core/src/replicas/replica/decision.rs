@@ -53,7 +53,10 @@ impl LocalReplica {
         {
             return Decision::Halt(why, true);
         }
-        let decision = match self.gives_up_move(view) {
+        let decision = match self
+            .gives_up_move(view)
+            .or_else(|| self.leaves_gang(view, now))
+        {
             Some(why) => Decision::Stop(why),
             None => decide(self, evicted, view, node),
         };
@@ -219,12 +222,13 @@ fn update(
     {
         return Decision::AwaitQuorum(why);
     }
-    if let Some(decision) = surge::step(held, service, view, &node) {
+    let resizes = held.may_resize(service);
+    if !resizes && let Some(decision) = surge::step(held, service, view, &node) {
         return decision;
     }
     let (_, spec) = service.target(claim.slot.slot);
     match judge(spec, &claim.slot.service, &node()) {
-        Verdict::Fit { .. } if goes_elsewhere(held, service, view) => go(
+        Verdict::Fit { .. } if !resizes && goes_elsewhere(held, service, view) => go(
             held,
             service,
             view,

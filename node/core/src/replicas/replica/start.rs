@@ -36,6 +36,7 @@ impl LocalReplica {
                 self.claim.trial = Trial::Proven;
             }
         }
+        self.claim.expected = around.view.cluster.expected_use(&slot.service, slot.slot);
         if let Some(from) = moved_from {
             self.set_moving(from, around.now.mono);
         }
@@ -101,7 +102,10 @@ impl LocalReplica {
             self.stage = Stage::Waiting { at };
             return;
         }
-        if let Some(why) = self.spent(around) {
+        if let Some(why) = self
+            .spent(around)
+            .or_else(|| self.is_interrupted(around.view))
+        {
             return self.fail_run(&why, around);
         }
         self.claim_addresses(around);
@@ -143,7 +147,7 @@ impl LocalReplica {
         Workload {
             revision: revision.to_owned(),
             spec: Arc::clone(spec),
-            given: outputs::given(spec, view),
+            given: outputs::given(&id.slot, spec, view),
             reports_outputs: outputs::reports_outputs(&id.slot, spec),
             node_name: view.host.name.clone(),
             node: view.me(),

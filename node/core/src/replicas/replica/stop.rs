@@ -72,6 +72,7 @@ impl LocalReplica {
             around.save();
         }
         self.follow_round(around);
+        self.follow_gang(around);
         self.follow_update(around);
         self.note_recorded(around.view);
         self.look_at_move(around);
@@ -184,6 +185,12 @@ impl LocalReplica {
 
     fn replace(&mut self, service: &Service, around: &mut Surroundings<'_>) {
         let is_early = self.is_too_early(service, around);
+        if self.may_resize(service) {
+            if !is_early {
+                self.resize(service, around);
+            }
+            return self.keep(around);
+        }
         if !self.is_prepared(service, around) {
             // The replica keeps running until the update is prepared.
             return self.keep(around);

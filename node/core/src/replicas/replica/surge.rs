@@ -115,7 +115,9 @@ pub(super) fn step(
 
 /// Whether a replica serves with a specification that is not wanted any more.
 fn is_outdated(held: &LocalReplica, service: &Service) -> bool {
-    held.serves() && !service.allows(held.claim.slot.slot, &held.claim.revision)
+    held.serves()
+        && !service.allows(held.claim.slot.slot, &held.claim.revision)
+        && !held.may_resize(service)
 }
 
 /// Whether every other node permanently refuses the service, as far as this node knows. A silent node may be back soon.

@@ -13,7 +13,7 @@ use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::lease::parts::Fate;
 use crate::placement::resolve_runtime;
-use crate::replicas::outputs::awaited_jobs;
+use crate::replicas::outputs::{awaited_jobs, awaited_run};
 use crate::replicas::surroundings::Shared;
 use crate::replicas::volumes::Lack;
 use crate::replicas::votes::Votes;
@@ -54,6 +54,7 @@ impl LocalReplica {
     pub(super) fn has_to_wait(&mut self, around: &mut Surroundings<'_>) -> bool {
         self.review_succession(around);
         self.is_barred(around)
+            || self.awaits_gang(around)
             || self.lacks_files(around)
             || self.lacks_outputs(around.view, around.now)
             || self.lacks_volumes(around)
@@ -61,7 +62,7 @@ impl LocalReplica {
             || self.waits_for_engine(around)
     }
 
-    fn wait(&mut self, why: &str, at: u64) {
+    pub(super) fn wait(&mut self, why: &str, at: u64) {
         self.say(why);
         self.stage = Stage::Waiting { at };
     }
@@ -117,8 +118,11 @@ impl LocalReplica {
             let gate = Gate::of(view);
             awaited_jobs(spec).find_map(|job| {
                 let known = view.desired.services.get(&job.service)?;
-                let has_outputs = known.jobs.last_outputs.is_some() || !known.is_job();
-                match gate.state(&job.service, job.condition) {
+                let own = view.desired.services.get(&self.claim.slot.service)?;
+                // The outputs of another run are no substitute for those of the run that it names.
+                let has_outputs = (known.jobs.last_outputs.is_some() || !known.is_job())
+                    && awaited_run(own, job).is_none();
+                match gate.state_for(own, job) {
                     State::Met => None,
                     State::Waiting(why) => (!has_outputs || now.mono < until).then_some((job, why)),
                     State::Failed(_) if !job.required => None,

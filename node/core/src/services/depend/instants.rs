@@ -1,9 +1,9 @@
 //! Dependencies between scheduled runs.
 //!
 //! A nightly load that follows a nightly export needs the same night's data. So if the dependency is also scheduled at
-//! a run's time, only the dependency's run for that time counts.
+//! a run's time, only the dependency's run for that time counts. A requested run names the runs that count.
 
-use dunlin_state::desired::{Desired, Outcome, Service};
+use dunlin_state::desired::{Desired, Outcome, RunState, Service};
 use dunlin_state::model::{Condition, Dependency, RunId};
 use dunlin_state::timetable::Timetable;
 
@@ -15,7 +15,22 @@ pub(super) fn state(
     waiting: &Service,
     dependency: &Dependency,
 ) -> Option<State> {
-    let id = waiting.jobs.run.as_ref().map(|run| &run.id)?;
+    let own = waiting.jobs.run.as_ref()?;
+    if let Some(id) = own
+        .ask
+        .as_ref()
+        .and_then(|ask| ask.after.get(&dependency.service))
+    {
+        let jobs = &desired.services.get(&dependency.service)?.jobs;
+        return match jobs.state(id) {
+            Some(run) => Some(of_run(run, dependency, &id.to_string())),
+            None => jobs
+                .asks
+                .get(id)
+                .map(|_| State::Waiting(format!("its run {id} has not ended"))),
+        };
+    }
+    let id = &own.id;
     let RunId::Instant(seconds) = id else {
         return None;
     };
@@ -44,24 +59,26 @@ pub(super) fn state(
             () => None,
         };
     };
-    let succeeds = match dependency.condition {
-        Condition::ServiceCompletedSuccessfully => false,
-        Condition::ServiceStarted | Condition::ServiceHealthy | Condition::ServiceRolledOut => true,
-    };
+    Some(of_run(run, dependency, "of the same time"))
+}
+
+fn of_run(run: &RunState, dependency: &Dependency, which: &str) -> State {
     let Some(result) = &run.result else {
-        return Some(match succeeds {
-            true => State::Met,
-            false => State::Waiting("its run of the same time has not ended".to_owned()),
-        });
+        return match dependency.condition {
+            Condition::ServiceCompletedSuccessfully => {
+                State::Waiting(format!("its run {which} has not ended"))
+            }
+            Condition::ServiceStarted | Condition::ServiceHealthy | Condition::ServiceRolledOut => {
+                State::Met
+            }
+        };
     };
     let how = match result.outcome {
-        Outcome::Succeeded => return Some(State::Met),
+        Outcome::Succeeded => return State::Met,
         Outcome::Failed => "has failed",
         Outcome::Cancelled => "was cancelled",
     };
     let why = result.reason.as_deref().unwrap_or_default();
     let colon = if why.is_empty() { "" } else { ": " };
-    Some(State::Failed(format!(
-        "its run of the same time {how}{colon}{why}"
-    )))
+    State::Failed(format!("its run {which} {how}{colon}{why}"))
 }

@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dunlin_state::desired::{Desired, Jobs, Outcome, Run, RunResult, Service};
+use dunlin_state::desired::{
+    ASKS_PER_CHANGE, Ask, Desired, Jobs, Outcome, Run, RunResult, Service,
+};
 use dunlin_state::model::{
     CatchUp, Condition, Dependency, Hook, Hooks, Job, Mode, Overlap, RestartCondition,
     RestartPolicy, RunId, Schedule, ServiceKey, ServiceSpec,
 };
 use dunlin_state::timetable::Timetable;
 
-use super::{BEGIN_WITHIN_MS, LOOK_AGAIN_MS, MAX_ACTIVE};
+use super::{BEGIN_WITHIN_MS, LOOK_AGAIN_MS, MAX_ACTIVE, gangs};
 
 /// Desired state with the runs of jobs added.
 pub(crate) struct Expanded {
@@ -29,9 +31,10 @@ pub(crate) struct Runs {
 }
 
 /// Adds the runs of all jobs. `held` says whether this node holds a slot of a run: a run that has started here
-/// continues, whether or not it could be recorded.
+/// continues, whether or not it could be recorded. `before` is the previous result.
 pub(crate) fn expand(
     desired: &Arc<Desired>,
+    before: &Desired,
     wall: u64,
     held: impl Fn(&ServiceKey) -> bool,
 ) -> Expanded {
@@ -56,9 +59,14 @@ pub(crate) fn expand(
         let ended = kept(service, wall);
         let ends = ended.values().copied().chain(runs.again);
         again = ends.filter(|at| *at > wall).fold(again, u64::min);
+        let is_unchanged = before
+            .services
+            .get(key)
+            .is_some_and(|known| known.spec == service.spec);
         for run in runs.active.iter().chain(ended.keys().copied()) {
             if let Some(name) = run.service(key) {
-                services.insert(name, stand_in(key, service, run));
+                let known = before.services.get(&name).filter(|_| is_unchanged);
+                services.insert(name, renew(known, key, service, run));
             }
         }
     }
@@ -85,12 +93,25 @@ pub(crate) fn runs(service: &Service, wall: u64, held: impl Fn(&RunId) -> bool) 
         return found;
     }
     let jobs = &service.jobs;
-    let open = |id: &RunId| jobs.runs.get(id).is_none_or(|run| run.result.is_none());
+    let open = |id: &RunId| jobs.result(id).is_none();
+    let concurrency = service
+        .spec
+        .job
+        .as_deref()
+        .map_or(MAX_ACTIVE, Job::concurrency);
+    let is_wanted = |id: &&RunId| id.is_asked() && open(id);
+    let cancelled = jobs
+        .asks
+        .cancelled()
+        .filter(is_wanted)
+        .take(ASKS_PER_CHANGE);
+    // A few more than may be active, since a late request may be older than runs that have begun.
     let asked = jobs
         .asks
-        .iter()
-        .filter(|(id, _)| matches!(id, RunId::Asked(_)));
-    found.active.extend(asked.map(|(id, _)| id.clone()));
+        .keys()
+        .filter(is_wanted)
+        .take(concurrency + MAX_ACTIVE);
+    found.active.extend(asked.chain(cancelled).cloned());
     // A started run continues even if the schedule or the revision has changed.
     found.active.extend(jobs.runs.keys().cloned());
     let own = RunId::Revision(service.revision.clone());
@@ -101,7 +122,9 @@ pub(crate) fn runs(service: &Service, wall: u64, held: impl Fn(&RunId) -> bool) 
         RunId::Revision(_) => *id == own,
         RunId::Pre(..) => Some(id) == pre.as_ref(),
         RunId::Post(..) => Some(id) == post.as_ref(),
-        RunId::Instant(_) | RunId::Asked(_) => true,
+        RunId::Instant(_) => true,
+        // Without its request it would lack its parameters.
+        RunId::Asked(_) => jobs.asks.get(id).is_some(),
     });
     let due = service.spec.job.as_deref().map(|job| (job, &job.schedule));
     match due {
@@ -116,15 +139,10 @@ pub(crate) fn runs(service: &Service, wall: u64, held: impl Fn(&RunId) -> bool) 
     let schedule = due.and_then(|(_, schedule)| schedule.as_ref());
     let most = match schedule.map(|schedule| schedule.overlap) {
         Some(Overlap::Forbid) => 1,
-        Some(Overlap::Allow | Overlap::Replace) | None => MAX_ACTIVE,
+        Some(Overlap::Allow | Overlap::Replace) | None => concurrency,
     };
     hold_back(jobs, most, held, &mut found);
     found
-}
-
-/// Whether a user has cancelled the run.
-fn is_cancelled(jobs: &Jobs, id: &RunId) -> bool {
-    jobs.asks.get(id).is_some_and(|ask| ask.cancelled)
 }
 
 /// Limits the active runs to `most`. Started runs stay, and the remaining places go to the earliest waiting runs,
@@ -132,11 +150,13 @@ fn is_cancelled(jobs: &Jobs, id: &RunId) -> bool {
 fn hold_back(jobs: &Jobs, most: usize, held: impl Fn(&RunId) -> bool, found: &mut Runs) {
     let (begun, others): (BTreeSet<RunId>, BTreeSet<RunId>) = std::mem::take(&mut found.active)
         .into_iter()
-        .partition(|id| jobs.runs.contains_key(id) || held(id) || is_cancelled(jobs, id));
+        .partition(|id| jobs.runs.contains_key(id) || held(id) || jobs.asks.is_cancelled(id));
     let room = most.saturating_sub(begun.len());
     found.active = begun;
     let mut others: Vec<RunId> = others.into_iter().collect();
-    others.sort_by_key(time_of);
+    // Past instants must not make the schedule miss its present one.
+    let is_past = |id: &RunId| jobs.asks.get(id).is_some_and(|ask| ask.instant.is_some());
+    others.sort_by_cached_key(|id| (is_past(id), id.time()));
     found.active.extend(others.into_iter().take(room));
 }
 
@@ -180,18 +200,26 @@ fn thin_out(overlap: Overlap, found: &mut Runs) {
     if overlap != Overlap::Replace {
         return;
     }
-    let newest = found.active.iter().filter_map(time_of).max();
+    let newest = found.active.iter().filter_map(RunId::time).max();
     let (replaced, active) = std::mem::take(&mut found.active)
         .into_iter()
-        .partition(|id| time_of(id).is_some_and(|at| Some(at) < newest));
+        .partition(|id| id.time().is_some_and(|at| Some(at) < newest));
     (found.replaced, found.active) = (replaced, active);
 }
 
 /// Schedules a recheck for the earliest deadline of the runs.
 fn deadlines(service: &Service, wall: u64, found: &mut Runs) {
     let ends = found.active.iter().filter_map(|id| {
-        let begun = service.jobs.runs.get(id)?.since;
-        Some(begun.saturating_add(service.job_of(id)?.deadline_ms?))
+        let Some(begun) = service.jobs.runs.get(id) else {
+            // Only its claim says when it began.
+            return service
+                .spec
+                .job
+                .as_ref()?
+                .deadline_ms
+                .map(|_| wall.saturating_add(1_000));
+        };
+        Some(begun.since.saturating_add(service.job_of(id)?.deadline_ms?))
     });
     let first = ends.filter(|at| *at > wall).min();
     found.again = found.again.into_iter().chain(first).min();
@@ -201,23 +229,21 @@ fn instant(at: u64) -> RunId {
     RunId::Instant(at / 1_000)
 }
 
-/// When a run was scheduled or requested, in milliseconds since the Unix epoch.
-fn time_of(id: &RunId) -> Option<u64> {
-    match id {
-        RunId::Instant(seconds) => Some(seconds.saturating_mul(1_000)),
-        RunId::Asked(at) => Some(*at),
-        RunId::Revision(_) | RunId::Pre(..) | RunId::Post(..) => None,
-    }
-}
-
 /// Derives the service that represents a run.
 pub(crate) fn stand_in(key: &ServiceKey, service: &Service, id: &RunId) -> Service {
-    let spec = &service.spec;
+    renew(None, key, service, id)
+}
+
+/// Like [`stand_in`]. It shares the specification of `known`, which was derived from the same one.
+fn renew(known: Option<&Service>, key: &ServiceKey, service: &Service, id: &RunId) -> Service {
+    let ask = service.ask(id);
+    let known = known.filter(|known| known.jobs.run.as_ref().is_some_and(|run| run.ask == ask));
     // Runs are not derived for a job or hook that is gone.
     let job = service.job_of(id).unwrap_or_default();
-    let state = service.jobs.runs.get(id).cloned().unwrap_or_default();
+    let mut state = service.jobs.state(id).cloned().unwrap_or_default();
+    state.done.extend(ask.iter().flat_map(|ask| &ask.done));
     // The cancellation may not be recorded yet, and the run must not start in the meantime.
-    let cancelled = is_cancelled(&service.jobs, id).then_some(RunResult {
+    let cancelled = service.jobs.asks.is_cancelled(id).then_some(RunResult {
         outcome: Outcome::Cancelled,
         at: 0,
         reason: None,
@@ -227,7 +253,10 @@ pub(crate) fn stand_in(key: &ServiceKey, service: &Service, id: &RunId) -> Servi
         some => some,
     };
     Service {
-        spec: Arc::new(spec_of_run(spec, &job, key, id)),
+        spec: known.map_or_else(
+            || Arc::new(spec_of_run(&service.spec, &job, key, id, ask.as_deref())),
+            |known| Arc::clone(&known.spec),
+        ),
         revision: service.revision.clone(),
         replicas: job.completions,
         running: service.running,
@@ -243,13 +272,21 @@ pub(crate) fn stand_in(key: &ServiceKey, service: &Service, id: &RunId) -> Servi
                 done: state.done,
                 parallelism,
                 result: state.result.or(cancelled),
+                gang: job.gang.then(|| *state.gang.unwrap_or_default()),
+                ask,
             }),
             ..Jobs::default()
         }),
     }
 }
 
-fn spec_of_run(spec: &ServiceSpec, job: &Job, key: &ServiceKey, id: &RunId) -> ServiceSpec {
+fn spec_of_run(
+    spec: &ServiceSpec,
+    job: &Job,
+    key: &ServiceKey,
+    id: &RunId,
+    ask: Option<&Ask>,
+) -> ServiceSpec {
     let mut spec = spec.clone();
     match id {
         RunId::Pre(..) => turn_into_hook(&mut spec, |hooks| hooks.pre_deploy),
@@ -263,18 +300,30 @@ fn spec_of_run(spec: &ServiceSpec, job: &Job, key: &ServiceKey, id: &RunId) -> S
         }
         RunId::Revision(_) | RunId::Instant(_) | RunId::Asked(_) => {}
     }
-    spec.job = Some(Box::new(job.clone()));
+    // A member of a gang never restarts alone.
+    let retries = if job.gang { 0 } else { job.retries };
+    spec.job = Some(Box::new(Job {
+        retries,
+        ..job.clone()
+    }));
+    if job.gang && !spec.attachments(key).is_empty() {
+        spec.hostname = Some(gangs::host_name(key, id, "{{.Task.Rank}}"));
+    }
+    // Replicas get parameters beside the environment, whose values are templates.
+    for name in ask.iter().flat_map(|ask| ask.parameters.keys()) {
+        spec.environment.remove(name);
+    }
     spec.restart = RestartPolicy {
         condition: RestartCondition::OnFailure,
         delay_ms: job.backoff_ms,
-        max_attempts: Some(job.retries),
+        max_attempts: Some(retries),
         // However long it ran, a failure counts.
         window_ms: u64::MAX,
     };
     let mut set = |name: &str, value: String| spec.environment.insert(name.to_owned(), value);
     set("DUNLIN_JOB", key.name().to_owned());
     set("DUNLIN_RUN", id.to_string());
-    if let RunId::Instant(seconds) = id {
+    if let Some(seconds) = scheduled_at(id, ask) {
         set("DUNLIN_SCHEDULED_AT", seconds.to_string());
     }
     if spec.mode == Mode::Replicated {
@@ -293,4 +342,12 @@ fn turn_into_hook(spec: &mut ServiceSpec, which: impl FnOnce(Hooks) -> Option<Ho
     spec.ports.clear();
     spec.placement.max_per_node = None;
     (spec.health, spec.readiness, spec.liveness) = (None, None, None);
+}
+
+/// The instant that a run stands for, in seconds since the Unix epoch.
+pub fn scheduled_at(id: &RunId, ask: Option<&Ask>) -> Option<u64> {
+    match id {
+        RunId::Instant(seconds) => Some(*seconds),
+        _ => ask?.instant,
+    }
 }

@@ -2,22 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::desired::{Jobs, Outcome, RunRecord, RunResult, RunState, Service};
+use dunlin_state::Now;
+use dunlin_state::desired::{
+    ASKS_PER_CHANGE, Jobs, Outcome, RunRecord, RunResult, RunState, Service,
+};
 use dunlin_state::model::{Claim, Job, Mode, Phase, RunId, ServiceKey, Slot};
 
-use super::MAX_ENDED;
 use super::derive::{Runs, runs};
-use crate::cluster::Cluster;
+use super::gangs::{Members, Step};
+use super::{MAX_ACTIVE, MAX_ENDED};
+use crate::cluster::ClusterView;
 
 /// The missing updates to the record of a job's runs; `None` if there are none. `lost` says why a run will never start.
 pub(crate) fn due(
     key: &ServiceKey,
     service: &Service,
-    cluster: &Cluster,
-    wall: u64,
+    view: &ClusterView,
+    now: Now,
     held: impl Fn(&ServiceKey) -> bool,
     lost: impl Fn(&ServiceKey) -> Option<String>,
 ) -> Option<RunRecord> {
+    let wall = now.wall;
     let begun = |run: &RunId| run.service(key).is_some_and(|key| held(&key));
     let Runs {
         active, replaced, ..
@@ -27,7 +32,15 @@ pub(crate) fn due(
         until: known.until,
         ..RunRecord::default()
     };
+    let mut open = known
+        .runs
+        .values()
+        .filter(|run| run.result.is_none())
+        .count();
     for id in &active {
+        if record.runs.len() >= ASKS_PER_CHANGE {
+            break;
+        }
         if let RunId::Instant(seconds) = id
             && !known.runs.contains_key(id)
         {
@@ -36,11 +49,8 @@ pub(crate) fn due(
         let (Some(name), Some(job)) = (id.service(key), service.job_of(id)) else {
             continue;
         };
-        let claims = cluster.all_claims(&name);
-        let claims: Vec<&Claim> = claims.into_iter().map(|(_, claim)| claim).collect();
-        let mut state = state_of(id, &job, service, &claims, wall);
-        if claims.is_empty()
-            && state.done.is_empty()
+        let (mut state, has_begun) = observe(id, &name, &job, service, view, now);
+        if !has_begun
             && state.result.is_none()
             && let Some(why) = lost(&name)
         {
@@ -50,7 +60,12 @@ pub(crate) fn due(
                 &format!("did not begin: it {why}"),
             ));
         }
-        if known.runs.get(id) != Some(&state) {
+        let begins = state.result.is_none() && !known.runs.contains_key(id);
+        open += usize::from(begins);
+        // Earlier releases read no longer record. Such a run has one slot, so there is nothing to say before its end.
+        let is_surplus =
+            begins && id.is_asked() && open > MAX_ACTIVE && job.concurrency() > MAX_ACTIVE;
+        if !is_surplus && known.runs.get(id) != Some(&state) {
             record.runs.insert(id.clone(), state);
         }
     }
@@ -62,8 +77,64 @@ pub(crate) fn due(
     }
     stale(service, &active, wall, &mut record);
     record.forget = forgotten(service, wall);
+    repair(known, &mut record);
     let nothing = record.runs.is_empty() && record.forget.is_empty();
     (!nothing || record.until > known.until).then_some(record)
+}
+
+/// Corrects runs that a concurrent record has left open although their requests have ended.
+fn repair(jobs: &Jobs, record: &mut RunRecord) {
+    let open = jobs
+        .runs
+        .iter()
+        .filter(|(id, run)| id.is_asked() && run.result.is_none());
+    for (id, _) in open.filter(|(id, _)| jobs.asks.get(id).is_none()) {
+        match jobs.asks.past(id) {
+            Some(past) => drop(record.runs.insert(id.clone(), past.state.clone())),
+            None => drop(record.forget.insert(id.clone())),
+        }
+    }
+}
+
+/// The state that the claims of a run show, and whether it has begun.
+fn observe(
+    id: &RunId,
+    name: &ServiceKey,
+    job: &Job,
+    service: &Service,
+    view: &ClusterView,
+    now: Now,
+) -> (RunState, bool) {
+    let claims: Vec<&Claim> = view
+        .cluster
+        .all_claims(name)
+        .into_iter()
+        .map(|(_, claim)| claim)
+        .collect();
+    let mut state = state_of(
+        id,
+        job,
+        service,
+        if job.gang { &[] } else { &claims },
+        now.wall,
+    );
+    // To a node that has just started, members seem to be missing.
+    if job.gang && state.result.is_none() && view.allows_auctions(now) {
+        let gang = state.gang.clone().unwrap_or_default();
+        let members = Members::of(name, job.completions, &gang, &view.cluster);
+        match members.step(&gang, job, now.wall) {
+            Step::Wait => {}
+            Step::Record(next) => state.gang = Some(Box::new(next)),
+            Step::Succeed => state = state_of(id, job, service, &members.claims(), now.wall),
+            Step::Fail(why) => state.result = Some(ended(Outcome::Failed, now.wall, &why)),
+        }
+    }
+    if state.result.is_some() {
+        state.started = claims.iter().map(|claim| claim.since).min();
+    }
+    let inherited = service.jobs.asks.get(id).map_or(0, |ask| ask.done.len());
+    let has_begun = !claims.is_empty() || state.done.len() > inherited;
+    (state, has_begun)
 }
 
 fn ended(outcome: Outcome, at: u64, reason: &str) -> RunResult {
@@ -77,11 +148,23 @@ fn ended(outcome: Outcome, at: u64, reason: &str) -> RunResult {
 fn state_of(id: &RunId, job: &Job, service: &Service, claims: &[&Claim], wall: u64) -> RunState {
     let known = service.jobs.runs.get(id);
     let mut state = known.cloned().unwrap_or_else(|| RunState {
-        since: wall,
+        since: claims
+            .iter()
+            .map(|claim| claim.since)
+            .filter(|_| job.concurrency() > MAX_ACTIVE)
+            .min()
+            .unwrap_or(wall),
+        done: service
+            .jobs
+            .asks
+            .get(id)
+            .iter()
+            .flat_map(|ask| ask.done.range(..job.completions))
+            .copied()
+            .collect(),
         ..RunState::default()
     });
-    let cancelled = service.jobs.asks.get(id).is_some_and(|ask| ask.cancelled);
-    if cancelled {
+    if service.jobs.asks.is_cancelled(id) {
         state.result = Some(ended(Outcome::Cancelled, wall, "a user cancelled it"));
         return state;
     }
@@ -133,7 +216,8 @@ fn stale(service: &Service, active: &BTreeSet<RunId>, wall: u64, record: &mut Ru
     // The user who requested a run may be waiting for its result.
     let asked = asks
         .keys()
-        .filter(|id| !service.running && !runs.contains_key(id));
+        .filter(|id| !runs.contains_key(id))
+        .take(if service.running { 0 } else { ASKS_PER_CHANGE });
     let asked = asked.map(|id| {
         let since = wall;
         (

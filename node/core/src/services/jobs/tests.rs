@@ -2,8 +2,11 @@
 
 mod bounds;
 mod chained;
+mod gangs;
 mod hooks;
 mod outputs;
+mod queues;
+mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -42,6 +42,7 @@ fn no_run_begins_again_however_many_have_ended() {
 fn a_run_that_has_begun_gives_way_to_none_that_has_not() {
     let mut service = minutely(Overlap::Allow, CatchUp::Last);
     let begun: Vec<RunId> = (1..=MAX_ACTIVE as u64).map(RunId::Asked).collect();
+    (1..=MAX_ACTIVE as u64).for_each(|number| ask(&mut service, number));
     for run in &begun {
         note(&mut service, run.clone(), None);
     }
@@ -124,7 +125,13 @@ fn a_run_that_is_cancelled_while_it_waits_does_not_begin() {
     cluster.edit(|d| {
         let job = d.services.get_mut(&key("batch")).unwrap();
         let asks = &mut Arc::make_mut(&mut job.jobs).asks;
-        asks.insert(RunId::Asked(1), Ask { cancelled: true });
+        asks.insert(
+            RunId::Asked(1),
+            Ask {
+                cancelled: true,
+                ..Ask::default()
+            },
+        );
     });
     cluster.run(10_000);
     let result = result_of(&cluster, "batch").map(|result| result.outcome);

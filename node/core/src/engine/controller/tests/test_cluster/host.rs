@@ -11,7 +11,10 @@ use dunlin_state::model::{
 };
 
 use super::{Delivery, RUNTIME, TestCluster};
-use crate::io::{Adopted, Obstacle, Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
+use crate::io::{
+    Adopted, Obstacle, ReportPart, Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId,
+};
+use crate::placement::Sample;
 use crate::secrets::{self, Order};
 
 impl TestCluster {
@@ -42,6 +45,11 @@ impl TestCluster {
                 self.expected.insert((id, suspect), services.collect());
                 return;
             }
+            RuntimeCommand::Resize {
+                id: workload,
+                revision,
+                spec,
+            } => self.resize(id, workload, revision, spec.limit.memory),
             RuntimeCommand::Prepare(workload) => self.prepare(id, &workload),
             RuntimeCommand::Start(workload) => self.start(id, *workload),
             RuntimeCommand::Stop { id: workload, .. } => {
@@ -103,6 +111,50 @@ impl TestCluster {
             None => Ok(()),
         };
         prepared(workload, result)
+    }
+
+    /// Replicas use a MiB of memory.
+    fn resize(
+        &mut self,
+        node: NodeId,
+        id: WorkloadId,
+        revision: String,
+        memory: u64,
+    ) -> RuntimeEvent {
+        let result = match (1..1 << 20).contains(&memory) {
+            true => Err("it uses more".to_owned()),
+            false => {
+                self.nodes
+                    .get_mut(&node)
+                    .unwrap()
+                    .revisions
+                    .insert(id.clone(), revision.clone());
+                Ok(())
+            }
+        };
+        RuntimeEvent::Resized {
+            id,
+            revision,
+            result,
+        }
+    }
+
+    /// Lets a minute pass in which the replicas use this much.
+    pub(crate) fn use_for_a_minute(&mut self, used: impl Fn(&SlotId) -> Sample) {
+        self.run(60_000);
+        for id in Vec::from_iter(self.nodes.keys().copied()) {
+            let now = self.now();
+            let node = self.nodes.get_mut(&id).unwrap();
+            let samples = node
+                .running
+                .iter()
+                .map(|workload| (workload.clone(), used(&workload.slot)));
+            if let Some(controller) = &mut node.controller {
+                let out = controller.report_part(ReportPart::Used(samples.collect()), now);
+                self.perform(id, out);
+            }
+        }
+        self.run(10);
     }
 
     /// Whether this image is currently unavailable.
