@@ -150,7 +150,7 @@ impl Target {
             .as_ref()
             .is_none_or(|r| *r == progress.revision)
             && self.wanted.is_none_or(|w| w == progress.wanted)
-            && (!self.started || progress.wanted > 0)
+            && (!self.started || progress.wanted > 0 || progress.idle)
     }
 }
 

@@ -148,6 +148,39 @@ fn a_retry_continues_a_workflow_from_what_failed_also_after_a_restart() {
 }
 
 #[test]
+fn the_failures_of_a_matrix_are_retried_once_after_a_stop_and_a_start() {
+    let node = Daemon::start("n1", &[]);
+    let job =
+        |script| json!({"job": process(script, json!({"job": {"manual": true, "retries": 0}}))});
+    deploy(&node, &job("test $N = 1")).expect(0, &[]);
+    ask(&node, "job run job --matrix N=-1..1").expect(1, &["2 of 3"]);
+    ask(&node, "stop job").expect(0, &[]);
+    ask(&node, "start job").expect(0, &[]);
+    ask(&node, "job retry job --all").expect(1, &["2 of 2"]);
+    deploy(&node, &job("true")).expect(0, &[]);
+    ask(&node, "job retry job --all").expect(0, &["(N=-1) succeeded", "(N=0) succeeded"]);
+    ask(&node, "job retry job --all").expect(0, &["no run is left"]);
+}
+
+#[test]
+fn past_instants_never_get_the_outputs_of_another() {
+    let node = Daemon::start("n1", &[]);
+    let [export, mut load] = [
+        "echo AT=$DUNLIN_SCHEDULED_AT > $DUNLIN_OUTPUT",
+        "test $EXPORT_AT = $DUNLIN_SCHEDULED_AT",
+    ]
+    .map(|script| process(script, json!({"schedule": "@yearly"})));
+    load["depends_on"]["export"]["condition"] = "service_completed_successfully".into();
+    deploy(&node, &json!({"export": export, "load": load})).expect(0, &[]);
+    ask(
+        &node,
+        "job run load --from 2020-01-01 --to 2022-01-01 --with-deps",
+    )
+    .expect(0, &[]);
+    ask(&node, "job run load --from 2020-01-01").expect(6, &["add --with-deps"]);
+}
+
+#[test]
 fn a_webhook_sets_only_declared_parameters() {
     let https = format!("{}:11443", address());
     let node = Daemon::start("n1", &["--http", "off", "--https", &https]);

@@ -74,6 +74,8 @@ mod tests {
                     started_at: None,
                     trial: crate::Trial::default(),
                     moved_from: None,
+                    gang: None,
+                    expected: None,
                     history: Vec::new(),
                     health: None,
                     failed_update: None,

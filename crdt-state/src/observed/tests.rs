@@ -45,6 +45,8 @@ fn claim(name: &str) -> Claim {
 
 fn claim_of(name: &str, slot: Slot) -> Claim {
     Claim {
+        gang: None,
+        expected: None,
         slot: SlotId {
             service: name.parse().unwrap(),
             slot,

@@ -46,6 +46,8 @@ fn desired(running: bool) -> Desired {
 
 fn claim(name: &str, index: u32, phase: Phase, ready: bool) -> Claim {
     Claim {
+        gang: None,
+        expected: None,
         slot: SlotId {
             service: key(name),
             slot: Slot::Replica(index),

@@ -154,6 +154,9 @@ pub struct ServiceProgress {
     pub revision: String,
     /// How many replicas should exist now.
     pub wanted: u32,
+    /// Whether it is started and wants no replica now, like a job between its runs.
+    #[serde(default)]
+    pub idle: bool,
     /// How many of them get traffic, of any revision.
     pub ready: u32,
     /// How many of the ready replicas run the desired revision.

@@ -93,6 +93,9 @@ pub struct JobRun {
     /// When its first replica got a node.
     #[serde(default)]
     pub started_at: Option<u64>,
+    /// The run that this one retries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retries: Option<String>,
     /// The variables that were set for this run. Only callers who may change the job see the values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,

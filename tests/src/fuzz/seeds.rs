@@ -110,6 +110,8 @@ fn document_of(number: u8) -> (Document, Vec<Bytes>) {
 
 fn report(claims: u32) -> NodeReport {
     let claim = |index: u32| Claim {
+        gang: None,
+        expected: None,
         slot: SlotId {
             service: service("web"),
             slot: Slot::Replica(index),

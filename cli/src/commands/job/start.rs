@@ -9,13 +9,15 @@ use dunlin_state::desired::{MAX_ASKS, Outcome};
 use dunlin_state::model::ServiceKey;
 
 use super::graph::GraphArgs;
-use super::{page, parameters, state};
+use super::{complete, one, page, parameters, state};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::words::{self, Since};
 
 /// The interval of polling for a run's end; a user would not notice a shorter one.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// The largest matrix needs hundreds of writes to the node's disk.
+const SUBMISSION: Duration = Duration::from_secs(600);
 
 /// Arguments of `dunlin job run`.
 #[derive(Debug, Args)]
@@ -34,7 +36,7 @@ pub struct RunArgs {
     /// Run the scheduled instants again from this time on: an age such as 3d, or a date or time in UTC
     #[arg(long, value_name = "TIME", value_parser = words::since)]
     from: Option<Since>,
-    /// The last time of that range; by default now
+    /// The last time of that range; by default now. A date means its first second
     #[arg(long, value_name = "TIME", value_parser = words::since, requires = "from")]
     to: Option<Since>,
     /// First run the jobs that it depends on, with the same variables
@@ -47,6 +49,9 @@ pub struct RunArgs {
 pub struct RetryArgs {
     #[command(flatten)]
     of: GraphArgs,
+    /// Every run of this job that has failed within a week and has not been made up for
+    #[arg(short, long, conflicts_with = "run")]
+    all: bool,
     /// Do not wait until the run ends
     #[arg(short, long)]
     detach: bool,
@@ -57,7 +62,14 @@ fn axis(text: &str) -> Result<(String, Vec<String>), String> {
     let mut values = Vec::new();
     for part in list.split(',') {
         let range = part.split_once("..").and_then(|(first, last)| {
-            Some((first.len(), first.parse::<u64>().ok()?..=last.parse().ok()?))
+            Some((
+                if first.starts_with('0') {
+                    first.len()
+                } else {
+                    0
+                },
+                first.parse::<i64>().ok()?..=last.parse().ok()?,
+            ))
         });
         match range {
             Some((_, range)) if range.is_empty() => {
@@ -98,30 +110,60 @@ pub(super) async fn run(args: &RunArgs, context: &mut Context) -> Result<Exit, F
             runs: vec![context.client.run_job(&key).await?.run],
             jobs: vec![key],
         },
-        false => context.client.submit_runs(&key, &request).await?,
+        false => {
+            context
+                .client
+                .clone()
+                .with_timeout(SUBMISSION)
+                .submit_runs(&key, &request)
+                .await?
+        }
     };
     let is_list = !args.matrix.is_empty() || args.from.is_some() || args.with_deps;
     match args.detach {
         true => announce(&asked, is_list, context),
-        false => follow(&asked, is_list, context).await,
+        false => follow(&[asked], is_list, context).await,
     }
 }
 
 pub(super) async fn retry(args: &RetryArgs, context: &mut Context) -> Result<Exit, Failure> {
     let key = context.service(&args.of.service).await?;
-    let asked = context
-        .client
-        .retry_run(
-            &key,
-            &GraphQuery {
-                run: args.of.run.clone(),
-            },
-        )
-        .await?;
-    match args.detach {
-        true => announce(&asked, true, context),
-        false => follow(&asked, true, context).await,
+    let runs = if args.all {
+        failed(&key, context).await?
+    } else {
+        vec![args.of.run.clone()]
+    };
+    let mut retries = Vec::new();
+    for run in runs {
+        retries.push(context.client.retry_run(&key, &GraphQuery { run }).await?);
     }
+    if retries.is_empty() {
+        context.out.note("no run is left to retry")?;
+    }
+    if !args.detach {
+        return follow(&retries, true, context).await;
+    }
+    match context.json {
+        true => context.out.json(&retries)?,
+        false => {
+            for asked in &retries {
+                announce(asked, true, context)?;
+            }
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+/// The runs whose latest attempt has failed.
+async fn failed(key: &ServiceKey, context: &mut Context) -> Result<Vec<Option<String>>, Failure> {
+    let mut job = one(key, context).await?;
+    complete(&mut job, context).await?;
+    let mut latest = BTreeMap::new();
+    for run in job.runs {
+        latest.insert(run.retries.unwrap_or(run.run), run.outcome);
+    }
+    latest.retain(|_, outcome| *outcome == Some(Outcome::Failed));
+    Ok(latest.into_keys().map(Some).collect())
 }
 
 fn announce(asked: &Submitted, is_list: bool, context: &mut Context) -> Result<Exit, Failure> {
@@ -139,8 +181,16 @@ fn announce(asked: &Submitted, is_list: bool, context: &mut Context) -> Result<E
     Ok(Exit::Ok)
 }
 
-async fn follow(asked: &Submitted, is_list: bool, context: &mut Context) -> Result<Exit, Failure> {
-    let mut open = Vec::from_iter(asked.jobs.iter().map(|job| (job, &asked.runs[..])));
+async fn follow(
+    asked: &[Submitted],
+    is_list: bool,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    let mut open = Vec::from_iter(
+        asked
+            .iter()
+            .flat_map(|asked| asked.jobs.iter().map(|job| (job, &asked.runs[..]))),
+    );
     let mut ended = Vec::new();
     while !open.is_empty() {
         tokio::time::sleep(LOOK_EVERY).await;

@@ -84,7 +84,7 @@ fn nodes_write_little_and_only_under_keys_that_are_understood() {
     let mut honest = signed(1, admin());
     let node = with_role(5, "node");
     let register = |bytes: usize| Register {
-        past: None,
+        past: serde_json::Value::Null,
         stamp: Stamp {
             counter: 1,
             actor: actor(7),
@@ -206,7 +206,7 @@ fn what_a_removed_operator_signs_under_an_old_number_counts_for_nothing() {
     // greater than that of "db", and one with the counter of another member's write.
     for (n, name, counter) in [(7, "db", 2), (8, "web", last)] {
         let backdated = Register {
-            past: None,
+            past: serde_json::Value::Null,
             stamp: Stamp {
                 counter,
                 actor: actor(255),

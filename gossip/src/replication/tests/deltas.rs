@@ -46,6 +46,8 @@ fn report(claims: u32, ready: bool) -> Box<NodeReport> {
         started_at: Some(1_767_225_600_000),
         trial: Default::default(),
         moved_from: None,
+        gang: None,
+        expected: None,
         history: Vec::new(),
         health: None,
         failed_update: None,

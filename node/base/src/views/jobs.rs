@@ -79,7 +79,15 @@ fn count(n: usize) -> u32 {
 /// Why a gang can never start. Other jobs may wait for a larger node to join.
 pub fn impossible_gang(engine: &Engine, key: &ServiceKey) -> Option<String> {
     let job = engine.desired().services.get(key)?.spec.job.as_ref()?;
-    job.gang.then(|| engine.never_fits(key))?
+    let earlier = |node| {
+        format!("{node} is of an earlier release, which knows no gangs; upgrade or remove it")
+    };
+    job.gang.then(|| {
+        engine
+            .earlier_node()
+            .map(earlier)
+            .or_else(|| engine.never_fits(key))
+    })?
 }
 
 pub fn summary(engine: &Engine, key: &ServiceKey, service: &Service) -> JobSummary {
@@ -147,6 +155,9 @@ pub fn run(engine: &Engine, key: &ServiceKey, service: &Service, id: &RunId) -> 
         started_at: state
             .and_then(|state| state.started)
             .or(claims.iter().map(|claim| claim.since).min()),
+        retries: ask
+            .as_ref()
+            .and_then(|ask| Some(ask.retries.as_ref()?.to_string())),
         parameters: ask.map(|ask| ask.parameters.clone()).unwrap_or_default(),
         outcome: result.map(|result| result.outcome),
         ended_at: result.map(|result| result.at),

@@ -139,6 +139,11 @@ impl Auctioneer {
             .filter(|slot| !auction.pending.contains_key(slot))
             .filter(|slot| !waits(slot))
             .collect();
+        if vacant.iter().all(waits) {
+            // Otherwise all ranks would have waited long enough when the dependency is met, and each would award the slot.
+            auction.vacant_since = None;
+        }
+        auction.is_run = known.jobs.run.is_some();
         if vacant.is_empty() {
             self.unplaced.remove(service);
             auction.failed_rounds = 0;

@@ -40,12 +40,16 @@ const COOL_DOWN_MS: u64 = 60_000;
 /// Consecutive failed rounds before preemption is tried. A single round may have failed on offers that were about to be
 /// released.
 const PATIENT_ROUNDS: u32 = 2;
+/// How many times longer a run waits for a slow winner or auctioneer. A second replica of a service is stopped again,
+/// but a run would do its work twice.
+const RUN_PATIENCE: u64 = 6;
 
 #[derive(Debug, Default)]
 pub(super) struct Auction {
     /// When the present vacancy began, or last shrank.
     pub(super) vacant_since: Option<u64>,
     pub(super) vacant: usize,
+    pub(super) is_run: bool,
     /// When a node of a better rank was last seen auctioning the service.
     pub(super) better_heard: Option<u64>,
     pub(super) not_before: u64,
@@ -92,6 +96,14 @@ impl Auction {
         }
     }
 
+    fn patience(&self, usual: u64) -> u64 {
+        if self.is_run {
+            usual * RUN_PATIENCE
+        } else {
+            usual
+        }
+    }
+
     /// The earliest start of a round. Lower ranks wait for the higher ones, and wait longer when those are known to be
     /// active.
     pub(super) fn start_at(&self, rank: usize) -> u64 {
@@ -104,7 +116,7 @@ impl Auction {
             .better_heard
             .map_or(0, |at| at.saturating_add(MAX_BACKOFF_MS));
         let idle_since = since.max(heard);
-        let patience = rank.saturating_mul(TAKEOVER_MS);
+        let patience = rank.saturating_mul(self.patience(TAKEOVER_MS));
         self.not_before.max(idle_since.saturating_add(patience))
     }
 
@@ -154,7 +166,7 @@ impl Auction {
             self.forced.extend(slots.iter().map(|slot| (*slot, now)));
             now + FORCED_PENDING_MS
         } else {
-            now + PENDING_MS
+            now + self.patience(PENDING_MS)
         };
         let mut won = Vec::with_capacity(slots.len());
         for index in slots {

@@ -16,6 +16,8 @@ fn key(index: u8) -> ServiceKey {
 
 fn claim(service: u8, slot: u32, epoch: u64, leaving: bool) -> Claim {
     Claim {
+        gang: None,
+        expected: None,
         slot: SlotId {
             service: key(service),
             slot: Slot::Replica(slot),

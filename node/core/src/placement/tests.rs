@@ -16,6 +16,8 @@ fn key(name: &str) -> ServiceKey {
 
 fn node(index: u8) -> NodeView {
     NodeView {
+        newcomer: None,
+        unreserved: Default::default(),
         id: NodeId::from_bytes([index; 32]),
         name: format!("n{index}"),
         facts: Facts {

@@ -27,7 +27,7 @@ const TAKEOVER_MS: u64 = 10_000;
 const LOOK_MS: u64 = 1_000;
 
 /// Milliseconds until an award without a claim counts as lost, and the same after evictions.
-const CLAIM_MS: (u64, u64) = (5_000, 30_000);
+const CLAIM_MS: (u64, u64) = (9_000, 30_000);
 
 /// Milliseconds for which a node is not asked for a job after a transient refusal, and after any other.
 const AVOID_MS: (u64, u64) = (50, 2_000);

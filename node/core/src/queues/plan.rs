@@ -257,6 +257,10 @@ impl<'a> Planner<'a, '_> {
                 before.entry(index).or_insert_with(|| node.clone());
             }
             node.add(demand, &victims);
+            // Further members of a gang may fit into the rest of a victim's room.
+            for victim in victims.iter().filter(|_| demand.slots.len() > 1) {
+                node.vacate(victim, &self.view.desired);
+            }
             domains.place(node.view.id);
             found.push((*slot, node.view.id, !victims.is_empty()));
             evicted.extend(victims);

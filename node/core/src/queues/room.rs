@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use dunlin_state::desired::Desired;
 use dunlin_state::model::{Amounts, Claim, NodeReport, Resources, ServiceKey, Slot, SlotId};
 
 use super::order::Demand;
@@ -259,6 +260,19 @@ impl Node<'_> {
         self.taken = self.taken.plus(demand.each);
         self.evicted
             .extend(victims.iter().map(|claim| claim.slot.clone()));
+    }
+
+    pub(super) fn vacate(&mut self, victim: &Claim, desired: &Desired) {
+        let service = desired.services.get(&victim.slot.service);
+        let freed = service
+            .map(|service| amounts_of(victim, service))
+            .unwrap_or_default();
+        self.taken = self.taken.minus(freed);
+        self.view.committed = self.view.committed.minus(victim.resources);
+        self.view.gpus_reserved = self
+            .view
+            .gpus_reserved
+            .saturating_sub(freed.gpus.try_into().unwrap_or(0));
     }
 
     /// Adds a replica that stays when all runs have ended.

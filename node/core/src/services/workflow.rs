@@ -110,6 +110,31 @@ impl Submission {
         Ok(largest)
     }
 
+    /// Only the last outputs of a schedule are kept, and a past instant must not get those of another.
+    fn check_inputs(&self, desired: &Desired, key: &ServiceKey) -> Result<(), Rejection> {
+        let has_outputs = |job: &Service| {
+            job.spec
+                .job
+                .as_ref()
+                .is_some_and(|job| job.schedule.is_some())
+                && job
+                    .jobs
+                    .last_outputs
+                    .as_ref()
+                    .is_some_and(|last| !last.outputs.is_empty())
+        };
+        let source = needs(desired, key)
+            .into_iter()
+            .find(|other| desired.services.get(*other).is_some_and(has_outputs));
+        match source.filter(|_| self.instants.is_some() && !self.dependencies) {
+            Some(source) => Err(bad(
+                key,
+                format!("it needs the outputs that {source} had at those times; add --with-deps"),
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Checks all that is known beforehand, so that a submission is not refused halfway.
     pub fn check(self, desired: &Desired, key: &ServiceKey) -> Result<Runs, Rejection> {
         let job = desired
@@ -118,6 +143,7 @@ impl Submission {
             .filter(|job| job.is_job())
             .ok_or_else(|| Rejection::NoJob(key.clone()))?;
         let largest = self.largest(key)?;
+        self.check_inputs(desired, key)?;
         let instants = self
             .instants
             .map_or(Ok(vec![None]), |range| instants(key, job, range))?;

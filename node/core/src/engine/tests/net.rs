@@ -374,6 +374,11 @@ impl Net {
     fn run_command(&mut self, id: NodeId, command: RuntimeCommand) {
         let host = self.hosts.get_mut(&id).unwrap();
         let event = match command {
+            RuntimeCommand::Resize { id, revision, .. } => RuntimeEvent::Resized {
+                id,
+                revision,
+                result: Ok(()),
+            },
             RuntimeCommand::Adopt => {
                 let found = host.running.iter().map(|(workload, revision)| Adopted {
                     running: running(workload),

@@ -160,6 +160,8 @@ fn forged_register(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabEr
 
 fn claim(service: ServiceKey, index: u32, message: Option<String>) -> Claim {
     Claim {
+        gang: None,
+        expected: None,
         slot: SlotId {
             service,
             slot: Slot::Replica(index),

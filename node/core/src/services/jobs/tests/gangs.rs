@@ -1,6 +1,6 @@
 //! Gangs on nodes that take one member each.
 
-use super::queues::{active, job_of, submit, task};
+use super::queues::{active, cpus, job_of, set, submit, task};
 use super::*;
 use crate::hashing::mix;
 
@@ -41,6 +41,19 @@ fn members_start_together_and_restart_together() {
     cluster.boot(node_id(1));
     cluster.run(60_000);
     assert_eq!(active(&cluster, "a/gang"), 3);
+}
+
+#[test]
+fn several_members_take_the_room_of_one_preempted_replica() {
+    let mut cluster = TestCluster::new(2);
+    set(&mut cluster, "a", |queue| queue.guaranteed = cpus(6));
+    let (mut borrower, mut gang) = (task(4_000, 1), gang(3));
+    (borrower.policy.preemptible, gang.reservation.cpu_millis) = (true, 2_000);
+    submit(&mut cluster, &[("b/other", borrower)], 2);
+    cluster.run(5_000);
+    submit(&mut cluster, &[("a/gang", gang)], 1);
+    cluster.run(20_000);
+    assert_eq!((active(&cluster, "a/gang"), cluster.started.len()), (3, 5));
 }
 
 /// Twenty gangs of three tenants, of which only one fits at a time, while a node is lost and returns.

@@ -47,7 +47,7 @@ pub(super) fn active(cluster: &TestCluster, job: &str) -> usize {
         .count()
 }
 
-fn set(cluster: &mut TestCluster, name: &str, change: impl FnOnce(&mut Queue)) {
+pub(super) fn set(cluster: &mut TestCluster, name: &str, change: impl FnOnce(&mut Queue)) {
     let mut queue = Queue::default();
     change(&mut queue);
     cluster.edit(|desired| {
@@ -57,7 +57,7 @@ fn set(cluster: &mut TestCluster, name: &str, change: impl FnOnce(&mut Queue)) {
     });
 }
 
-fn cpus(cores: u64) -> Amounts {
+pub(super) fn cpus(cores: u64) -> Amounts {
     Amounts {
         cpu_millis: cores * 1_000,
         ..Amounts::default()
@@ -171,4 +171,26 @@ fn each_side_of_a_partition_divides_its_own_nodes() {
             .map(|(_, workload)| workload.slot),
     );
     assert_eq!(slots.len(), 16, "no run is left twice");
+}
+
+#[test]
+fn runs_start_once_after_a_long_wait_and_on_slow_nodes() {
+    for (cpu, delay) in [(0, 0), (0, 2_000), (100, 0), (100, 2_000)] {
+        let mut cluster = TestCluster::new(3);
+        let mut spec = task(cpu, 0);
+        spec.depends_on = vec![Dependency {
+            service: key("a/first"),
+            condition: Condition::ServiceCompletedSuccessfully,
+            required: true,
+        }];
+        submit(&mut cluster, &[("a/first", task(0, 0))], 1);
+        submit(&mut cluster, &[("a/work", spec)], 16);
+        cluster.run(60_000);
+        cluster.busy.insert(node_id(1), delay);
+        end_oldest(&mut cluster);
+        settled(&mut cluster);
+        cluster.busy.clear();
+        settled(&mut cluster);
+        assert_eq!(cluster.started.len(), 17, "{cpu} {delay}");
+    }
 }
