@@ -2,7 +2,7 @@
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::commands::docker::{compose, images, port, service, stack, swarm};
+use crate::commands::docker::{compose, images, port, serve, service, stack, swarm};
 use crate::commands::{
     add, address, admit, alert, audit, backup, completions, context, cordon, cp, deploy, diff,
     doctor, down, drain, events, exec, explain, history, https, image, inspect, item, job, join,
@@ -10,6 +10,7 @@ use crate::commands::{
     plan, ps, rebalance, remove, restart, rm, rollout, routes, run, scale, ship, start, state,
     stats, status, stop, ticket, token, upgrade, user, version, volume, webhook,
 };
+use crate::commands::{attach, port_forward};
 #[cfg(feature = "daemon")]
 use crate::{
     commands::{dns, install, root, systemd, up},
@@ -189,6 +190,10 @@ pub enum Command {
     Stats(stats::StatsArgs),
     /// Run a command in a replica, on any node
     Exec(exec::ExecArgs),
+    /// Connect to the input and output of a replica's main program
+    Attach(attach::AttachArgs),
+    /// Forward local ports to a replica, on any node
+    PortForward(port_forward::PortForwardArgs),
     /// Copy files between this host and replicas
     Cp(cp::CpArgs),
     /// List and remove images on nodes, and push images without a registry
@@ -279,6 +284,8 @@ pub enum Command {
     Service(Box<service::ServiceArgs>),
     /// Manage the cluster with the syntax of `docker swarm`
     Swarm(swarm::SwarmArgs),
+    /// Let Docker's own tools use a remote cluster
+    Docker(serve::DockerArgs),
     /// Hooks that the systemd unit runs when the daemon starts and stops
     #[command(hide = true)]
     #[cfg(feature = "daemon")]

@@ -4,6 +4,7 @@ pub mod add;
 pub mod address;
 pub mod admit;
 pub mod alert;
+pub mod attach;
 pub mod audit;
 pub mod backup;
 pub mod completions;
@@ -49,6 +50,7 @@ mod operation;
 mod outside;
 pub mod panel;
 pub mod plan;
+pub mod port_forward;
 pub mod ps;
 pub mod rebalance;
 pub mod remove;
@@ -75,6 +77,7 @@ pub mod systemd;
 mod tests;
 pub mod ticket;
 pub mod token;
+mod tunnel;
 #[cfg(feature = "daemon")]
 pub mod up;
 pub mod upgrade;
@@ -145,6 +148,9 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Ship(args) => ship::run(&args, context).await,
         Command::Stats(args) => stats::run(&args, context).await,
         Command::Exec(args) => exec::run(&args, context).await,
+        Command::Attach(args) => attach::run(&args, context).await,
+        Command::PortForward(args) => port_forward::run(&args, context).await,
+        Command::Docker(args) => docker::serve::run(&args, context).await,
         Command::Cp(args) => cp::run(&args, context).await,
         Command::Backup(args) => backup::run(&args, context).await,
         Command::State(args) => state::run(&args, context).await,

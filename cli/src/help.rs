@@ -13,8 +13,27 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Services",
         &[
-            "ls", "run", "inspect", "exec", "cp", "scale", "stop", "start", "restart", "rm",
-            "down", "stats", "images", "port", "job", "plan", "diff", "history", "rollout",
+            "ls",
+            "run",
+            "inspect",
+            "exec",
+            "attach",
+            "port-forward",
+            "cp",
+            "scale",
+            "stop",
+            "start",
+            "restart",
+            "rm",
+            "down",
+            "stats",
+            "images",
+            "port",
+            "job",
+            "plan",
+            "diff",
+            "history",
+            "rollout",
             "rollback",
         ],
     ),
@@ -70,7 +89,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "help",
         ],
     ),
-    ("As with Docker", &["compose", "stack", "service", "swarm"]),
+    (
+        "As with Docker",
+        &["compose", "stack", "service", "swarm", "docker"],
+    ),
 ];
 
 /// Shows the subcommands of the help text in groups.

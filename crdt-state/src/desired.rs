@@ -40,6 +40,7 @@ mod trust;
 mod undo;
 mod validate;
 mod value;
+mod version;
 mod vips;
 
 pub use crate::model::Outcome;
@@ -78,6 +79,7 @@ pub use validate::{
     MAX_COMPLETIONS, MAX_ENVIRONMENT_BYTES, MAX_REGISTER_BYTES, MAX_REPLICAS, SpecFault, check_spec,
 };
 pub use value::read_spec;
+pub use version::ServiceVersion;
 pub use vips::Assigned;
 
 #[cfg(test)]

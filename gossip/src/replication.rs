@@ -29,7 +29,7 @@ use std::sync::Arc;
 use dunlin_state::Now;
 use dunlin_state::desired::{
     AuditRecord, COMPACT_AT, Conflict, Desired, Document, DocumentId, HistoryEntry,
-    InvalidRegister, Removed,
+    InvalidRegister, Removed, ServiceVersion,
 };
 use dunlin_state::model::{NodeId, ServiceKey};
 use dunlin_state::observed::{ObservedTable, Seal};
@@ -255,6 +255,10 @@ impl Replication {
     /// The kept versions of a service, newest first.
     pub fn history(&self, service: &ServiceKey) -> Vec<HistoryEntry> {
         self.document.history(service)
+    }
+
+    pub fn version_of(&self, service: &ServiceKey) -> ServiceVersion {
+        self.document.version_of(service)
     }
 
     /// Removed objects, in their last state.

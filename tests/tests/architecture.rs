@@ -47,6 +47,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["dunlin-api", "dunlin-compose", "dunlin-state"],
     ),
     (
+        "dunlin-swarm",
+        &["dunlin-api", "dunlin-compose", "dunlin-state"],
+    ),
+    (
         "dunlin",
         &[
             "dunlin-api",
@@ -89,7 +93,7 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-base"],
     &["dunlin-images", "dunlin-data", "dunlin-ingress"],
     &["dunlin-monitor", "dunlin-services"],
-    &["dunlin-members"],
+    &["dunlin-members", "dunlin-docker"],
     &["dunlin-server"],
     &["dunlin-node"],
 ];
@@ -182,6 +186,8 @@ const CRATE_FOLDERS: &[&str] = &[
     "node/monitor/src",
     "node/services/src",
     "node/members/src",
+    "node/swarm/src",
+    "node/docker/src",
     "node/server/src",
     "node/src",
     "cli/src",
@@ -210,6 +216,7 @@ const PURE_PLACES: &[&str] = &[
     "crdt-state/src",
     "node/core/src",
     "node/deploy/src",
+    "node/swarm/src",
     "gossip/src/membership",
     "gossip/src/replication",
     "gossip/src/overlay",

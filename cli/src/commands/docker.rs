@@ -7,6 +7,7 @@ pub mod compose;
 pub mod images;
 pub mod once;
 pub mod port;
+pub mod serve;
 pub mod service;
 pub mod stack;
 pub mod swarm;

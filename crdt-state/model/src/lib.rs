@@ -12,6 +12,7 @@ mod constraint;
 mod container;
 mod depend;
 pub mod devices;
+mod docker;
 mod floating;
 mod http;
 mod ids;
@@ -68,6 +69,7 @@ pub use container::{
     Logging, MountOptions, NetworkMode, PullPolicy, TmpfsVolume, Ulimit, VolumeDriver,
 };
 pub use depend::{Condition, Dependency};
+pub use docker::DockerRecord;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use http::{
     BadHttpRoute, HttpAddress, HttpCertificate, HttpCondition, HttpPatterns, HttpRoute, HttpStep,

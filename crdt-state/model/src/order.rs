@@ -60,6 +60,7 @@ mod tests {
                     },
                     epoch,
                     revision: String::new(),
+                    container: None,
                     phase,
                     ready,
                     leaving: false,

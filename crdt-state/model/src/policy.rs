@@ -55,6 +55,9 @@ pub struct Policy {
     /// Whether the Compose file names the node of a service with bind mounts. Moves then leave the service there.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_node: bool,
+    /// Set once a client of Docker's API has written the service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub docker: Option<Box<super::DockerRecord>>,
     /// Milliseconds between checks for a new image under the service's tag; a new image updates the service. No checks
     /// when absent.
     #[serde(skip_serializing_if = "Option::is_none")]

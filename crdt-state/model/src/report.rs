@@ -181,6 +181,9 @@ pub struct Claim {
     pub message: Option<String>,
     /// The container's or process group's id.
     pub workload: Option<String>,
+    /// The whole id of the newest container, also after its end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Box<str>>,
     /// When the current attempt started, milliseconds since the Unix epoch.
     pub started_at: Option<u64>,
     #[serde(default)]
@@ -232,6 +235,7 @@ impl Claim {
             slot,
             epoch,
             revision: revision.to_owned(),
+            container: None,
             phase: Phase::Claimed,
             ready: false,
             leaving: false,

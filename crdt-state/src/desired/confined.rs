@@ -139,6 +139,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         quorum: _,
         peers: _,
         keeps_node: _,
+        docker: _,
         follow_ms: _,
         follow_tag: _,
         pauses_on_failure: _,

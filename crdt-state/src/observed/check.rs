@@ -234,6 +234,11 @@ fn check_claim(claim: &Claim) -> Result<(), BadRegister> {
             });
         }
     }
+    text(
+        "a container id",
+        claim.container.as_deref().unwrap_or_default(),
+        MAX_TEXT,
+    )?;
     let workload = claim.workload.as_deref().unwrap_or_default();
     text("a workload id", workload, MAX_TEXT)
 }
@@ -402,6 +407,7 @@ pub fn size(register: &NodeRegister) -> usize {
                 .map_or(0, |f| f.revision.len() + STEP)
             + claim.message.as_ref().map_or(0, String::len)
             + claim.workload.as_ref().map_or(0, String::len)
+            + claim.container.as_ref().map_or(0, |id| id.len() + STEP)
             + STEP * claim.history.len()
             + claim.updated_at_restart.map_or(0, |_| STEP)
             + claim

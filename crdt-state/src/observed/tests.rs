@@ -51,6 +51,7 @@ fn claim_of(name: &str, slot: Slot) -> Claim {
         },
         epoch: 1,
         revision: String::new(),
+        container: None,
         phase: Phase::Running,
         ready: true,
         leaving: false,

@@ -52,6 +52,7 @@ fn claim(name: &str, index: u32, phase: Phase, ready: bool) -> Claim {
         },
         epoch: 1,
         revision: "r0".to_owned(),
+        container: None,
         phase,
         ready,
         leaving: false,

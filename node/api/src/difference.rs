@@ -38,6 +38,8 @@ pub fn differences(
 fn flat(spec: &ServiceSpec) -> Result<BTreeMap<String, Value>, serde_json::Error> {
     let mut flat = BTreeMap::new();
     walk("", serde_json::to_value(spec)?, &mut flat);
+    // The record repeats the other fields in Swarm's form.
+    flat.retain(|path, _| !path.starts_with("policy.docker."));
     Ok(flat)
 }
 

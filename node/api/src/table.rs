@@ -162,6 +162,12 @@ macro_rules! operations { ($consumer:ident) => { $consumer! {
         frames(target ServiceKey body ExecStart) -> ExecStarted,
         by dunlin_services::exec::exec;
 
+    /// Carries one connection to Docker's API, on which the caller's role applies. The frames are those of a command:
+    /// input has the client's bytes, and output the node's.
+    DockerApi: POST "/v1/docker" in "services" needs Read,
+        frames() -> String,
+        by dunlin_docker::tunnel::carry, client docker_api;
+
     /// Lists replicas, and slots that have none.
     Replicas: GET "/v1/replicas" in "services" needs Read,
         json(query ReplicaQuery) -> ReplicaList,

@@ -73,7 +73,7 @@ impl Caller {
     }
 
     /// A node that passes on a user's request keeps its own rights; only the name is the user's.
-    pub(crate) fn named(self, author: String) -> Self {
+    pub fn named(self, author: String) -> Self {
         Self { author, ..self }
     }
 
@@ -161,6 +161,7 @@ impl Caller {
         if self.may_write(service.namespace()).is_ok() {
             return;
         }
+        spec.policy.docker = None;
         let hooks = spec
             .container
             .as_deref_mut()

@@ -49,6 +49,12 @@ impl From<Unanswered> for Failure {
     }
 }
 
+impl From<ErrorBody> for Failure {
+    fn from(body: ErrorBody) -> Self {
+        Self(body)
+    }
+}
+
 impl From<BadName> for Failure {
     fn from(error: BadName) -> Self {
         Self::new(ErrorCode::BadRequest, error.to_string())

@@ -11,7 +11,7 @@ pub mod frames;
 pub mod relay;
 mod request;
 
-pub use admission::{Admitted, admit};
+pub use admission::{Admitted, admit, peer};
 pub use request::{
     BackupRequest, CertificateRequest, CopyAct, Restore, StoredAct, StreamRequest, Verify,
     VolumeAct,

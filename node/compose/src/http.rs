@@ -15,7 +15,7 @@ use dunlin_state::model::{
 };
 use hickory_proto::rr::Name;
 
-pub use self::borrowed::{borrow_middlewares, lacks_middlewares};
+pub use self::borrowed::{borrow_middlewares, lacks_middlewares, routes_of};
 use self::order::Ranked;
 use self::traefik::Middlewares;
 use super::deploy::labels;

@@ -76,7 +76,7 @@ pub use disk::Disk;
 pub use docs::documentation;
 pub use fault::{ComposeError, Position, Warning};
 pub use files::Files;
-pub use http::{borrow_middlewares, lacks_middlewares};
+pub use http::{borrow_middlewares, lacks_middlewares, routes_of};
 pub use items::is_named_like_secret;
 pub use load::{Asked, find_file, find_files, find_files_in, load, load_from};
 pub use names::label;

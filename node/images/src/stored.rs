@@ -98,7 +98,7 @@ pub(crate) async fn follow(server: &Images) {
 }
 
 /// The images of all services, including stopped services and previous versions. `None` if the daemon is stopping.
-async fn needed(engine: &EngineHandle) -> Option<BTreeSet<String>> {
+pub async fn needed(engine: &EngineHandle) -> Option<BTreeSet<String>> {
     let services = engine.ask(|engine| {
         let services = &engine.desired().services;
         services.keys().cloned().collect::<Vec<_>>()

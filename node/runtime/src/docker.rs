@@ -53,6 +53,7 @@ mod execute;
 mod fence;
 mod follow;
 mod freeze;
+mod front;
 mod gpus;
 mod health;
 mod hooks;
@@ -168,6 +169,7 @@ struct Inner {
     restarted: Restarted,
     oom_kills: OomKills,
     fences: Fences,
+    front: front::Front,
     /// Held while GPUs are chosen for a container.
     gpus: Mutex<()>,
 }
@@ -244,6 +246,7 @@ impl DockerRuntime {
                 restarted: Restarted::read(&config.data_dir),
                 oom_kills: OomKills::default(),
                 fences: Fences::new(&config.supervisor_command, &config.data_dir),
+                front: front::Front::default(),
                 gpus: Mutex::default(),
             }),
         };

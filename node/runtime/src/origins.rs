@@ -50,7 +50,11 @@ type Asking<'a> = futures::future::BoxFuture<'a, Option<Arc<Networks>>>;
 impl RuntimesHandle {
     /// The networks of the container that is known to have this address.
     pub fn networks_at(&self, address: IpAddr) -> Option<Arc<Networks>> {
-        self.shared.docker.as_ref()?.source(address.to_canonical())
+        self.shared
+            .docker
+            .as_ref()?
+            .source(address.to_canonical())
+            .or_else(|| self.guest_at(address))
     }
 
     /// Looks up the container at an address, if the address may belong to one.

@@ -2,6 +2,7 @@
 //! translate; the subjects' crates perform the operations.
 
 mod body;
+mod docker;
 pub mod listener;
 mod local;
 mod panel;
@@ -14,6 +15,7 @@ mod webhooks;
 use std::sync::Arc;
 
 use dunlin_data::Data;
+use dunlin_docker::Docker;
 use dunlin_images::Images;
 use dunlin_ingress::http_proxy::Certificates;
 use dunlin_members::Members;
@@ -23,6 +25,7 @@ use dunlin_services::Services;
 pub struct Subjects {
     pub services: Services,
     pub members: Members,
+    pub docker: Docker,
     pub monitor: Monitor,
     pub certificates: Arc<Certificates>,
 }
@@ -38,4 +41,4 @@ macro_rules! subjects {
     )*};
 }
 
-subjects! { Services: services, Data: services.data, Images: services.images, Members: members, Monitor: monitor }
+subjects! { Services: services, Data: services.data, Images: services.images, Members: members, Monitor: monitor, Docker: docker }

@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use dunlin_base::Caller;
 use dunlin_base::authority::Authority;
+use dunlin_lb::publish::Sockets;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use thiserror::Error;
@@ -18,6 +19,7 @@ use tokio::net::UnixListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::docker::DockerSockets;
 use crate::local::{Group, LocalAuthenticator, group};
 use crate::remote::{RemoteApi, TlsError};
 use crate::scrape::Scrapes;
@@ -60,6 +62,7 @@ pub struct ApiServer {
     authenticator: LocalAuthenticator,
     remote: Option<(RemoteApi, Arc<dyn Authority>)>,
     scrapes: Option<Scrapes>,
+    docker: Option<DockerSockets>,
 }
 
 impl ApiServer {
@@ -86,6 +89,7 @@ impl ApiServer {
             authenticator: LocalAuthenticator::new(group),
             remote: None,
             scrapes: None,
+            docker: None,
         })
     }
 
@@ -101,6 +105,13 @@ impl ApiServer {
         authority.directory().api_address.get_or_init(|| bound);
         self.remote = Some((remote, authority));
         Ok(self)
+    }
+
+    /// Also serves Docker's API, to the same users.
+    pub fn and_docker(&mut self, inherited: &mut Sockets) -> io::Result<&DockerSockets> {
+        let sockets =
+            DockerSockets::bind(&self.path, self.authenticator.group.as_ref(), inherited)?;
+        Ok(self.docker.insert(sockets))
     }
 
     /// Also serves metrics over plain HTTP.
@@ -130,7 +141,14 @@ impl ApiServer {
         }
         let local = self.serve_local(router.clone(), stop.clone());
         let upkeep = dunlin_members::access::upkeep::run(&subjects.members, stop.clone());
-        let local = async { tokio::join!(local, scraped, upkeep) };
+        let docker = self
+            .docker
+            .as_ref()
+            .map(|sockets| sockets.serve(&subjects, &self.authenticator));
+        let docker = stop
+            .clone()
+            .run_until_cancelled_owned(futures::future::OptionFuture::from(docker));
+        let local = async { tokio::join!(local, scraped, upkeep, docker) };
         let ended = match remote {
             Some((remote, authority)) => {
                 let remote = remote.serve(router, authority, stop);
@@ -150,7 +168,7 @@ impl ApiServer {
         ended
     }
 
-    async fn serve_local(self, router: axum::Router, stop: CancellationToken) {
+    async fn serve_local(&self, router: axum::Router, stop: CancellationToken) {
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
@@ -216,7 +234,7 @@ pub(crate) async fn converse<S>(
 }
 
 /// Limits the socket to its owner, or to owner and group.
-fn restrict(path: &Path, group: Option<&Group>) -> io::Result<()> {
+pub(crate) fn restrict(path: &Path, group: Option<&Group>) -> io::Result<()> {
     let mode = match group {
         Some(group) => {
             std::os::unix::fs::chown(path, None, Some(group.id))?;
@@ -227,7 +245,7 @@ fn restrict(path: &Path, group: Option<&Group>) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 
-fn clear_stale(path: &Path) -> Result<(), BindError> {
+pub(crate) fn clear_stale(path: &Path) -> Result<(), BindError> {
     let kind = match fs::symlink_metadata(path) {
         Ok(metadata) => metadata.file_type(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -20,7 +20,7 @@ pub(crate) struct Group {
 #[derive(Debug, Clone)]
 pub(crate) struct LocalAuthenticator {
     own: u32,
-    group: Option<Group>,
+    pub(crate) group: Option<Group>,
 }
 
 impl LocalAuthenticator {
@@ -38,6 +38,23 @@ impl LocalAuthenticator {
                 format!("the kernel does not report the caller's identity: {error}"),
             ),
         }
+    }
+
+    /// Whether the client is root, the daemon's own user, or in the group with this id.
+    pub(crate) fn is_owner_or_in(
+        &self,
+        stream: &UnixStream,
+        group: impl FnOnce() -> Option<u32>,
+    ) -> bool {
+        let Ok(peer) = stream.peer_cred() else {
+            return false;
+        };
+        let is_in = |id| {
+            let names = name_in("/etc/group", id).zip(user_name(peer.uid()));
+            peer.gid() == id
+                || names.is_some_and(|(group, user)| members(&group).any(|member| member == user))
+        };
+        [0, self.own].contains(&peer.uid()) || group().is_some_and(is_in)
     }
 
     fn judge(&self, uid: u32, gid: u32) -> Caller {
@@ -72,6 +89,11 @@ impl LocalAuthenticator {
     }
 }
 
+/// A replica with a mounted socket. That has the mode and group of the engine's, whose users are root on this host.
+pub(crate) fn mounted() -> Caller {
+    Caller::local("a service with docker.sock".to_owned())
+}
+
 /// Finds a group in `/etc/group`. Network directories are not queried.
 pub(crate) fn group(name: &str) -> Option<Group> {
     let file = fs::read_to_string("/etc/group").ok()?;
@@ -99,11 +121,14 @@ fn members(group: &str) -> impl Iterator<Item = String> {
 }
 
 fn user_name(uid: u32) -> Option<String> {
-    let passwd = fs::read_to_string("/etc/passwd").ok()?;
-    passwd.lines().find_map(|line| {
+    name_in("/etc/passwd", uid)
+}
+
+fn name_in(file: &str, id: u32) -> Option<String> {
+    fs::read_to_string(file).ok()?.lines().find_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;
-        (fields.nth(1)?.parse() == Ok(uid)).then(|| name.to_owned())
+        (fields.nth(1)?.parse() == Ok(id)).then(|| name.to_owned())
     })
 }
 

@@ -123,13 +123,14 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
         .unwrap_or_else(|| config.data_dir.join("api.sock"));
     let authority = Arc::new(GateAuthority::new(SecretKey::from_seed(me.seed)));
     let api = ApiServer::bind(&api_path, config.api_group.as_deref())?;
-    let api = api_for_others(api, &config, &authority).await?;
+    let mut api = api_for_others(api, &config, &authority).await?;
     let (vips, mut succession) = succeed(&config, &me).await?;
     let mut notes: Vec<String> = vips.note.clone().into_iter().collect();
     let naming = naming::bind(&config, vips.range, &mut succession.inherited, &mut notes).await?;
     if let Some(naming) = &naming {
         succession.handover.keep(naming.sockets());
     }
+    let docker = bind_docker(&mut api, &config, &mut succession);
     let (written_tx, written) = mpsc::channel(WRITTEN);
     let (vault, key_writer) = vault(&config, &me);
     let transparent = Transparent::new(vips.range);
@@ -142,6 +143,9 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
         ..runtimes_config(&config, &me)
     })
     .await?;
+    if let Some(paths) = docker {
+        runtimes_handle.set_docker_sockets(paths);
+    }
     let (store, engine, first, mended) = recover(
         (&config, returns),
         &me,
@@ -177,6 +181,22 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
         transparent,
     };
     assemble(built, &config, info, invitation.as_ref())
+}
+
+/// A node works without Docker's API, so a failure does not stop it.
+fn bind_docker(
+    api: &mut ApiServer,
+    config: &UpConfig,
+    succession: &mut Succession,
+) -> Option<[PathBuf; 2]> {
+    let sockets = api.and_docker(&mut succession.inherited);
+    let sockets = sockets
+        .inspect_err(|error| tracing::warn!(%error, "Docker's API is not served"))
+        .ok()?;
+    if config.runtime != dunlin_state::model::RuntimeKind::Process {
+        succession.handover.keep(sockets.duplicates());
+    }
+    Some(sockets.paths.clone())
 }
 
 fn start_net(config: &UpConfig, me: &Own, membership: UdpSocket) -> Result<Net, UpError> {
@@ -304,10 +324,12 @@ fn assemble(
     certificates.connect(context.streams.clone());
     certificates.ask_about_members(Arc::clone(&context.authority) as _);
     let monitor = Monitor::new(context.clone(), traffic);
+    let services = Services::new(context);
     Ok(BuiltNode {
         handover: succession.handover,
         subjects: Arc::new(Subjects {
-            services: Services::new(context),
+            docker: dunlin_docker::Docker::new(services.clone(), monitor.clone()),
+            services,
             members: Members::new(monitor.clone(), carriers, ends.1, ends.0, host),
             monitor,
             certificates,

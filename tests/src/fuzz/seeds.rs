@@ -116,6 +116,7 @@ fn report(claims: u32) -> NodeReport {
         },
         epoch: 4,
         revision: "abc".to_owned(),
+        container: None,
         phase: Phase::Running,
         ready: true,
         leaving: false,

@@ -36,8 +36,8 @@ const ANSWERS: &[(&[&str], &str)] = &[
         "`dunlin stop SERVICE` stops all its replicas, `dunlin start SERVICE` starts them again",
     ),
     (
-        &["attach", "compose attach"],
-        "`dunlin logs -f SERVICE` follows its output, `dunlin exec -it SERVICE sh` opens a shell",
+        &["compose attach"],
+        "`dunlin attach SERVICE` connects to its input and output, `dunlin exec -it SERVICE sh` opens a shell",
     ),
     (
         &["create", "compose create"],

@@ -19,7 +19,7 @@ pub(in crate::desired) struct ServiceCells {
     pub(in crate::desired) scale: Option<Cell<ScaleValue>>,
     pub(in crate::desired) run: Option<Cell<bool>>,
     pub(in crate::desired) rollout: Option<Cell<RolloutValue>>,
-    pub(super) done: Option<Cell<DoneValue>>,
+    pub(in crate::desired) done: Option<Cell<DoneValue>>,
     pub(super) jobs: Option<Cell<JobsValue>>,
     pub(super) ended: Option<Cell<Ended>>,
     pub(super) asks: BTreeMap<RunId, Cell<Ask>>,

@@ -28,6 +28,7 @@ fn report(claims: u32, ready: bool) -> Box<NodeReport> {
         },
         epoch: 3,
         revision: "0123456789abcdef".to_owned(),
+        container: None,
         phase: Phase::Running,
         ready: ready || index > 0,
         leaving: false,

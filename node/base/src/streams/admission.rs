@@ -71,7 +71,7 @@ async fn check(context: &Context, from: Option<NodeId>, opening: &Opening) -> An
         return context.engine.ask(check).await?;
     }
     let sender = match from {
-        Some(node) if right.has_role() => peer(context, node, opening).await?,
+        Some(node) if right.has_role() => peer(context, node, opening.chain.as_deref()).await?,
         Some(_) => Caller::member(),
         None => credential(&context.engine, right)
             .await?
@@ -96,9 +96,10 @@ fn webhook(
     Err(Failure::new(ErrorCode::Forbidden, text))
 }
 
-async fn peer(context: &Context, node: NodeId, opening: &Opening) -> Answer<Caller> {
+/// Another node with the rights of the certificate that it has shown, or else of its recorded one.
+pub async fn peer(context: &Context, node: NodeId, shown: Option<&str>) -> Answer<Caller> {
     let (key, now) = (PublicKey(*node.as_bytes()), wall_millis() / 1_000);
-    let chain = match &opening.chain {
+    let chain = match shown {
         Some(text) => {
             let bytes = BASE64.decode(text.as_bytes()).ok();
             bytes.and_then(|bytes| Chain::decode(&bytes).ok())

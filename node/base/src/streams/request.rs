@@ -66,6 +66,8 @@ pub enum StreamRequest {
         service: ServiceKey,
     },
     Certificate(CertificateRequest),
+    /// Connections to Docker's API. The sender's role is checked for each request. Older releases close the stream.
+    Docker,
     /// A file of the present upgrade, from an offset on.
     Program {
         digest: String,
@@ -252,6 +254,7 @@ impl StreamRequest {
             | Self::HasImage { .. }
             | Self::Copy { .. }
             | Self::Program { .. }
+            | Self::Docker
             | Self::Certificate(_) => Member,
         }
     }

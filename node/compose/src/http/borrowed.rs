@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_state::model::{ServiceKey, ServiceSpec};
+use dunlin_state::model::{HttpRoute, ServiceKey, ServiceSpec};
 
 use super::super::{Project, ProjectService, Warning};
 use super::meaning;
@@ -61,4 +61,22 @@ pub fn borrow_middlewares(
         project.warnings.extend(notes);
     }
     owners
+}
+
+/// The routes that the labels and variables of a service without a file define, and notes about them.
+pub fn routes_of(
+    key: &ServiceKey,
+    spec: &ServiceSpec,
+    others: &[(ServiceKey, ServiceSpec)],
+) -> (Vec<HttpRoute>, Vec<String>) {
+    let (near, far): (Vec<_>, Vec<_>) = others
+        .iter()
+        .map(|(other, spec)| (other, spec))
+        .partition(|(other, _)| other.namespace() == key.namespace());
+    let mut all = Middlewares::of([(key, spec)].into_iter().chain(near));
+    all.borrow(far.into_iter());
+    meaning([Some(spec)].into_iter(), &all)
+        .pop()
+        .flatten()
+        .unwrap_or_default()
 }

@@ -22,6 +22,7 @@ fn claim(service: u8, slot: u32, epoch: u64, leaving: bool) -> Claim {
         },
         epoch,
         revision: String::new(),
+        container: None,
         phase: Phase::Running,
         ready: true,
         leaving,

@@ -9,7 +9,7 @@ use dunlin_gossip::replication::Metrics;
 use dunlin_state::Now;
 use dunlin_state::desired::{
     AuditRecord, Command, Conflict, Desired, DocumentId, HistoryEntry, InvalidRegister, Rejection,
-    Removed, Service,
+    Removed, Service, ServiceVersion,
 };
 use dunlin_state::model::{
     BackupPolicy, ClusterStatus, ItemKey, NodeId, NodeRegister, NodeReport, Phase, PortProblem,
@@ -292,6 +292,10 @@ impl Engine {
     /// The retained versions of a service, newest first. Works for a removed service too.
     pub fn history(&self, service: &ServiceKey) -> Vec<HistoryEntry> {
         self.replication.history(service)
+    }
+
+    pub fn version_of(&self, service: &ServiceKey) -> ServiceVersion {
+        self.replication.version_of(service)
     }
 
     /// Removed services, secrets and configs, in their last state.

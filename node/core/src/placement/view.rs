@@ -72,7 +72,7 @@ impl NodeView {
         Self {
             id,
             name: report.name.clone(),
-            facts: report.facts.clone(),
+            facts: desired.facts_of(id, &report.facts),
             labels: desired.labels_of(id, &report.labels),
             capacity: report.capacity,
             committed: Resources::ZERO,

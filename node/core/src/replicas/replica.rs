@@ -378,7 +378,13 @@ impl LocalReplica {
         self.ready_since = self.claim.ready.then_some(now);
         self.stage = Stage::Running { since: now, health };
         self.claim.endpoints = running.endpoints;
-        self.claim.workload = Some(running.workload);
+        // Container engines show twelve of their 64 digits, and make a host name of them.
+        let short = running
+            .workload
+            .get(..12)
+            .filter(|_| running.workload.len() == 64);
+        self.claim.container = short.map(|_| running.workload.as_str().into());
+        self.claim.workload = Some(short.unwrap_or(&running.workload).to_owned());
         self.claim.started_at = Some(wall);
         self.claim.message = None;
         self.own_volumes = running.volumes;

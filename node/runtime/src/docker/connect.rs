@@ -88,11 +88,19 @@ fn loyal(places: Vec<String>, used: Option<String>) -> Vec<String> {
     }
 }
 
+/// Users export `DOCKER_HOST` for their clients. A daemon that inherits it must not take itself for its engine.
+fn is_front(place: &str) -> bool {
+    let stem = place
+        .trim_start_matches("unix://")
+        .strip_suffix("docker.sock");
+    stem.is_some_and(|stem| Path::new(&format!("{stem}docker-node.sock")).exists())
+}
+
 fn places(socket: Option<&str>) -> Vec<String> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let named = socket
         .map(str::to_owned)
-        .or_else(|| variable("DOCKER_HOST"));
+        .or_else(|| variable("DOCKER_HOST").filter(|place| !is_front(place)));
     candidates(named, variable("XDG_RUNTIME_DIR").as_deref())
 }
 

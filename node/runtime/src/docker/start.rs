@@ -154,7 +154,8 @@ impl Inner {
         let outputs = workload
             .reports_outputs
             .then(|| self.outputs.path(&workload.id));
-        let mounts = create::mounts(&self.owner, workload, (&volumes, &driven), binds, outputs);
+        let mut mounts = create::mounts(&self.owner, workload, (&volumes, &driven), binds, outputs);
+        self.front.redirect(engine, &mut mounts);
         let mut body = create::container(&self.owner, workload, publish_on, resolver, mounts);
         body.image = Some(image.reference.clone());
         if let Some(attached) = attached {
@@ -323,7 +324,7 @@ impl Inner {
         }
         Running {
             id,
-            workload: container.chars().take(12).collect(),
+            workload: container,
             endpoints,
             image_health: None,
             volumes: self.own_volumes(found),

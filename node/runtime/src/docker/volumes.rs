@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bollard::models::{Volume, VolumeCreateRequest};
 use bollard::query_parameters::RemoveVolumeOptions;
 use dunlin_core::io::Workload;
-use dunlin_state::model::{ServiceSpec, VolumeDriver, VolumeId, VolumeMount};
+use dunlin_state::model::{DockerRecord, ServiceSpec, Slot, VolumeDriver, VolumeId, VolumeMount};
 use tracing::debug;
 
 use super::super::{StartError, bound};
@@ -70,6 +70,17 @@ impl Inner {
             let Some((driver, volume)) = driven else {
                 continue;
             };
+            if driver.driver == DockerRecord::ENGINE_VOLUME
+                && let Some(name) = driver.options.get("name")
+            {
+                // The engine would create an empty one. A global service has its own data on every node.
+                if matches!(slot.slot, Slot::Replica(_)) {
+                    let found = engine.client.inspect_volume(name).await;
+                    found.map_err(|error| refused("find a volume for", &error))?;
+                }
+                names.insert(mount.source.clone(), name.clone());
+                continue;
+            }
             let request = driven_request(&self.owner, &volume, driver);
             let name = request.name.clone().unwrap_or_default();
             let created = engine.client.create_volume(request).await;
@@ -134,7 +145,7 @@ impl Inner {
 /// Creates the directory of a writable bind mount, as `docker run -v` does. If that fails, the engine refuses the mount
 /// and reports why.
 fn make_bound(spec: &ServiceSpec, mount: &VolumeMount) {
-    if mount.is_bind() && !must_exist(spec, mount) {
+    if mount.is_bind() && !must_exist(spec, mount) && !is_front(mount) {
         let _missing = std::fs::create_dir_all(&mount.source);
     }
 }
@@ -144,13 +155,17 @@ fn check_bound(spec: &ServiceSpec) -> Result<(), StartError> {
     let mut needed = spec
         .volumes
         .iter()
-        .filter(|mount| mount.is_bind() && must_exist(spec, mount));
+        .filter(|mount| mount.is_bind() && must_exist(spec, mount) && !is_front(mount));
     match needed.find(|mount| matches!(std::fs::exists(&mount.source), Ok(false))) {
         None => Ok(()),
         Some(VolumeMount { source, target, .. }) => Err(StartError::permanent(format!(
             "{source} does not exist on this node; create it, or change the mount at {target}"
         ))),
     }
+}
+
+fn is_front(mount: &VolumeMount) -> bool {
+    [DockerRecord::CLUSTER_SOCKET, DockerRecord::NODE_SOCKET].contains(&mount.source.as_str())
 }
 
 fn must_exist(spec: &ServiceSpec, mount: &VolumeMount) -> bool {

@@ -126,6 +126,12 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
         StreamRequest::Program { digest, offset } => {
             dunlin_members::upgrade::serve(&subjects.members, stream, &digest, offset).await;
         }
+        StreamRequest::Docker => dunlin_docker::links::serve(
+            subjects.docker.clone(),
+            from.unwrap_or(data.node),
+            stream,
+            stop,
+        ),
         StreamRequest::HasImage { image } => image::find(images, stream, &image).await,
         StreamRequest::Certificate(asked) => {
             http_proxy::serve(&subjects.certificates, (stream, from), asked).await

@@ -46,6 +46,7 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (json!({"describe_image": {"image": "i", "slot": slot}}), "node", "node"),
         (json!({"program": {"digest": "d", "offset": 0}}), "node", "node"),
 (json!({"has_image": {"image": "i"}}), "node", "node"),
+(json!("docker"), "node", "node"),
         (json!({"copy": {"volume": volume, "act": "prepare"}}), "node", "node"),
         (json!({"certificate": {"challenge": "token"}}), "node", "node"),
     ]

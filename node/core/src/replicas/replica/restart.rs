@@ -4,7 +4,7 @@ use dunlin_state::model::{Phase, RestartCondition, RestartPolicy, SlotId};
 
 use crate::cluster::ClusterView;
 
-/// Maximum milliseconds between restarts: a user who fixes the cause should not have to wait longer.
+/// Milliseconds up to which the delay doubles: a user who fixes the cause should not have to wait longer.
 const MAX_DELAY_MS: u64 = 300_000;
 
 /// Failures in a row from which a replica counts as crash-looping.
@@ -47,8 +47,10 @@ pub(super) fn sequel(policy: &RestartPolicy, clean: bool, failures: u32, random:
 /// The delay before the restart that follows the n-th failure in a row.
 pub(super) fn delay(first_ms: u64, failures: u32, random: u64) -> u64 {
     let doublings = failures.saturating_sub(1).min(32);
-    let base = first_ms.saturating_mul(1 << doublings).min(MAX_DELAY_MS);
-    base - base / 20 + random % (base / 10).max(1)
+    let base = first_ms
+        .saturating_mul(1 << doublings)
+        .min(MAX_DELAY_MS.max(first_ms));
+    (base - base / 20).saturating_add(random % (base / 10).max(1))
 }
 
 /// How often a part of a run has failed on other nodes, including gone ones, according to their claims. Its retry limit

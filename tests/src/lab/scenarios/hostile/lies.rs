@@ -166,6 +166,7 @@ fn claim(service: ServiceKey, index: u32, message: Option<String>) -> Claim {
         },
         epoch: u64::MAX,
         revision: String::new(),
+        container: None,
         phase: Phase::Running,
         ready: true,
         leaving: false,

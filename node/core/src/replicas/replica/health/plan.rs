@@ -239,7 +239,13 @@ impl Plan {
         let mut deciding = checks.iter().filter(|(role, _)| role.decides_traffic());
         let tried = deciding.any(|(_, pace)| pace.tries_the_port());
         if has_tcp && traffic.is_none() && !tried {
-            checks.push((Role::Traffic, Pace::connect_once()));
+            // Swarm updates a service whose ports stay closed.
+            let pace = spec
+                .filter(|spec| spec.is_of_swarm())
+                .map_or_else(Pace::connect_once, |spec| {
+                    Pace::awaits(spec.ports.iter().map(|port| port.target).collect())
+                });
+            checks.push((Role::Traffic, pace));
         }
         Self { checks }
     }

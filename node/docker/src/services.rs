@@ -1,0 +1,273 @@
+//! Services and tasks.
+
+use std::collections::BTreeMap;
+
+use data_encoding::{BASE64, BASE64URL_NOPAD};
+use dunlin_api::{Empty, ErrorCode, ImageLook, ImageQuestion, ItemRequest, Right};
+use dunlin_base::handle::Unanswered;
+use dunlin_base::{Answer, Call, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_core::placement::Verdict;
+use dunlin_deploy::PROJECT_LABEL;
+use dunlin_images::operations::look_up_all;
+use dunlin_services::services;
+use dunlin_state::desired::{Command, check_commands, preview};
+use dunlin_state::model::{ImageRef, ItemKind, Mode, RegistryLogin};
+use dunlin_swarm::{
+    Change, Cluster, Found, Json, Listed, Outlook, Plan, id_of, insert_defaults, invalid,
+};
+use serde_json::{Value, json};
+
+use crate::exchange::{Exchange, Reply, empty, not_found, ok, reply};
+use crate::{objects, volumes};
+
+pub(crate) async fn answer(exchange: &mut Exchange, method: &str, rest: &[&str]) -> Answer<Reply> {
+    let (sent, mut cluster) = (exchange.json().await?, exchange.look().await?);
+    match (method, rest) {
+        ("GET", []) => {
+            let (chosen, with_status) = (
+                cluster.choose_services(&exchange.filters()?)?,
+                exchange.flag("status"),
+            );
+            let global = chosen
+                .iter()
+                .filter(|listed| with_status && listed.service.spec.mode == Mode::Global);
+            let global: Vec<Listed> = global.cloned().collect();
+            explain(exchange, &mut cluster, &global).await?;
+            ok(cluster.list_services(&chosen, with_status))
+        }
+        ("GET", [name]) => {
+            let mut shown = cluster.show_service(&cluster.service(name)?, &cluster.overlays());
+            if exchange.flag("insertDefaults") {
+                insert_defaults(&mut shown["Spec"]);
+            }
+            ok(shown)
+        }
+        ("POST", ["create"]) => {
+            let mut seed = [0; 16];
+            getrandom::fill(&mut seed)
+                .map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))?;
+            let warnings =
+                write(exchange, &cluster, Change::Create { id: id_of(seed) }, sent).await?;
+            Ok(reply(
+                201,
+                &json!({"ID": id_of(seed), "Warnings": warnings}),
+            ))
+        }
+        ("POST", [name, "update"]) => {
+            let rollback = match exchange.text("rollback") {
+                "" | "none" => false,
+                "previous" => true,
+                other => {
+                    return Err(invalid(format!("unrecognized rollback option {other}")).into());
+                }
+            };
+            let change = Change::Update {
+                service: (*name).to_owned(),
+                version: exchange.text("version").to_owned(),
+                rollback,
+            };
+            let warnings = write(exchange, &cluster, change, sent).await?;
+            ok(json!({"Warnings": warnings}))
+        }
+        ("DELETE", [name]) => {
+            let call = Call::new(
+                exchange.access.caller.clone(),
+                cluster.service(name)?.key,
+                Empty {},
+                Empty {},
+            )?;
+            services::remove(&exchange.front.services, call).await?;
+            Ok(empty(200))
+        }
+        _ => Err(not_found("page not found".to_owned())),
+    }
+}
+
+pub(crate) async fn tasks(exchange: &mut Exchange, rest: &[&str]) -> Answer<Reply> {
+    let (mut cluster, filters) = (exchange.look().await?, exchange.filters()?);
+    let owners = cluster.owners(&filters)?;
+    explain(exchange, &mut cluster, &owners).await?;
+    if rest.is_empty() {
+        return ok(cluster.list_tasks(&owners, &filters)?);
+    }
+    let (task, overlays) = (cluster.task(&owners, &rest.join("/"))?, cluster.overlays());
+    ok(cluster.show_task(&task, cluster.template(&task, &overlays), &overlays))
+}
+
+/// One turn of the engine for each service, so that a long list does not hold it up.
+async fn explain(exchange: &Exchange, cluster: &mut Cluster, services: &[Listed]) -> Answer<()> {
+    for key in cluster.unplaced(services) {
+        let outlook = move |engine: &Engine| {
+            let found = engine.explain(&key)?;
+            let fitting = found
+                .nodes
+                .iter()
+                .filter(|node| matches!(node.verdict, Verdict::Fit { .. }));
+            Some((
+                key,
+                Outlook {
+                    wanted: found.wanted,
+                    fitting: fitting.map(|node| node.node).collect(),
+                    cause: found.cause,
+                },
+            ))
+        };
+        cluster
+            .outlooks
+            .extend(exchange.front.services.engine.ask(outlook).await?);
+    }
+    Ok(())
+}
+
+/// Plans twice: first to learn what to look up, which may take seconds, then in turn with other writes.
+async fn write(
+    exchange: &Exchange,
+    cluster: &Cluster,
+    change: Change,
+    sent: Value,
+) -> Answer<Option<Vec<String>>> {
+    let (front, caller) = (exchange.front.clone(), exchange.access.caller.clone());
+    caller.check(Right::Write, None)?;
+    let (mut found, mut warnings) = (Found::default(), Vec::new());
+    let first = cluster.plan(&change, &sent, &found)?;
+    caller.may_write(first.key.namespace())?;
+    for name in &first.unknown_volumes {
+        found.engine_volumes.insert(
+            name.clone(),
+            volumes::holders(&front, cluster, name, &mut warnings).await,
+        );
+    }
+    if let Some(login) = login(exchange.header("x-registry-auth")) {
+        keep_login(
+            exchange,
+            cluster,
+            cluster.plan(&change, &sent, &found)?,
+            &login,
+        )
+        .await?;
+    }
+    if first.resolves {
+        found.image = resolve(exchange, &first).await?;
+    }
+    let writing = async move {
+        let _turn = front.writing.lock().await;
+        let plan = front.look(&caller).await?.plan(&change, &sent, &found)?;
+        let deployed = services::deploy(
+            &front.services,
+            Call::new(caller, (), Empty {}, plan.request)?,
+        )
+        .await;
+        deployed.map_err(|Failure(body)| match body.code {
+            ErrorCode::SharedData => body.with_hint("add the label dunlin.share-data=true if the program shares its files with others of its kind"),
+            _ => body,
+        })?;
+        warnings.extend(plan.warnings);
+        Ok(Some(warnings).filter(|all| !all.is_empty()))
+    };
+    exchange
+        .front
+        .services
+        .tasks
+        .finish(Box::pin(writing))
+        .await
+}
+
+/// An image that was built here travels to other nodes. Any other tag means what its registry has now, as on Swarm.
+async fn resolve(exchange: &Exchange, plan: &Plan) -> Answer<Option<(String, Vec<String>)>> {
+    let mut found = None;
+    for look in [ImageLook::Node, ImageLook::RegistryFirst] {
+        let question = ImageQuestion {
+            image: plan.image.clone(),
+            look,
+            known: None,
+            updates_of: None,
+        };
+        let answer = look_up_all(
+            &exchange.front.services.images,
+            plan.key.namespace(),
+            vec![question],
+        )
+        .await?
+        .pop()
+        .unwrap_or_default();
+        found = answer.digest.map(|digest| (digest, answer.archs)).or(found);
+        if answer.local {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+fn login(header: &str) -> Option<RegistryLogin> {
+    let encoded = header
+        .trim_end_matches('=')
+        .replace('+', "-")
+        .replace('/', "_");
+    let fields: Value =
+        serde_json::from_slice(&BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?).ok()?;
+    let field = |wanted| {
+        fields
+            .pairs()
+            .into_iter()
+            .find_map(|(name, value)| name.eq_ignore_ascii_case(wanted).then_some(value))
+    };
+    let [username, password, identity_token] =
+        ["username", "password", "identitytoken"].map(|name| field(name).unwrap_or_default());
+    (!password.is_empty() || !identity_token.is_empty()).then_some(RegistryLogin {
+        username,
+        password,
+        identity_token,
+    })
+}
+
+/// Stores the login as `dunlin deploy` does: one of `dunlin login` takes precedence.
+async fn keep_login(
+    exchange: &Exchange,
+    cluster: &Cluster,
+    plan: Plan,
+    login: &RegistryLogin,
+) -> Answer<()> {
+    let commands = plan
+        .request
+        .services
+        .into_iter()
+        .map(|one| Command::Deploy {
+            service: one.service,
+            spec: Box::new(one.spec),
+            replicas: one.replicas,
+        });
+    let commands: Vec<Command> = commands.collect();
+    // A service that is refused leaves no login behind.
+    preview(&cluster.desired, &commands).map_err(Unanswered::from)?;
+    if cluster.confined.is_some() {
+        check_commands(&cluster.desired, &commands).map_err(Unanswered::from)?;
+    }
+    let keys: Vec<_> = RegistryLogin::keys_for(&plan.image, plan.key.namespace()).collect();
+    let is_given = keys
+        .iter()
+        .filter_map(|key| cluster.desired.items.secrets.get(key))
+        .any(|item| !item.labels.contains_key(PROJECT_LABEL));
+    let Some(key) = keys.into_iter().next().filter(|_| !is_given) else {
+        return Ok(());
+    };
+    let labels = BTreeMap::from([
+        (
+            RegistryLogin::LABEL.to_owned(),
+            ImageRef::new(&plan.image).registry(),
+        ),
+        (PROJECT_LABEL.to_owned(), key.namespace().to_owned()),
+    ]);
+    let value = BASE64.encode(json!(login).to_string().as_bytes());
+    objects::put(
+        exchange,
+        ItemKind::Secret,
+        key,
+        ItemRequest {
+            value,
+            labels: Some(labels),
+            existing: None,
+        },
+    )
+    .await
+}
