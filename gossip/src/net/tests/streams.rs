@@ -151,3 +151,22 @@ async fn a_held_up_writer_that_goes_is_missed_over_quic() {
 async fn a_held_up_writer_that_goes_is_missed_over_tcp() {
     a_writer_that_goes_while_held_up_is_missed(Listen::TcpOnly).await;
 }
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_first_large_message_may_come_late() {
+        let (a, mut b) = (start(1, 1), start(2, 1));
+        a.send(&b, "small");
+        b.message().await;
+        let (mut here, mut there) = pair(&a, &mut b).await;
+        // Longer than libp2p waits for a stream to name its protocol.
+        tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+        a.send(&b, vec![7; 100_000]);
+        assert_eq!(b.message().await.1.len(), 100_000);
+        here.write_all(b"?").await.unwrap();
+        here.flush().await.unwrap();
+        assert_eq!(there.read_u8().await.unwrap(), b'?');
+    }
+}

@@ -88,6 +88,8 @@ pub(super) async fn write_all(
     mut queue: queue::Receiver,
     breathe: bool,
 ) -> io::Result<()> {
+    // Lazy negotiation sends the protocol's name with the first flush, and the peer drops a nameless stream after 10 s.
+    stream.flush().await?;
     loop {
         let next = if breathe {
             timeout(BREATH, queue.next()).await
