@@ -8,6 +8,7 @@ mod binds;
 mod copies;
 mod daemon;
 mod demo;
+mod docker_api;
 mod documented;
 mod events;
 mod exec;

@@ -112,6 +112,13 @@ impl Exchange {
         }
     }
 
+    /// A client that is still sending would report a broken pipe instead of the answer.
+    pub(crate) async fn drain(&mut self) {
+        let body = self.request.body_mut();
+        let reading = async { while let Some(Ok(_unread)) = body.frame().await {} };
+        let _endless = tokio::time::timeout(engine::PATIENCE, reading).await;
+    }
+
     pub(crate) fn replace_body(&mut self, bytes: impl Into<Bytes>) {
         self.request.headers_mut().remove(CONTENT_LENGTH);
         self.request.headers_mut().remove(TRANSFER_ENCODING);

@@ -6,18 +6,22 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_api::{PING_EVERY, SILENCE};
 use dunlin_base::streams::{Destination, Stream, StreamRequest, unreachable};
 use dunlin_base::{Answer, Caller};
 use dunlin_state::model::NodeId;
 use dunlin_swarm::{Cluster, Member};
+use futures::StreamExt;
+use futures::future::select;
+use futures::stream::poll_fn;
 use h2::client::SendRequest;
-use h2::{Reason, RecvStream, SendStream};
+use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use hyper::{Request, Response};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Mutex, Semaphore};
@@ -105,14 +109,28 @@ impl Docker {
             .await?;
         let handshake = h2::client::Builder::new()
             .enable_push(false)
+            .max_local_error_reset_streams(None)
             .initial_window_size(WINDOW)
             .initial_connection_window_size(2 * WINDOW * MAX_CONNECTIONS)
             .handshake(stream);
-        let (link, connection) = handshake.await.map_err(|error| unreachable(to, &error))?;
-        tokio::spawn(connection);
+        let (link, mut connection) = handshake.await.map_err(|error| unreachable(to, &error))?;
+        let silent = Box::pin(silence(connection.ping_pong()));
+        tokio::spawn(async {
+            drop(select(connection, silent).await);
+        });
         let link = Arc::new(link);
         *known = Arc::downgrade(&link);
         Ok(link)
+    }
+}
+
+/// Ends when the other node no longer answers. A connection in the tunnel would wait minutes for another path.
+async fn silence(pings: Option<PingPong>) {
+    let Some(mut pings) = pings else {
+        return;
+    };
+    while let Ok(Ok(_)) = tokio::time::timeout(SILENCE, pings.ping(Ping::opaque())).await {
+        tokio::time::sleep(PING_EVERY).await;
     }
 }
 
@@ -137,6 +155,9 @@ pub fn serve(front: Docker, node: NodeId, stream: Stream, stop: CancellationToke
         let peer = front.links.peer(node).await;
         let handshake = h2::server::Builder::new()
             .max_concurrent_streams(2 * MAX_CONNECTIONS)
+            // Many clients that leave at once must not end the link.
+            .max_pending_accept_reset_streams(2 * MAX_CONNECTIONS as usize)
+            .max_local_error_reset_streams(None)
             .max_header_list_size(1_024)
             .initial_window_size(WINDOW)
             .initial_connection_window_size(2 * WINDOW * MAX_CONNECTIONS)
@@ -145,7 +166,9 @@ pub fn serve(front: Docker, node: NodeId, stream: Stream, stop: CancellationToke
             return;
         };
         let mut connections = JoinSet::new();
-        while let Some(Ok((request, mut respond))) = link.accept().await {
+        let silent = silence(link.ping_pong());
+        let mut requests = pin!(poll_fn(|task| link.poll_accept(task)).take_until(silent));
+        while let Some(Ok((request, mut respond))) = requests.next().await {
             while connections.try_join_next().is_some() {}
             let Ok(place) = Arc::clone(&peer.incoming).try_acquire_owned() else {
                 respond.send_reset(Reason::REFUSED_STREAM);

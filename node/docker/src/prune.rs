@@ -41,11 +41,8 @@ pub(crate) async fn prune(exchange: &mut Exchange, kind: &str) -> Answer<Reply> 
         }
         "networks" => {
             let unused = filtered("/networks?", &json!({"dangling": ["true"]}));
-            (
-                "NetworksDeleted",
-                "Name",
-                entries(front.get(&unused).await?),
-            )
+            let unused = entries(front.get(&unused).await?);
+            ("NetworksDeleted", "Name", unused)
         }
         _ => {
             let all = filters.flag("all") == Some(true)

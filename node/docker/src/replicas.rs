@@ -96,7 +96,13 @@ pub(crate) async fn pass_on(
         );
     }
     let stream = exchange.front.link(cluster, node).await?;
-    exchange.relay(stream).await.map(Some)
+    let lost = |_| {
+        Failure::new(
+            ErrorCode::PeerUnreachable,
+            format!("the connection to node {} broke", cluster.node_name(node)),
+        )
+    };
+    exchange.relay(stream).await.map(Some).map_err(lost)
 }
 
 pub(crate) fn record(exchange: &Exchange, task: &Task<'_>, deed: &str) {

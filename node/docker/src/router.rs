@@ -45,6 +45,7 @@ pub(crate) async fn answer(mut exchange: Exchange) -> Reply {
         }
     };
     let mut reply = answer.await.unwrap_or_else(failed);
+    exchange.drain().await;
     if let Ok(version) = HeaderValue::try_from(format!("1.{announced}")) {
         reply.headers_mut().insert("api-version", version);
     }

@@ -117,10 +117,8 @@ pub(super) async fn build(mut config: UpConfig, started: Instant) -> Result<Buil
     let returns = rejoin::returns(&config.data_dir, invitation.is_some());
     let address = found(&config, invitation.as_ref()).await;
     let (me, membership) = settle(&config, invitation.as_ref(), address)?;
-    let api_path = config
-        .api
-        .clone()
-        .unwrap_or_else(|| config.data_dir.join("api.sock"));
+    let usual = config.data_dir.join("api.sock");
+    let api_path = config.api.clone().unwrap_or(usual);
     let authority = Arc::new(GateAuthority::new(SecretKey::from_seed(me.seed)));
     let api = ApiServer::bind(&api_path, config.api_group.as_deref())?;
     let mut api = api_for_others(api, &config, &authority).await?;

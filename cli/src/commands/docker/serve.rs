@@ -12,7 +12,6 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::keyboard::{SignalKind, signal};
 
-/// As many as a node's socket takes.
 const MAX_CONNECTIONS: usize = 256;
 
 /// Arguments of `dunlin docker`.

@@ -1,0 +1,252 @@
+//! Docker's API on nodes without an engine. `scripts/swarm.py` has the tests with containers.
+
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+
+use serde_json::{Value, json};
+
+use crate::daemon::{Daemon, address, base, program, said, until};
+
+struct Socket(PathBuf, Option<Child>);
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        if let Some(child) = &mut self.1 {
+            let _ended = child.kill().and_then(|()| child.wait());
+        }
+    }
+}
+
+impl Socket {
+    fn of(node: &Daemon) -> Self {
+        let api = PathBuf::from(node.host().trim_start_matches("unix://"));
+        Self(api.with_file_name("docker.sock"), None)
+    }
+
+    fn with_role(node: &Daemon, name: &str, role: &str) -> Self {
+        let token = node
+            .ask(&["token", "create", name, "--role", role])
+            .expect(0, &[])
+            .text;
+        let (path, host) = (
+            node.directory.join(name),
+            format!("tcp://{}:7443", node.address),
+        );
+        let mut serve = base(&["--host", &host, "docker", "serve"]);
+        serve
+            .arg(&path)
+            .env("DUNLIN_TOKEN", token.trim())
+            .stdout(Stdio::null());
+        let socket = Self(path, Some(serve.spawn().expect("it runs")));
+        until("the socket", || {
+            socket.ask("GET /_ping", &Value::Null).0 == 200
+        });
+        socket
+    }
+
+    fn ask(&self, request: &str, body: &Value) -> (u16, Value) {
+        let (method, path) = request.split_once(' ').expect("two words");
+        let mut curl = program("curl");
+        curl.args(["-s", "--noproxy", "*", "-w", " %{http_code}", "-X", method]);
+        curl.arg("--unix-socket")
+            .arg(&self.0)
+            .arg(format!("http://docker/v1.41{path}"));
+        if !body.is_null() {
+            curl.args(["-d", &body.to_string()]);
+        }
+        let text = said(curl).text;
+        let (body, status) = text.rsplit_once(' ').expect("a status");
+        (
+            status.trim().parse().expect("a status"),
+            serde_json::from_str(body).unwrap_or_default(),
+        )
+    }
+
+    #[track_caller]
+    fn expect(&self, status: u16, request: &str, body: &Value) -> Value {
+        let answer = self.ask(request, body);
+        assert_eq!(answer.0, status, "{request} {body}: {}", answer.1);
+        answer.1
+    }
+
+    #[track_caller]
+    fn get(&self, path: &str) -> Value {
+        self.expect(200, &format!("GET {path}"), &Value::Null)
+    }
+
+    /// The request that updates a service as it is now, and its specification.
+    fn edit(&self, name: &str) -> (String, Value) {
+        let shown = self.get(&format!("/services/{name}"));
+        let version = &shown["Version"]["Index"];
+        (
+            format!("POST /services/{name}/update?version={version}"),
+            shown["Spec"].clone(),
+        )
+    }
+}
+
+const CREATE: &str = "POST /services/create";
+
+/// With a digest, no registry is asked.
+fn image() -> String {
+    format!("x@sha256:{}", "0".repeat(64))
+}
+
+fn service(stack: &str) -> Value {
+    json!({
+        "Name": format!("{stack}_web"),
+        "Labels": {"com.docker.stack.namespace": stack},
+        "TaskTemplate": {"ContainerSpec": {"Image": image(), "Env": ["KEY=marker"]}},
+    })
+}
+
+fn with(mut spec: Value, path: &str, value: Value) -> Value {
+    *path
+        .split('.')
+        .fold(&mut spec, |part, name| &mut part[name]) = value;
+    spec
+}
+
+// docs/operate/security.md: Docker's socket gives root
+#[test]
+fn roles_hold_in_dockers_api() {
+    let (home, at) = (tempfile::tempdir().expect("a directory"), address());
+    let flags = ["--api-listen", &format!("{at}:7443")];
+    let a = Daemon::start_in(home.path().join("d"), Some(home), "a", &at, &flags);
+    let b = Daemon::start("b", &["--join", &a.ticket_for("node")]);
+    let (admin, worker) = (Socket::of(&a), Socket::of(&b));
+    let viewer = Socket::with_role(&a, "eye", "viewer");
+    let shop = Socket::with_role(&a, "ci", "operator:shop");
+    admin.expect(201, CREATE, &service("bank"));
+    let (update, spec) = admin.edit("bank_web");
+    admin.expect(
+        200,
+        &update,
+        &with(
+            spec,
+            "TaskTemplate.ContainerSpec.Env",
+            json!(["KEY=marker-2"]),
+        ),
+    );
+    until("the service on b", || worker.get("/services") != json!([]));
+
+    for path in ["/services", "/services/bank_web", "/tasks"] {
+        assert!(admin.get(path).to_string().contains("marker"), "{path}");
+        assert!(!viewer.get(path).to_string().contains("marker"), "{path}");
+        assert!(
+            !shop
+                .ask(&format!("GET {path}"), &Value::Null)
+                .1
+                .to_string()
+                .contains("Image"),
+            "{path}"
+        );
+    }
+    let version = &admin.get("/nodes/a")["Version"]["Index"];
+    let drain = format!("POST /nodes/a/update?version={version}");
+    let of_bank = |field: &str, value: &str| json!({"Name": "x", "Labels": service("bank")["Labels"], field: value});
+    let writes = [
+        (CREATE, service("other")),
+        ("POST /secrets/create", of_bank("Data", "eA==")),
+        ("POST /networks/create", of_bank("Driver", "overlay")),
+        (&drain, json!({"Role": "manager", "Availability": "drain"})),
+    ];
+    for caller in [&viewer, &shop, &worker] {
+        for (request, body) in &writes {
+            caller.expect(403, request, body);
+        }
+        let (status, _) = caller.ask("DELETE /services/bank_web", &Value::Null);
+        assert!(matches!(status, 403 | 404));
+    }
+    for caller in [&viewer, &shop] {
+        for request in [
+            "POST /containers/create",
+            "POST /build",
+            "POST /volumes/prune",
+            "GET /images/x/get",
+        ] {
+            caller.expect(403, request, &json!({}));
+        }
+    }
+    for source in ["/srv", "/var/run/docker.sock"] {
+        let mounts = json!([{"Type": "bind", "Source": source, "Target": "/x"}]);
+        shop.expect(
+            403,
+            CREATE,
+            &with(service("shop"), "TaskTemplate.ContainerSpec.Mounts", mounts),
+        );
+    }
+    shop.expect(201, CREATE, &service("shop"));
+    a.ask(&["token", "rm", "ci"]).expect(0, &[]);
+    assert_ne!(shop.ask("DELETE /services/shop_web", &Value::Null).0, 200);
+}
+
+#[test]
+fn a_field_that_cannot_be_honoured_is_named_and_nothing_is_written() {
+    let a = Daemon::start("a", &[]);
+    let socket = Socket::of(&a);
+    socket.expect(201, CREATE, &service("shop"));
+    let (before, (update, _)) = (socket.get("/services"), socket.edit("shop_web"));
+    for (field, value) in [
+        ("TaskTemplate.Unheard", json!(1)),
+        ("TaskTemplate.Runtime", json!("plugin")),
+        ("TaskTemplate.ContainerSpec.Env", json!("A=b")),
+        ("TaskTemplate.ContainerSpec.Isolation", json!("hyperv")),
+        (
+            "TaskTemplate.ContainerSpec.Mounts",
+            json!([{"Type": "volume", "Source": "../x", "Target": "/x"}]),
+        ),
+        (
+            "TaskTemplate.ContainerSpec.Secrets",
+            json!([{"SecretName": "absent"}]),
+        ),
+        (
+            "TaskTemplate.Placement.Constraints",
+            json!(["engine.labels.a==b"]),
+        ),
+        (
+            "EndpointSpec.Ports",
+            json!([{"TargetPort": 1, "Protocol": "sctp"}]),
+        ),
+        ("EndpointSpec.Ports", json!([{"TargetPort": 65_536}])),
+        ("Mode.Replicated.Replicas", json!(-1)),
+    ] {
+        for (request, stack) in [(CREATE, "new"), (&update, "shop")] {
+            let answer = socket.expect(400, request, &with(service(stack), field, value.clone()));
+            assert!(answer.to_string().contains(field), "{field}: {answer}");
+        }
+    }
+    assert_eq!(socket.get("/services"), before);
+}
+
+#[test]
+fn both_command_lines_change_one_service() {
+    let mut a = Daemon::start("a", &[]);
+    let socket = Socket::of(&a);
+    let file = format!(
+        "services: {{web: {{image: '{}', shm_size: 12345678, deploy: {{replicas: 0}}}}}}",
+        image()
+    );
+    a.deploy(&file, &["-d"]).expect(0, &[]);
+    let (update, spec) = socket.edit("web");
+    let edited = with(
+        spec,
+        "TaskTemplate.ContainerSpec.Env",
+        json!(["KEY=marker"]),
+    );
+    socket.expect(200, &update, &edited);
+    assert_eq!(
+        socket.expect(500, &update, &edited)["message"],
+        "update out of sequence"
+    );
+    a.ask(&["service", "inspect", "web", "--json"])
+        .expect(0, &["marker", "12345678"]);
+
+    let (update, spec) = socket.edit("web");
+    a.restart(|_| {}, &[]);
+    socket.expect(200, &format!("{update}&rollback=previous"), &spec);
+    a.ask(&["scale", "-d", "web=3"]).expect(0, &[]);
+    let (_, spec) = socket.edit("web");
+    assert_eq!(spec["Mode"]["Replicated"]["Replicas"], 3);
+    assert!(!spec.to_string().contains("marker"), "{spec}");
+}
