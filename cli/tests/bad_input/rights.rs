@@ -22,7 +22,13 @@ pub(super) async fn person(node: &Daemon, host: &str, role: &str) -> Client {
     if role == "nobody" {
         return client;
     }
-    let redeemed = client.redeem(&ticket).await.expect("a role");
+    let mut redeemed = client.redeem(&ticket).await;
+    if matches!(redeemed, Err(ClientError::Connect { .. })) {
+        // The previous role has used up the node's rate of new connections.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        redeemed = client.redeem(&ticket).await;
+    }
+    let redeemed = redeemed.expect("a role");
     let proof = redeemed.proof.expect("a certificate");
     client.with_credentials(Credentials::certified(key, proof.root, proof.chain).expect("a key"))
 }

@@ -152,7 +152,7 @@ impl Cluster {
         );
         json!({
             "ID": self.id, "Version": {"Index": 1}, "CreatedAt": since, "UpdatedAt": since, "TLSInfo": {},
-            "RootRotationInProgress": false, "JoinTokens": {"Worker": "", "Manager": ""},
+            "RootRotationInProgress": false, "JoinTokens": {"Worker": "use-dunlin-ticket", "Manager": "use-dunlin-ticket"},
             "Spec": {
                 "Name": "default", "Labels": {}, "Orchestration": {}, "Raft": {}, "Dispatcher": {}, "CAConfig": {},
                 "TaskDefaults": {}, "EncryptionConfig": {"AutoLockManagers": false},

@@ -69,7 +69,7 @@ impl<'a> Task<'a> {
             Slot::Replica(index) => format!(
                 "{}.{}.{}",
                 self.listed.name,
-                u64::from(index) + 1,
+                u64::from(index) + u64::from(!self.listed.service.is_job()),
                 self.id()
             ),
             Slot::Node(node) => format!("{}.{node}.{}", self.listed.name, self.id()),
