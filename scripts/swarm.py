@@ -106,6 +106,11 @@ def docker_api() -> None:
     until("the replica has ended", lambda: not two.docker("ps", "-q"))
     docker(two, "system prune -af --volumes")
     require(docker(two, read) == "kept", "the data is gone")
+    two.docker("volume", "create", "data")
+    refused("default.data", two, read)
+    require(docker(two, read.replace("data:", "default.data:")) == "kept", "the full name means another volume")
+    docker(two, "volume prune -f")
+    two.docker("volume", "inspect", "data")
 
 
 CONSOLE = """
@@ -141,6 +146,9 @@ def docker_roles() -> None:
         require(docker(shop, f"exec -i {own} cat", stdin="in") == "in", "the operator cannot enter")
         require("marker" not in docker(viewer, f"inspect {own}"), "a viewer sees a variable")
         refused("may not", shop, f"exec --privileged {own} cat")
+        docker(viewer, f"inspect shop_{node}")
+        require(f"shop_{node}.1." in docker(viewer, f"stats --no-stream {own}"), "stats have the engine's name")
+        refused("another stack", shop, f"service update -d --label-add com.docker.stack.namespace=bank shop_{node}")
         refused("No such container", shop, f"logs {other}")
         container(worker, f"shop_{node}")
         for caller, replica in (viewer, own), (front(worker), own), (shop, mighty):
@@ -174,6 +182,16 @@ def docker_faults() -> None:
         return sorted(line for words in asked for line in docker(one, words).split())
 
     until("the mounted socket and the engine's volume work", works)
+    refused("--force", one, f"restart {create(one, 'once', '--restart-condition none')}")
+    docker(one, "secret create key -", stdin="word")
+    docker(one, f"restart -t 0 {create(one, 'keyed', '--secret key')}")
+    until("it has restarted", lambda: docker(one, f"exec {container(one, 'keyed')} cat /run/secrets/key") == "word")
+    one.docker("volume", "create", "left")
+    create(one, "gone", "--mount src=left,dst=/data")
+    docker(one, "service rm gone")
+    until("its container is gone", lambda: not one.docker("ps", "-aq", "--filter", "volume=left"))
+    docker(one, "volume prune -f")
+    one.docker("volume", "inspect", "left")
     before = identities()
     for host in two, one:
         client = execute(one, far, "sleep 999")

@@ -41,7 +41,7 @@ pub(crate) async fn of_replicas(front: &Docker, since: &str, until: &str) -> Ans
         .await
 }
 
-fn parse(reply: Reply) -> BoxStream<'static, Value> {
+pub(crate) fn parse(reply: Reply) -> BoxStream<'static, Value> {
     let lines = stream::unfold(
         (reply.into_body(), Vec::new()),
         async |(mut body, mut buffer)| {

@@ -17,7 +17,7 @@ use crate::exchange::{Exchange, Reply, empty, not_found, ok, reply};
 use crate::{Docker, objects};
 
 /// The label of such a bridge, with the overlay's full name.
-const GUESTS: &str = "dunlin.overlay";
+pub(crate) const GUESTS: &str = "dunlin.overlay";
 
 /// Whether an engine's network is shown as it is. The overlays of a swarm that the engine is still in are not.
 fn is_plain(network: &Value, overlays: &Overlays) -> bool {

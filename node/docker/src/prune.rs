@@ -71,6 +71,7 @@ pub(crate) async fn prune(exchange: &mut Exchange, kind: &str) -> Answer<Reply> 
         if is_free
             && filters.prunes(&entry, cluster.now)?
             && front.call("DELETE", &path, None).await.is_ok()
+            && entry["Labels"][networks::GUESTS].is_null()
         {
             deleted.insert(entry[name].text().to_owned());
             bytes += entry["SizeRw"].number() + entry["UsageData"]["Size"].number();

@@ -3,15 +3,16 @@
 use dunlin_api::ErrorCode;
 use dunlin_base::{Answer, Failure, streams};
 use dunlin_state::desired::check_confined;
-use dunlin_state::model::NodeId;
+use dunlin_state::model::{NodeId, RestartCondition};
 use dunlin_swarm::{Cluster, Json, Task, conflict};
+use futures::StreamExt;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 
 use crate::connection::Origin;
 use crate::engine::{encode, read};
-use crate::exchange::{Exchange, Reply, empty, not_found, ok, reply};
+use crate::exchange::{Exchange, Reply, empty, not_found, ok, reply, streamed};
 
 pub(crate) const ID_DIGITS: usize = 64;
 pub(crate) const SHORT_DIGITS: usize = 12;
@@ -144,6 +145,11 @@ pub(crate) async fn answer(exchange: &mut Exchange, name: &str, rest: &[&str]) -
     if rest == ["exec"] {
         check_exec(exchange).await?;
     }
+    let rest = if rest == ["restart"] {
+        restart(&task)?
+    } else {
+        rest
+    };
     exchange.path = [&["/containers", id], rest].concat().join("/");
     let answer = match pass_on(exchange, &cluster, &task).await? {
         Some(answer) => answer,
@@ -155,6 +161,14 @@ pub(crate) async fn answer(exchange: &mut Exchange, name: &str, rest: &[&str]) -
             cluster.inspected(&task, &mut shown);
             ok(shown)
         }
+        ["stats"] if !is_peer(exchange) && answer.status().is_success() => {
+            let name = format!("/{}", task.name());
+            let named = crate::events::parse(answer).map(move |mut sample| {
+                sample.set(&["name"], name.as_str());
+                Ok(dunlin_base::events::line(&sample))
+            });
+            streamed("application/json", Box::pin(named))
+        }
         // The id names its container, so that no node has to remember where the command is.
         ["exec"] if !is_peer(exchange) => {
             let created = read(answer).await?;
@@ -165,6 +179,17 @@ pub(crate) async fn answer(exchange: &mut Exchange, name: &str, rest: &[&str]) -
         }
         _ => Ok(answer),
     }
+}
+
+/// Only Dunlin starts replicas: one that the engine restarts would lack its secrets, and run unseen.
+fn restart(task: &Task<'_>) -> Answer<&'static [&'static str]> {
+    let (spec, service) = (task.spec(), &task.listed.name);
+    let returns =
+        spec.restart.condition == RestartCondition::Any && spec.restart.max_attempts.is_none();
+    match returns && spec.job.is_none() {
+true => Ok(&["stop"]),
+false => Err(conflict(format!("its restart policy may keep the task down; use `docker service update --force {service}`")).into()),
+}
 }
 
 /// A privileged command gives root on the host.

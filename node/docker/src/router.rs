@@ -92,6 +92,16 @@ fn of_client<'a>(
             replicas::exec(exchange, id, verb).boxed()
         }
         ("POST", ["dunlin", "forward", rest @ ..]) => forward::connect(exchange, rest).boxed(),
+        // `docker inspect` tries each kind of object, and goes on only after a 404.
+        ("GET", ["images" | "plugins", _, .., "json"]) => async {
+            match exchange.has_engine().await {
+                true => exchange.pass().await,
+                false => Err(not_found(
+                    "No such object that this caller may see".to_owned(),
+                )),
+            }
+        }
+        .boxed(),
         _ => exchange.pass().boxed(),
     }
 }

@@ -37,7 +37,7 @@ pub(crate) async fn answer(exchange: &mut Exchange, method: &str, rest: &[&str])
             let (mut list, local) = (volumes.list(&filters, path)?, exchange.local_part().await?);
             let is_needed = |name| {
                 filters.flag("dangling") == Some(true)
-                    && cluster.user_of_engine_volume(name).is_some()
+                    && cluster.knows_volume(name)
             };
             let is_shown = |name| matches!(volumes.find(name), Ok(None)) && !is_needed(name);
             list.extend(
@@ -74,7 +74,7 @@ pub(crate) async fn answer(exchange: &mut Exchange, method: &str, rest: &[&str])
             ("GET", None) => exchange.pass().await,
             (_, None) => match exchange.local(&format!("/volumes/{name}")).await? {
                 Some(found) if is_needed(&cluster, &found) => {
-                    Err(conflict(format!("volume {name} is in use by a service")).into())
+                    Err(conflict(format!("volume {name} may hold data of a service; remove it through the engine's own socket")).into())
                 }
                 _ => exchange.pass().await,
             },
@@ -85,10 +85,7 @@ pub(crate) async fn answer(exchange: &mut Exchange, method: &str, rest: &[&str])
 
 /// Whether an engine's volume has data of a service, even one without replicas.
 pub(crate) fn is_needed(cluster: &Cluster, volume: &Value) -> bool {
-    is_managed(&volume["Labels"])
-        || cluster
-            .user_of_engine_volume(volume["Name"].text())
-            .is_some()
+    is_managed(&volume["Labels"]) || cluster.knows_volume(volume["Name"].text())
 }
 
 /// Edits the request that creates a plain container. The engine would make an empty volume for a name that it lacks.
@@ -126,6 +123,12 @@ pub(crate) async fn mount(exchange: &Exchange, cluster: &Cluster, sent: &mut Val
         if !name.starts_with('/')
             && let Some(volume) = volumes.local(name)?
         {
+            if cluster.user_of_engine_volume(name).is_some()
+                || is_here(&exchange.front, name).await?
+            {
+                let home = volume.namespace();
+                return Err(conflict(format!("both Docker and the cluster have a volume {name}; mount the cluster's as {home}.{name}, or Docker's through the engine's own socket")).into());
+            }
             let own = exchange
                 .front
                 .services

@@ -192,6 +192,16 @@ pub(crate) fn find<T>(
     }
 }
 
+/// An object stays in its namespace, so it must not pass for a part of another stack.
+pub(crate) fn check_stack(before: &Value, sent: &Value) -> Outcome<()> {
+    match ["", before["Labels"][STACK].text()].contains(&sent["Labels"][STACK].text()) {
+        true => Ok(()),
+        false => Err(invalid(format!(
+            "Labels.{STACK}: an object cannot move to another stack; remove it and create it anew"
+        ))),
+    }
+}
+
 /// Clients recognise the text, read the object again and retry.
 pub(crate) fn check_version(sent: &str, present: u64) -> Outcome<()> {
     match sent.parse::<u64>() {

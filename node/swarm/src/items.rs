@@ -81,6 +81,7 @@ impl<'a> ListedItem<'a> {
     pub fn update(&self, version: &str, sent: &Value) -> Outcome<ItemRequest> {
         let sent = schema::ITEM.read(sent, "")?;
         check_version(version, self.item.updated)?;
+        crate::cluster::check_stack(&self.show()["Spec"], &sent)?;
         match sent["Name"] == self.name {
             true => Ok(request(&sent, true)),
             false => Err(invalid("Name: only updates to Labels are allowed")),

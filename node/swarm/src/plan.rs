@@ -11,7 +11,7 @@ use dunlin_state::model::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::cluster::{Cluster, Listed, STACK, check_version};
+use crate::cluster::{Cluster, Listed, STACK, check_stack, check_version};
 use crate::json::{Json, difference, id_of};
 use crate::networks::{Overlays, find_overlay};
 use crate::translate::{Setting, Translation, architecture, count};
@@ -171,6 +171,7 @@ impl Cluster {
         {
             return Err(invalid("Mode: service mode change is not allowed"));
         }
+        check_stack(&before, &sent)?;
         Ok((Some(known), before, sent))
     }
 

@@ -67,12 +67,18 @@ impl<'a> Volumes<'a> {
         }
         let mut named = BTreeMap::new();
         for (name, all) in namesakes {
-            match all[..] {
-                [only] => named.extend([(name, only)]),
-                _ => named.extend(
-                    all.iter()
-                        .map(|one| (format!("{}.{name}", one.volume.namespace()), *one)),
-                ),
+            for one in &all {
+                let home = one.volume.namespace();
+                // A namesake in another stack does not take a stack's own name away.
+                let is_owner = all.len() == 1 || name.starts_with(&format!("{home}_"));
+                named.insert(
+                    if is_owner {
+                        name.clone()
+                    } else {
+                        format!("{home}.{name}")
+                    },
+                    *one,
+                );
             }
         }
         Self { cluster, named }
@@ -80,7 +86,13 @@ impl<'a> Volumes<'a> {
 
     /// `None` if the name is left to the engine.
     pub fn find(&self, name: &str) -> Outcome<Option<&'a Volume>> {
-        if let Some(volume) = self.named.get(name) {
+        let qualified = || {
+            let (home, short) = name.split_once('.')?;
+            self.named
+                .get(short)
+                .filter(|one| one.volume.namespace() == home)
+        };
+        if let Some(volume) = self.named.get(name).or_else(qualified) {
             return Ok(Some(volume));
         }
         let near = self
@@ -210,6 +222,14 @@ impl Cluster {
         }
         homes.retain(|home| self.sees(home));
         homes
+    }
+
+    /// Whether a service or a kept volume has this name. An engine's volume of the name may then have the only data.
+    pub fn knows_volume(&self, name: &str) -> bool {
+        self.user_of_engine_volume(name).is_some()
+            || [name, &format!("{OF_ENGINE}{name}")]
+                .iter()
+                .any(|name| !self.homes(name).is_empty())
     }
 
     /// A service that keeps its data in the engines' volume of this name.

@@ -162,7 +162,7 @@ mod long {
         b.message().await;
         let (mut here, mut there) = pair(&a, &mut b).await;
         // Longer than libp2p waits for a stream to name its protocol.
-        tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+        tokio::time::sleep(Duration::from_secs(11)).await;
         a.send(&b, vec![7; 100_000]);
         assert_eq!(b.message().await.1.len(), 100_000);
         here.write_all(b"?").await.unwrap();
