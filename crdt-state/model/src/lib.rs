@@ -13,6 +13,7 @@ mod container;
 mod daily;
 mod depend;
 pub mod devices;
+mod docker;
 mod floating;
 mod http;
 mod ids;
@@ -71,6 +72,7 @@ pub use container::{
 };
 pub use daily::{DailyUse, Hours, ReservationBounds, advised_reservation};
 pub use depend::{Condition, Dependency};
+pub use docker::DockerRecord;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use http::{
     BadHttpRoute, HttpAddress, HttpCertificate, HttpCondition, HttpPatterns, HttpRoute, HttpStep,

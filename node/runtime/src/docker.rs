@@ -53,6 +53,7 @@ mod execute;
 mod fence;
 mod follow;
 mod freeze;
+mod front;
 mod gpus;
 mod health;
 mod hooks;
@@ -169,6 +170,7 @@ struct Inner {
     restarted: Restarted,
     oom_kills: OomKills,
     fences: Fences,
+    front: front::Front,
     /// Held while GPUs are chosen for a container.
     gpus: Mutex<()>,
 }
@@ -245,6 +247,7 @@ impl DockerRuntime {
                 restarted: Restarted::read(&config.data_dir),
                 oom_kills: OomKills::default(),
                 fences: Fences::new(&config.supervisor_command, &config.data_dir),
+                front: front::Front::default(),
                 gpus: Mutex::default(),
             }),
         };

@@ -20,22 +20,7 @@ use crate::secrets::{self, Order};
 impl TestCluster {
     pub(super) fn run_command(&mut self, id: NodeId, command: RuntimeCommand) {
         let event = match command {
-            RuntimeCommand::Adopt => {
-                let node = &self.nodes[&id];
-                // The containers of an unresponsive engine cannot be listed.
-                let seen = self.has_engine(id);
-                let living = node.running.iter().map(|w| (w, None));
-                let dead = node.ended.iter().map(|(w, code)| (w, Some((*code, false))));
-                let found = living.chain(dead).filter(|_| seen);
-                let found = found.map(|(w, exited)| Adopted {
-                    running: self.describe(w),
-                    revision: node.revisions[w].clone(),
-                    exited,
-                    was_stopped: node.stopped.contains(w),
-                    outputs: Ok(Outputs::default()),
-                });
-                RuntimeEvent::Adopted(found.collect())
-            }
+            RuntimeCommand::Adopt => self.adopt(id),
             RuntimeCommand::Refresh { id: workload, .. } => {
                 self.refreshed.push((id, workload));
                 return;
@@ -92,6 +77,23 @@ impl TestCluster {
             }
         };
         self.push(RUNTIME, id, Delivery::Runtime(event));
+    }
+
+    fn adopt(&self, id: NodeId) -> RuntimeEvent {
+        let node = &self.nodes[&id];
+        // The containers of an unresponsive engine cannot be listed.
+        let seen = self.has_engine(id);
+        let living = node.running.iter().map(|w| (w, None));
+        let dead = node.ended.iter().map(|(w, code)| (w, Some((*code, false))));
+        let found = living.chain(dead).filter(|_| seen);
+        let found = found.map(|(w, exited)| Adopted {
+            running: self.describe(w),
+            revision: node.revisions[w].clone(),
+            exited,
+            was_stopped: node.stopped.contains(w),
+            outputs: Ok(Outputs::default()),
+        });
+        RuntimeEvent::Adopted(found.collect())
     }
 
     /// Reports that the image is being fetched, if that takes a while.
