@@ -21,6 +21,8 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::placement::{NodeView, Shares, job_of, marginal_scores};
 
+const REFUSED: &str = "no node takes it now";
+
 /// Every queue that has settings or work.
 pub(crate) fn status(view: &ClusterView) -> Vec<QueueStatus> {
     let desired = &*view.desired;
@@ -107,7 +109,7 @@ fn reason(obstacle: Obstacle, key: &ServiceKey, view: &ClusterView) -> String {
             format!("it gets the room that becomes free on {}", view.name(node))
         }
         Obstacle::Room => "it waits for room".to_owned(),
-        Obstacle::Refused => format!("no node takes it now; `dunlin explain {key}` says why"),
+        Obstacle::Refused => format!("{REFUSED}; `dunlin explain {key}` says why"),
     }
 }
 
@@ -128,7 +130,8 @@ pub(crate) fn explain(key: &ServiceKey, view: &ClusterView) -> Option<String> {
             Some(run) if run.job == *key => {
                 Some(format!("its run {} has {}", run.id, queue.describe(place)))
             }
-            _ => (place.service == *key).then(|| format!("it has {}", queue.describe(place))),
+            _ => (place.service == *key && !place.reason.starts_with(REFUSED))
+                .then(|| format!("it has {}", queue.describe(place))),
         })
 }
 

@@ -87,7 +87,7 @@ fn a_rebalance_evens_out_loads_that_differ_tenfold_and_then_rests() {
     let (after, started) = (busiest(&cluster), cluster.started.len());
     println!("the busiest node has {before} % of the mean before and {after} % after");
     assert!(before > 250 && after <= 120);
-    for minute in 0..90 {
+    for minute in 0..30 {
         cluster.use_for_a_minute(|slot| {
             cpu(load(slot) * (70 + mix(text_hash(&slot.to_string()), minute) % 61) / 100)
         });

@@ -128,7 +128,11 @@ fn a_stream_of_small_runs_does_not_starve_a_large_one() {
         submit(&mut cluster, &[("a/work", task(1_000, 1))], 100);
         settled(&mut cluster);
         submit(&mut cluster, &[(large, task(4_000, 1))], 1);
-        (0..12).for_each(|_| end_oldest(&mut cluster));
+        for _ in 0..16 {
+            if active(&cluster, large) == 0 {
+                end_oldest(&mut cluster);
+            }
+        }
         assert_eq!(
             (active(&cluster, large), active(&cluster, "a/work")),
             (1, 8),

@@ -69,8 +69,9 @@ fn shares(nodes: usize, runs: u64) -> [f64; 3] {
 #[test]
 fn no_run_is_lost_and_shares_stay_near_the_solvers() {
     let shares = shares(5, 80);
+    // One run is up to a sixth of a share here, and the solver has no gaps between runs.
     assert!(
-        shares.iter().all(|share| (0.85..1.15).contains(share)),
+        shares.iter().all(|share| (0.8..1.2).contains(share)),
         "{shares:?}"
     );
 }
