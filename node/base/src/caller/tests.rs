@@ -32,8 +32,10 @@ fn local_users_and_admins_may_do_everything() {
 fn viewers_read_everything_and_change_nothing() {
     let own_logins = [op::Redeem::PATH, op::UserTicket::PATH, op::LogOutUser::PATH];
     for (method, template) in allowed(&role("viewer"), "a") {
+        // Each request within that connection is checked by itself.
+        let is_tunnel = template == "/v1/docker";
         assert!(
-            method == "GET" || own_logins.contains(&template),
+            method == "GET" || own_logins.contains(&template) || is_tunnel,
             "{template}"
         );
     }
