@@ -115,8 +115,12 @@ mod tests {
             let kb = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
             kb.expect("how much of files is mapped")
         };
-        let before = mapped();
-        unmap_program().expect("code that can be unmapped");
-        assert!(mapped() < before, "{before} kB were mapped");
+        // Other tests of this process map pages meanwhile.
+        let shrinks = |_| {
+            let before = mapped();
+            unmap_program().expect("code that can be unmapped");
+            mapped() < before
+        };
+        assert!((0..100).any(shrinks));
     }
 }

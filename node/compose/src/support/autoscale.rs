@@ -53,10 +53,13 @@ pub const TARGETS: Section = Section {
 
 pub const BOUNDED: Section = Section {
     path: "services.<name>.x-dunlin.autoscale.reservations",
-    keys: &[yes("cpus", ""), yes("memory", "")],
+    keys: &[
+        yes("cpus", ""),
+        yes("memory", "`min` and `max`, as for `cpus`"),
+    ],
 };
 
 pub const BOUNDS: Section = Section {
-    path: "services.<name>.x-dunlin.autoscale.reservations.<name>",
+    path: "services.<name>.x-dunlin.autoscale.reservations.cpus",
     keys: &[yes("min", "default 0"), yes("max", "required")],
 };
