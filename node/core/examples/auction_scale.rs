@@ -384,6 +384,7 @@ impl Bus {
             RuntimeCommand::Remove { .. }
             | RuntimeCommand::Expect { .. }
             | RuntimeCommand::Refresh { .. }
+            | RuntimeCommand::Resize { .. }
             | RuntimeCommand::Extend { .. } => return,
             RuntimeCommand::Probe(order) => RuntimeEvent::Probed {
                 id: order.id,
