@@ -1,4 +1,4 @@
-//! Tasks: the attempts to run a slot, as claims tell them.
+//! Converts claims to Swarm tasks. A task is one attempt to run a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 

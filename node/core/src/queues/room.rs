@@ -154,7 +154,7 @@ impl<'a> Nodes<'a> {
         bids.min().map(|(.., index)| index)
     }
 
-    /// The node on which evictions cost least, and their victims. The node decides itself whom it evicts.
+    /// Returns the node where preemption costs least, and the replicas that it is expected to stop.
     pub(super) fn cheapest(
         &self,
         demand: &Demand<'_>,
