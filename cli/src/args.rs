@@ -6,9 +6,9 @@ use crate::commands::docker::{compose, images, port, serve, service, stack, swar
 use crate::commands::{
     add, address, admit, alert, audit, backup, completions, context, cordon, cp, deploy, diff,
     doctor, down, drain, events, exec, explain, history, https, image, inspect, item, job, join,
-    label, leave, login, logout, logs, ls, maintenance, man, metrics, namespace, nodes, panel,
-    plan, ps, queue, rebalance, remove, restart, rm, rollout, routes, run, scale, ship, start,
-    state, stats, status, stop, ticket, token, upgrade, user, version, volume, webhook,
+    kubectl, label, leave, login, logout, logs, ls, maintenance, man, metrics, namespace, nodes,
+    panel, plan, ps, queue, rebalance, remove, restart, rm, rollout, routes, run, scale, ship,
+    start, state, stats, status, stop, ticket, token, upgrade, user, version, volume, webhook,
 };
 use crate::commands::{attach, port_forward};
 #[cfg(feature = "daemon")]
@@ -138,7 +138,7 @@ pub enum Command {
     /// List the nodes
     #[command(visible_alias = "node")]
     Nodes(nodes::NodesArgs),
-    /// Create or update the services of a Compose file
+    /// Create or update the services of a Compose file or of Kubernetes' manifests
     Deploy(deploy::DeployArgs),
     /// Remove a project: its services, secrets and configs, and with --volumes its data
     Down(down::DownArgs),
@@ -283,6 +283,14 @@ pub enum Command {
     Compose(compose::ComposeArgs),
     /// Manage projects with the syntax of `docker stack`
     Stack(stack::StackArgs),
+    /// Deploy Kubernetes' manifests; the same as `deploy`
+    Apply(deploy::DeployArgs),
+    /// List pods, deployments, services or other objects by Kubernetes' words
+    Get(kubectl::GetArgs),
+    /// Show a workload in full and explain its state, or show a secret or config
+    Describe(kubectl::Objects),
+    /// Remove the objects of manifests, or those that are named; volumes stay
+    Delete(kubectl::DeleteArgs),
     /// Manage services with the syntax of `docker service`
     Service(Box<service::ServiceArgs>),
     /// Manage the cluster with the syntax of `docker swarm`

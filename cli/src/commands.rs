@@ -35,6 +35,7 @@ pub mod install;
 pub mod item;
 pub mod job;
 pub mod join;
+pub mod kubectl;
 pub mod label;
 pub mod leave;
 pub mod login;
@@ -128,7 +129,7 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         #[cfg(feature = "daemon")]
         Command::DialStdio => dial_stdio::run(context),
         Command::Nodes(args) => nodes::run(&args, context).await,
-        Command::Deploy(args) => deploy::run(&args, context).await,
+        Command::Deploy(args) | Command::Apply(args) => deploy::run(&args, context).await,
         Command::Down(args) => down::run(&args, context).await,
         Command::Namespace(args) => namespace::run(&args, context).await,
         Command::Maintenance(args) => maintenance::run(&args, context).await,
@@ -190,6 +191,9 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Images(args) => docker::images::run(&args, context).await,
         Command::Port(args) => docker::port::run(&args, context).await,
         Command::Compose(args) => docker::compose::run(&args, context).await,
+        Command::Get(args) => kubectl::get(&args, context).await,
+        Command::Describe(args) => kubectl::describe(&args, context).await,
+        Command::Delete(args) => kubectl::delete(&args, context).await,
         Command::Stack(args) => docker::stack::run(&args, context).await,
         Command::Service(args) => docker::service::run(&args, context).await,
         Command::Swarm(args) => docker::swarm::run(&args, context).await,

@@ -94,6 +94,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "As with Docker",
         &["compose", "stack", "service", "swarm", "docker"],
     ),
+    ("As with kubectl", &["apply", "get", "describe", "delete"]),
 ];
 
 /// Shows the subcommands of the help text in groups.

@@ -1,5 +1,6 @@
 //! Computes the route table ([`dunlin_model::route`]) from desired and observed state.
 
+mod endpoints;
 mod lasting;
 mod numbers;
 mod replicas;
@@ -46,7 +47,7 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         };
         (key.clone(), route)
     });
-    RouteTable {
+    let mut table = RouteTable {
         services: services
             .chain(own.clone().into_iter().map(own_route))
             .collect(),
@@ -54,7 +55,10 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         range,
         replicas: replicas::of_services(desired),
         lacks_replicas: false,
-    }
+        endpoints: BTreeMap::new(),
+    };
+    endpoints::add_routes(&mut table);
+    table
 }
 
 /// The route of a host name that each node serves itself.
@@ -108,6 +112,12 @@ pub fn add_node(table: &mut RouteTable, register: &NodeRegister, desired: &Desir
         let service = desired.services.get(&claim.slot.service);
         if !service.is_some_and(|s| s.running && fits(s.spec.mode, claim.slot.slot)) {
             continue;
+        }
+        for named in service
+            .into_iter()
+            .flat_map(|service| &service.spec.traffic.endpoints)
+        {
+            endpoints::add_claim(table, register.node, claim, named);
         }
         if let Some(route) = table.services.get_mut(&claim.slot.service) {
             if claim.phase == Phase::Running {

@@ -5,6 +5,7 @@
 //! sockets or clocks.
 
 mod callers;
+mod endpoints;
 mod further;
 mod nodes;
 mod records;
@@ -76,6 +77,8 @@ pub struct Zone {
     holders: Shards<Vec<Name>>,
     pointers: Shards<Arc<RecordSet>>,
     replicas: Arc<ReplicaNames>,
+    /// By the name of the endpoint and its namespace, in wire form.
+    endpoints: Arc<BTreeMap<Vec<u8>, endpoints::Named>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -111,6 +114,7 @@ impl Zone {
             holders: Shards::new(),
             pointers: Shards::new(),
             replicas: Arc::default(),
+            endpoints: Arc::default(),
         }
     }
 
@@ -137,6 +141,9 @@ impl Zone {
         zone.range = new.range;
         if old.replicas != new.replicas {
             zone.replicas = Arc::new(ReplicaNames::new(&new.replicas));
+        }
+        if old.endpoints != new.endpoints {
+            zone.endpoints = Arc::new(endpoints::index(new));
         }
         if old.nodes != new.nodes {
             zone.nodes = Arc::new(NodeNames::new(zone.suffix.name(), &new.nodes));

@@ -42,6 +42,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("dunlin-compose", &["dunlin-state"]),
+    ("dunlin-kubernetes", &["dunlin-compose", "dunlin-state"]),
     (
         "dunlin-deploy",
         &["dunlin-api", "dunlin-compose", "dunlin-state"],
@@ -56,6 +57,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dunlin-api",
             "dunlin-compose",
             "dunlin-deploy",
+            "dunlin-kubernetes",
             "dunlin-files",
             "dunlin-node",
             "dunlin-state",
@@ -85,8 +87,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
 ];
 
 /// Additional workspace crates that each crate uses in its tests. A crate with test-only features lists itself.
-const ALLOWED_IN_TESTS: &[(&str, &[&str])] =
-    &[("dunlin-api", &["dunlin-api"]), ("dunlin", &["dunlin-dns"])];
+const ALLOWED_IN_TESTS: &[(&str, &[&str])] = &[
+    ("dunlin-api", &["dunlin-api"]),
+    ("dunlin", &["dunlin-dns"]),
+    ("dunlin-deploy", &["dunlin-kubernetes"]),
+];
 
 /// The daemon's crates, from the bottom. Each uses only lower layers, so no cycle between subjects can form.
 const LAYERS: &[&[&str]] = &[
@@ -171,6 +176,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "node/compose/src",
     "node/backup/src",
     "node/deploy/src",
+    "node/kubernetes/src",
     "node/api/src",
     "node/panel/src",
     "node/runtime/src",
@@ -216,6 +222,7 @@ const PURE_PLACES: &[&str] = &[
     "crdt-state/src",
     "node/core/src",
     "node/deploy/src",
+    "node/kubernetes/src",
     "node/swarm/src",
     "gossip/src/membership",
     "gossip/src/replication",

@@ -28,6 +28,9 @@ const STREAM: &str = "-";
 /// Arguments of `dunlin cp`.
 #[derive(Debug, Args)]
 pub struct CpArgs {
+    /// The sidecar of a pod; by default its main container
+    #[arg(short, long, value_name = "NAME")]
+    pub container: Option<String>,
     /// The source: a file or directory, only a directory's content if it ends in `/.`, or `-` for a tar archive
     #[arg(value_name = "[SERVICE[.SLOT]:]SOURCE")]
     pub source: String,
@@ -51,8 +54,8 @@ pub async fn run(args: &CpArgs, context: &mut Context) -> Result<Exit, Failure> 
             hint: Some("write SERVICE:/PATH for a place in a replica".to_owned()),
         });
     }
-    let source = end(&args.source, context).await?;
-    let to = end(&args.target, context).await?;
+    let source = end(&args.source, args, context).await?;
+    let to = end(&args.target, args, context).await?;
     match (&source, &to) {
         (End::Stream, _) if stdin().is_terminal() => {
             return Err(Failure::usage("cannot read an archive from a terminal"));
@@ -78,13 +81,13 @@ fn split(text: &str) -> Option<(&str, &str)> {
     (!is_path && !is_on_drive).then_some((service, path))
 }
 
-async fn end(text: &str, context: &mut Context) -> Result<End, Failure> {
+async fn end(text: &str, args: &CpArgs, context: &mut Context) -> Result<End, Failure> {
     match split(text) {
         None if text == STREAM => Ok(End::Stream),
         None => Ok(End::Here(text.into())),
         Some((_, "")) => Err(Failure::usage(format!("'{text}' names no path"))),
         Some((service, path)) => {
-            let replica = Replica::find(service, context).await?;
+            let replica = Replica::find(service, args.container.clone(), context).await?;
             Ok(End::There(Box::new(replica), path.to_owned()))
         }
     }

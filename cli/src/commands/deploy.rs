@@ -19,8 +19,8 @@ mod transfer;
 use clap::{Args, ValueEnum};
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{
-    DeployReport, DeployRequest, DeployedService, ErrorCode, Exit, ReplaceRequest, ServiceChange,
-    UpdateRequest,
+    ChangedSecrets, DeployReport, DeployRequest, DeployedService, ErrorCode, Exit, ReplaceRequest,
+    ServiceChange, UpdateRequest,
 };
 use dunlin_compose as compose;
 use dunlin_deploy::{Deployment, Options, services_of};
@@ -58,6 +58,12 @@ pub struct ScopeArgs {
     /// Remove services of the project that are no longer in the file
     #[arg(long)]
     pub remove_orphans: bool,
+    /// Keep the stored values of Secrets in Kubernetes' manifests, for charts that make new passwords each time
+    #[arg(long, conflicts_with = "replace_secrets")]
+    pub keep_secrets: bool,
+    /// Store changed values of Secrets in Kubernetes' manifests, even if the project has data
+    #[arg(long)]
+    pub replace_secrets: bool,
     /// The pull policy.
     #[command(flatten)]
     pub pull: images::PullArgs,
@@ -77,6 +83,10 @@ impl ScopeArgs {
             remove_orphans: self.remove_orphans,
             canary: self.canary,
             pull: self.pull.when(),
+            secrets: self
+                .keep_secrets
+                .then_some(ChangedSecrets::Keep)
+                .or(self.replace_secrets.then_some(ChangedSecrets::Replace)),
             ..options
         };
         Decider::of_file(self.chosen(), options, context).await
@@ -244,7 +254,12 @@ async fn replace(
 }
 
 fn dry_run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let project = look(&args.scope.chosen(), context)?;
+    let project = file::look_as_written(&args.scope.chosen(), context)?;
+    if project.origin.is_manifests && matches!(args.format, Format::Compose) {
+        return Err(Failure::usage(
+            "a Compose file cannot say all that manifests do; leave --format out",
+        ));
+    }
     for warning in &project.warnings {
         context.out.note(warning.to_string())?;
     }

@@ -189,7 +189,8 @@ fn sort(name: &str, own: &str, volume: &Volume, parts: &mut ProjectItems) {
     let is_used = volume.used_by.iter().any(|key| services.contains(key));
     // An anonymous volume belongs to its service, and is left over once the service is gone.
     let is_left = id.namespace() == own && volume.used_by.is_empty();
-    let of_service = id.is_anonymous() && (is_used || is_left);
+    let of_service = (id.is_anonymous() && (is_used || is_left))
+        || (is_used && id.name().starts_with(VolumeId::CLAIM));
     let is_free = volume.used_by.iter().all(|key| services.contains(key));
     // In a namespace with several projects, `shop_x_data` may belong to the project `shop_x`.
     let is_certain = is_used || id.namespace() == own;
@@ -235,7 +236,7 @@ fn ask(name: &str, volumes: &[VolumeId], now: bool, context: &mut Context) -> Re
     }
 }
 
-fn report_removed<K: ToString>(
+pub(super) fn report_removed<K: ToString>(
     what: &str,
     keys: &[K],
     context: &mut Context,

@@ -40,6 +40,9 @@ pub struct ExecArgs {
     /// Run in this directory instead of the replica's
     #[arg(short, long, value_name = "DIRECTORY")]
     pub workdir: Option<String>,
+    /// The sidecar of a pod; by default its main container
+    #[arg(short, long, value_name = "NAME")]
+    pub container: Option<String>,
     /// The service, with .SLOT for one of its replicas
     #[arg(value_name = "SERVICE[.SLOT]")]
     pub service: String,
@@ -138,6 +141,7 @@ fn start(args: &ExecArgs, slot: Option<&str>) -> ExecStart {
         user: args.user.clone(),
         working_dir: args.workdir.clone(),
         files: None,
+        container: args.container.clone(),
     }
 }
 

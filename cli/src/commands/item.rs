@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use dunlin_api::{Exit, ItemQuery, ItemRequest};
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::model::{
-    ItemKey, ItemKind, MAX_ITEM_BYTES, ProjectFiles, Receiver, RegistryLogin,
+    ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, ProjectFiles, Receiver, RegistryLogin,
 };
 
 use crate::context::Context;
@@ -60,8 +60,14 @@ pub struct WriteArgs {
     #[arg(value_name = "NAME")]
     pub name: String,
     /// The file with the content, or '-' for standard input
-    #[arg(value_name = "FILE|-")]
-    pub file: PathBuf,
+    #[arg(value_name = "FILE|-", required_unless_present_any = ["from_literal", "from_file"], conflicts_with_all = ["from_literal", "from_file"])]
+    pub file: Option<PathBuf>,
+    /// A key with this value, for Kubernetes' manifests; name all keys at once
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::words::pair)]
+    pub from_literal: Vec<(String, String)>,
+    /// A key with the content of this file, which also gives its name by default
+    #[arg(long, value_name = "[KEY=]FILE")]
+    pub from_file: Vec<String>,
     /// Labels to set; with `update` they replace the existing labels
     #[arg(short, long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
@@ -89,7 +95,10 @@ async fn write(
         false => context.exact_item(&args.name)?,
     };
     let labels = labels(&args.labels)?;
-    let value = read(kind, &args.file)?;
+    let value = match &args.file {
+        Some(file) => read(kind, file)?,
+        None => keys(kind, args)?,
+    };
     let request = ItemRequest {
         value: data_encoding::BASE64.encode(&value),
         labels: (!existing || !labels.is_empty()).then_some(labels),
@@ -221,4 +230,32 @@ async fn inspect(kind: ItemKind, names: &[String], context: &mut Context) -> Res
     }
     // As in Docker: always JSON, and always a list.
     Ok(context.out.json(&details)?)
+}
+
+fn keys(kind: ItemKind, args: &WriteArgs) -> Result<Vec<u8>, Failure> {
+    let mut keys = Keys(
+        args.from_literal
+            .iter()
+            .map(|(key, value)| (key.clone(), value.clone().into_bytes()))
+            .collect(),
+    );
+    for text in &args.from_file {
+        let name = Path::new(text)
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy();
+        let (key, file) = text.split_once('=').unwrap_or((&name, text));
+        keys.0.insert(key.to_owned(), read(kind, Path::new(file))?);
+    }
+    if let Some(key) = keys.0.keys().find(|key| !Keys::is_key(key)) {
+        return Err(Failure::usage(format!(
+            "'{key}' cannot be a key: use letters, digits, '-', '_' and '.'"
+        )));
+    }
+    keys.pack().ok_or_else(|| {
+        Failure::usage(format!(
+            "the keys take more than {} KiB, even compressed",
+            MAX_ITEM_BYTES >> 10
+        ))
+    })
 }

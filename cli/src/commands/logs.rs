@@ -41,6 +41,9 @@ pub struct LogsArgs {
     /// Begin each line with its time
     #[arg(short, long)]
     pub timestamps: bool,
+    /// The sidecar or init container of a pod; by default its main container
+    #[arg(short, long, value_name = "NAME")]
+    pub container: Option<String>,
     /// The services, with .SLOT for one replica; a project's name selects all its services. By default the project in
     /// this folder
     #[arg(value_name = "SERVICE[.SLOT]")]
@@ -74,6 +77,7 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
         let slot = slot.map(str::to_owned);
         let key = context.service(name).await?;
         let query = LogQuery {
+            container: args.container.clone(),
             slot,
             tail: match tail {
                 Tail::All => None,

@@ -441,8 +441,8 @@ impl ContainerOptions {
     pub const FACT: &'static str = "container-options";
 
     /// Newest generation of container options that this release supports. Generation 3 added support for services with
-    /// [many ports](ServiceSpec::has_many_ports).
-    pub const GENERATION: u32 = 4;
+    /// [many ports](ServiceSpec::has_many_ports). Generation 5 [marks pods](ServiceSpec::has_lost_pod), and nothing else.
+    pub const GENERATION: u32 = 5;
 
     /// The constraints that keep a service with these options on nodes that support them. There is one per generation,
     /// because an earlier release rejects a specification that lacks the constraint of its own generation.

@@ -71,6 +71,9 @@ pub struct HttpRoute {
     /// the host name, the route is dropped and the deploy continues.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub yields: bool,
+    /// The named endpoint of the service whose members share the requests; none when empty.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub endpoint: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

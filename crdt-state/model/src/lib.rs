@@ -21,15 +21,18 @@ mod image;
 mod item;
 mod job;
 mod kept;
+mod keys;
 pub mod limit;
 mod lineage;
 mod log;
+mod named;
 mod network;
 #[cfg(feature = "openapi")]
 mod openapi;
 mod order;
 mod outputs;
 mod panel;
+mod pod;
 mod policy;
 mod port_problem;
 mod ports;
@@ -88,8 +91,10 @@ pub use job::{
     Outcome, Overlap, Parameters, RUN_MARK, RunId, Schedule, check_parameter_name,
 };
 pub use kept::{KeptData, MAX_KEPT};
+pub use keys::{Entry, EntryValue, ItemRef, Keys};
 pub use lineage::{BadLineage, Cause, Choice, CopyKind, DataCopy, Fork, Lineage, Wanted};
 pub use log::{LogPattern, LogTarget};
+pub use named::{NamedEndpoint, NamedPort};
 pub use network::{
     BadNetwork, DEFAULT_NETWORK, Ipv6Options, Network, NetworkOptions, Networks, networks_of,
     share_network,
@@ -99,6 +104,7 @@ pub use outputs::{
     BadOutputs, MAX_OUTPUT_BYTES, MAX_OUTPUTS, Outputs, output_variable, variable_part,
 };
 pub use panel::{OpenIdAccount, PanelLogin, PanelSite};
+pub use pod::{Companion, CompanionRole, Pod, PodMount, PodVolume};
 pub use policy::{MAX_PREEMPTED, Policy, Preempted};
 pub use port_problem::PortProblem;
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};
@@ -117,9 +123,9 @@ pub use report::{
 };
 pub use resources::Resources;
 pub use spec::{
-    Availability, FailureAction, HealthCheck, HealthTest, HostPort, HttpTest, Mode, Placement,
-    PortSpec, Protocol, Publication, PublishMode, RestartCondition, RestartPolicy, RuntimeKind,
-    ServiceSpec, Strategy, UpdateOrder, UpdatePolicy,
+    Availability, FailureAction, HealthCheck, HealthTest, HostPort, HttpScheme, HttpTest, Mode,
+    Placement, PortSpec, Protocol, Publication, PublishMode, RestartCondition, RestartPolicy,
+    RuntimeKind, ServiceSpec, Strategy, UpdateOrder, UpdatePolicy,
 };
 pub use standby::{Failover, Standby, StandbyCopy};
 pub use template::Task;

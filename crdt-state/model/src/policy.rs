@@ -56,6 +56,9 @@ pub struct Policy {
     /// Whether the service's data may be on a different node than the data of its project's other services.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub apart: bool,
+    /// Whether each replica needs a replica of its own of the services whose network or processes it shares.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pairs: bool,
     /// The services of a project with the same name here are spread over the nodes, and are stopped one at a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quorum: Option<String>,

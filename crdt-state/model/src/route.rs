@@ -25,7 +25,12 @@ pub struct RouteTable {
     pub replicas: BTreeMap<ServiceKey, ServiceReplicas>,
     /// Whether a container of this node may ask for the own address of a replica that the table lacks.
     pub lacks_replicas: bool,
+    /// The members of each named endpoint. Its backends are in `services`, under [`ServiceKey::of_endpoint`].
+    pub endpoints: BTreeMap<ServiceKey, Members>,
 }
+
+/// The services that a named endpoint leads to, each with its part in it.
+pub type Members = BTreeMap<ServiceKey, crate::NamedEndpoint>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceRoute {

@@ -94,6 +94,9 @@ pub struct ServiceSpec {
     /// Options that only a container engine supports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container: Option<Box<ContainerOptions>>,
+    /// Further containers, and the settings that only pods have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<Box<super::Pod>>,
     /// Identifies inputs that replicas read at startup and that no other field covers, such as the content of configs.
     /// A new edition replaces the replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -478,6 +481,20 @@ pub struct HttpTest {
     pub host: Option<String>,
     /// Further headers.
     pub headers: BTreeMap<String, String>,
+    /// Plain HTTP when absent. Only pods may have another.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheme: Option<HttpScheme>,
+}
+
+/// The protocol of an [`HttpTest`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum HttpScheme {
+    /// TLS with any certificate.
+    Https,
+    /// gRPC's health service. The path, without its slash, names the service.
+    Grpc,
 }
 
 impl Default for HttpTest {
@@ -487,6 +504,7 @@ impl Default for HttpTest {
             path: "/".to_owned(),
             host: None,
             headers: BTreeMap::new(),
+            scheme: None,
         }
     }
 }

@@ -53,6 +53,10 @@ impl Task<'_> {
             ".Task.Slot" => slot.to_string(),
             // Not of Swarm: the members of a gang count from zero.
             ".Task.Rank" => slot.saturating_sub(1).to_string(),
+            // Not of Swarm: it tells apart all replicas that a service has ever had.
+            ".Task.Suffix" => blake3::hash(format!("{} {}", task(), self.node).as_bytes()).to_hex()
+                [..8]
+                .to_owned(),
             _ => return None,
         })
     }

@@ -59,6 +59,9 @@ pub struct TrafficPolicy {
     /// What the service's name resolves to. When absent, peers get own addresses and other callers the virtual one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint_mode: Option<EndpointMode>,
+    /// The named endpoints of the namespace that lead to the service.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub endpoints: BTreeMap<String, super::NamedEndpoint>,
 }
 
 /// The addresses that all containers get for a service's name.

@@ -139,6 +139,20 @@ pub struct VolumeId {
 pub struct BadVolumeName(pub String);
 
 impl VolumeId {
+    /// Name prefix of the volumes that manifests claim.
+    pub const CLAIM: &str = "claim.";
+
+    /// Whether the value of a [label](super::Keys::VOLUMES_LABEL) names this volume. `*` stands for all claims.
+    pub fn is_among(&self, names: &str) -> bool {
+        let own = self.replica().map_or_else(
+            || self.name.clone(),
+            |(service, _)| format!("{}@{service}", self.name),
+        );
+        names
+            .split(',')
+            .any(|name| name == own || (name == "*" && own.starts_with(Self::CLAIM)))
+    }
+
     /// Validates the parts; `replica` is the service and slot that own a per-replica volume.
     ///
     /// # Errors

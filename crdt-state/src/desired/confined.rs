@@ -17,7 +17,7 @@ use thiserror::Error;
 use super::command::{Command, RolloutChange};
 use super::rejection::Rejection;
 use super::snapshot::Desired;
-use crate::model::{ItemKind, Policy, RuntimeKind, ServiceKey, ServiceSpec};
+use crate::model::{ItemKind, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec};
 
 /// Files of the host that any container may read.
 const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
@@ -53,6 +53,22 @@ pub enum Escape {
 /// # Errors
 /// The first escape found.
 pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
+    for one in spec.containers() {
+        check_one(one)?;
+        // Such a volume is on a file system that the host needs itself.
+        if one
+            .pod
+            .iter()
+            .flat_map(|pod| &pod.mounts)
+            .any(|mount| matches!(mount.source, PodVolume::Memory(_)))
+        {
+            return Err(Escape::Option("medium: Memory"));
+        }
+    }
+    Ok(())
+}
+
+fn check_one(spec: &ServiceSpec) -> Result<(), Escape> {
     // List every field, so that adding one forces a decision here.
     let ServiceSpec {
         image,
@@ -75,6 +91,7 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
         liveness: _,
         stop_signal: _,
         secret_signal: _,
+        pod: _,
         secrets,
         configs,
         // Networks belong to the namespace, or are cluster-wide and meant to be shared.
@@ -139,6 +156,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         co_writers: _,
         project: _,
         apart: _,
+        pairs: _,
         quorum: _,
         peers: _,
         keeps_node: _,
@@ -164,6 +182,10 @@ fn check_joined<'a>(
     let mut joined = options.flat_map(|options| options.joined());
     let leads_out = joined.find(|name| {
         let other = ServiceKey::new(service.namespace(), name).ok();
+        // Its rights are not those of any service.
+        if other.as_ref().is_some_and(ServiceKey::is_companion) {
+            return true;
+        }
         let other = other.and_then(|other| known(&other));
         other.is_some_and(|other| check_confined(other).is_err())
     });

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::validate::check_labels;
 use super::value::Value;
 use crate::model::{
-    ContentId, ItemKey, ItemKind, MAX_ITEM_BYTES, NodeId, RegistryLogin, ServiceSpec,
+    ContentId, ItemKey, ItemKind, MAX_ITEM_BYTES, NodeId, RegistryLogin, ServiceKey, ServiceSpec,
 };
 
 /// Maximum number of secrets, and of configs, in a cluster: each version may take 64 KiB.
@@ -71,11 +71,9 @@ pub fn items_of<'a>(
     namespace: &'a str,
     kind: ItemKind,
 ) -> impl Iterator<Item = ItemKey> + 'a {
-    let image = match kind {
-        ItemKind::Secret => spec.image.as_str(),
-        ItemKind::Config => "",
-    };
-    mounted_items(spec, namespace, kind).chain(RegistryLogin::keys_for(image, namespace))
+    let pulling = spec.containers().filter(move |_| kind == ItemKind::Secret);
+    let logins = pulling.flat_map(|spec| RegistryLogin::keys_for(&spec.image, namespace));
+    mounted_items(spec, namespace, kind).chain(logins)
 }
 
 /// The secrets or configs that a specification in this namespace names.
@@ -84,12 +82,12 @@ pub fn mounted_items<'a>(
     namespace: &'a str,
     kind: ItemKind,
 ) -> impl Iterator<Item = ItemKey> + 'a {
-    let mounts = match kind {
-        ItemKind::Secret => &spec.secrets,
-        ItemKind::Config => &spec.configs,
-    };
+    let sources = spec.item_sources().filter(move |(of, _)| *of == kind);
     // A specification with an invalid name is refused before it gets here.
-    let keys = mounts.iter().map(|mount| mount.item(namespace));
+    let keys = sources.map(|(_, source)| {
+        let (namespace, name) = ServiceKey::place_of(namespace, source);
+        ItemKey::new(namespace, name)
+    });
     keys.filter_map(Result::ok)
 }
 

@@ -7,6 +7,7 @@ mod files;
 mod health;
 mod job;
 mod placement;
+mod pod;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -164,6 +165,8 @@ pub enum SpecFault {
     BadJob(&'static str),
     #[error("autoscale {0}")]
     BadAutoscale(String),
+    #[error("{0}")]
+    BadPod(String),
     #[error(
         "container options do not apply to a host process; say 'runtime: docker', or remove them"
     )]
@@ -215,6 +218,7 @@ pub fn check_spec(spec: &ServiceSpec) -> Result<(), SpecFault> {
     job::check_job(spec)?;
     autoscale::check_autoscale(spec)?;
     container::check_container(spec)?;
+    pod::check_pod(spec)?;
     check_list("dependencies", spec.depends_on.len())?;
     check_stop(spec)
 }
@@ -225,6 +229,7 @@ fn check_traffic(traffic: &TrafficPolicy) -> Result<(), SpecFault> {
     check_list("further names", traffic.names.len())?;
     check_list("links", traffic.links.len())?;
     check_routes(&traffic.http)?;
+    pod::check_endpoints(traffic)?;
     let mut names = traffic.names.iter().chain(traffic.links.keys());
     if let Some(bad) = names.find(|name| !is_further_name(name)) {
         return Err(SpecFault::BadFurtherName(bad.chars().take(80).collect()));

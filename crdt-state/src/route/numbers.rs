@@ -1,11 +1,11 @@
-//! Virtual addresses of single replicas: numbers in the upper half of the range.
+//! Virtual addresses of single replicas and of named endpoints: numbers in the upper half of the range.
 //!
 //! Nodes need not agree on these numbers, because an address is used only on the host that assigned it: that node's DNS
 //! returns it and its proxy listens on it. So the numbers are not stored. The search starts at a hash of the replica's
 //! name, so different nodes, and one node across restarts, mostly pick the same number. A slot keeps its number while
 //! there is room, so that a cached address never leads to another replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::RouteTable;
 use crate::model::{ServiceKey, Slot, VipIndex};
@@ -54,8 +54,19 @@ impl ReplicaNumbers {
         let mut left = self.budget;
         let mut newcomers = Vec::new();
         let range = table.range;
+        let named: BTreeSet<_> = table
+            .endpoints
+            .keys()
+            .take(MAX_KNOWN / 2)
+            .map(ServiceKey::of_endpoint)
+            .collect();
+        left = left.min(MAX_KNOWN - named.len());
         for (key, route) in &mut table.services {
             let cost = families * route.ports.len();
+            if named.contains(key) {
+                route.vip = range.at(self.number(&(key.clone(), Slot::Replica(0))));
+                continue;
+            }
             if cost == 0 {
                 continue;
             }

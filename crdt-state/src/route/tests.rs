@@ -3,8 +3,8 @@ use std::sync::Arc;
 use super::*;
 use crate::desired::{Assigned, Service};
 use crate::model::{
-    Claim, Endpoint, NodeReport, PortSpec, Resources, ServiceKey, ServiceSpec, SlotId, Version,
-    VipIndex,
+    Claim, Endpoint, NamedEndpoint, NamedPort, NodeReport, PortSpec, Resources, ServiceKey,
+    ServiceSpec, SlotId, Version, VipIndex,
 };
 use crate::observed::{Register, SharedSecret};
 
@@ -188,4 +188,49 @@ fn labels_of_the_cluster_win_and_addresses_come_from_the_range() {
         Some([10, 93, 1, 44].into())
     );
     assert_eq!(table.nodes[&node(1)].zone.as_deref(), Some("north"));
+}
+
+#[test]
+fn named_endpoint_maps_ports_and_shares_a_published_one_among_its_members() {
+    let mut desired = desired(true);
+    for (name, published) in [("canary", Some(30_080)), ("web", None)] {
+        let mut service = desired.services.get(&key("web")).unwrap().clone();
+        let spec = Arc::make_mut(&mut service.spec);
+        spec.ports[0].published = published;
+        let ports = vec![NamedPort {
+            port: 8,
+            target: 80,
+            published,
+            ..NamedPort::default()
+        }];
+        spec.traffic.endpoints.insert(
+            "web".to_owned(),
+            NamedEndpoint {
+                ports,
+                ..NamedEndpoint::default()
+            },
+        );
+        desired.services.insert(key(name), service);
+    }
+    let claims = [("canary", 0, true), ("web", 0, true), ("web", 1, false)]
+        .map(|(name, slot, ready)| claim(name, slot, Phase::Running, ready));
+    let mut table = project(
+        &desired,
+        &observed(vec![(1, claims.into())]),
+        range(),
+        |_| true,
+    );
+    ReplicaNumbers::new(0).assign(&mut table);
+    let route = &table.services[&key("web").of_endpoint()];
+    let [one, other] = &route.backends[..] else {
+        panic!("{route:?}")
+    };
+    assert!(one.epoch != other.epoch && one.endpoints[0].target == 8 && route.vip.v4.is_some());
+    assert_eq!(
+        (
+            route.ports[0].published,
+            table.services[&key("canary")].ports[0].published
+        ),
+        (Some(30_080), None)
+    );
 }

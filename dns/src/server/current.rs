@@ -118,6 +118,13 @@ impl Current {
         self.answers = self.answers.wrapping_add(1);
         let manner = self.manner();
         let turn = mix(self.answers);
+        if let Some((query, found)) = self.for_endpoint(packet, client, turn) {
+            match found {
+                Some(found) => respond_with(&query, &found, transport, manner, reply),
+                None => decline(&query, ResponseCode::NXDomain, manner, reply),
+            }
+            return Answer::Ready;
+        }
         if let Some((query, found)) = self.for_container(packet, client, turn) {
             respond_with(&query, &found, transport, manner, reply);
             return Answer::Ready;
@@ -148,12 +155,7 @@ impl Current {
         turn: u32,
     ) -> Option<(Query<'p>, Cow<'_, RecordSet>)> {
         let guests = self.guests.as_ref().filter(|_| !client.is_loopback())?;
-        let Packet::Query(query) = Packet::read(packet) else {
-            return None;
-        };
-        if query.class != DNSClass::IN || query.edns.is_some_and(|edns| edns.version > 0) {
-            return None;
-        }
+        let query = usual_query(packet)?;
         let caller = Caller::at(&self.zone, client, turn, || guests(client));
         if let Some(found) = caller.and_then(|caller| caller.find(&query.name, query.record_type)) {
             return Some((query, found));
@@ -175,6 +177,20 @@ impl Current {
         decline(query, ResponseCode::ServFail, self.manner(), reply);
     }
 
+    /// The records of a named endpoint, or of a name below one; no set at all if that name does not exist.
+    fn for_endpoint<'p>(
+        &self,
+        packet: &'p [u8],
+        client: IpAddr,
+        turn: u32,
+    ) -> Option<(Query<'p>, Option<Cow<'_, RecordSet>>)> {
+        let query = self.zone.has_endpoints().then(|| usual_query(packet))??;
+        let asked = self.zone.endpoint(&query.name)?;
+        let caller = Caller::at(&self.zone, client, turn, || self.guests.as_ref()?(client));
+        let found = asked.records(query.record_type, caller.as_ref());
+        (found.is_some() || !asked.is_native).then_some((query, found))
+    }
+
     fn manner(&self) -> Manner {
         Manner {
             recursion: self.forwarder.is_some(),
@@ -189,6 +205,15 @@ fn mix(counter: u32) -> u32 {
     x = (x ^ (x >> 16)).wrapping_mul(0x85eb_ca6b);
     x = (x ^ (x >> 13)).wrapping_mul(0xc2b2_ae35);
     x ^ (x >> 16)
+}
+
+/// The query of a packet, unless it gets an error whatever its name is.
+fn usual_query(packet: &[u8]) -> Option<Query<'_>> {
+    let Packet::Query(query) = Packet::read(packet) else {
+        return None;
+    };
+    (query.class == DNSClass::IN && query.edns.is_none_or(|edns| edns.version == 0))
+        .then_some(query)
 }
 
 #[cfg(test)]

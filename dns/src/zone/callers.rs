@@ -242,7 +242,7 @@ impl<'z> Caller<'z> {
     }
 
     /// One address for each slot whose replica is no worse than `worst`, or else as good as any.
-    fn choose<'a>(
+    pub(super) fn choose<'a>(
         &self,
         replicas: impl Iterator<Item = &'a ReplicaRoute>,
         worst: Presence,

@@ -36,6 +36,9 @@ pub const SILENCE: Duration = Duration::from_secs(30);
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct ExecStart {
+    /// The container of a pod; the main one when absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container: Option<String>,
     /// The replica's slot or node name; any running replica if absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot: Option<String>,

@@ -123,7 +123,8 @@ pub use plan::{
     PlannedVolume,
 };
 pub use project::{
-    ARCHIVE_TYPE, AnswerChoice, DeployedItem, DeployedProject, FileFault, ProjectQuery, PullWhen,
+    ARCHIVE_TYPE, AnswerChoice, ChangedSecrets, DeployedItem, DeployedProject, FileFault,
+    ProjectQuery, PullWhen,
 };
 pub use rebalance::{NodeUse, PlannedMove, RebalancePlan, RebalanceRequest, StayingService};
 pub use role::{RoleRequest, RoleResponse};

@@ -54,6 +54,24 @@ pub struct ProjectQuery {
     /// Return the plan without changing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
+    /// Objects of Kubernetes' manifests to leave out, as `KIND/NAME` or `KIND`, separated by commas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub skip: Option<String>,
+    /// What happens to stored secrets that manifests would change; when absent, a project with data is refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", param(inline))]
+    pub secrets: Option<ChangedSecrets>,
+}
+
+/// What a deploy of manifests does with secrets that the cluster has already.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ChangedSecrets {
+    /// The stored values stay.
+    Keep,
+    /// Those of the manifests replace them.
+    Replace,
 }
 
 /// When to resolve image tags in their registries.

@@ -11,6 +11,9 @@ pub const LINES_TYPE: &str = "application/x-ndjson";
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct LogQuery {
+    /// The container of a pod; the main one when absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container: Option<String>,
     /// Only this slot: its number or, for a daemon service, the node's id, unique id prefix or name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot: Option<String>,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dunlin_api::routes::Segments as _;
 use dunlin_api::{ErrorBody, ErrorCode, Operation, Right};
 use dunlin_state::desired::{Command, GrantKind, RolloutChange, TrustCommand};
-use dunlin_state::model::{ServiceKey, ServiceSpec};
+use dunlin_state::model::{EntryValue, ServiceKey, ServiceSpec};
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
@@ -162,6 +162,16 @@ impl Caller {
             return;
         }
         spec.policy.docker = None;
+        if let Some(pod) = &mut spec.pod {
+            for variable in &mut pod.variables {
+                if let EntryValue::Text(text) = &mut variable.value {
+                    "(hidden)".clone_into(text);
+                }
+            }
+            for companion in &mut pod.companions {
+                self.redact(service, &mut companion.spec);
+            }
+        }
         let hooks = spec
             .container
             .as_deref_mut()

@@ -26,7 +26,14 @@ impl Choice {
                 service.written.name == *name || Some(service.key.name()) == label.as_deref()
             };
             let service = project.services.iter().find(is_named).ok_or(&**name)?;
-            chosen.insert(service.key.clone());
+            chosen.insert(
+                service
+                    .written
+                    .part
+                    .as_ref()
+                    .map_or(&service.key, |part| &part.of)
+                    .clone(),
+            );
         }
         if self.with_needed {
             add_needed(project, &mut chosen);
@@ -39,6 +46,16 @@ impl Choice {
             let steps = project.services.iter().filter(is_part);
             let steps: Vec<ServiceKey> = steps.map(|step| step.key.clone()).collect();
             chosen.extend(steps);
+        }
+        for service in &project.services {
+            if service
+                .written
+                .part
+                .as_ref()
+                .is_some_and(|part| chosen.contains(&part.of))
+            {
+                chosen.insert(service.key.clone());
+            }
         }
         Ok(chosen)
     }

@@ -28,6 +28,13 @@ impl Files for Disk {
         path.is_file()
     }
 
+    fn entries(&self, folder: &Path) -> Option<Vec<PathBuf>> {
+        std::fs::read_dir(folder)
+            .ok()?
+            .map(|entry| Some(entry.ok()?.path()))
+            .collect()
+    }
+
     fn absolute(&self, path: &Path) -> std::io::Result<PathBuf> {
         let full = std::path::absolute(path)?;
         // Paths go into specifications, which Linux hosts read. Windows understands their form too, on the current

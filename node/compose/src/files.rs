@@ -38,6 +38,11 @@ pub trait Files {
 
     fn is_file(&self, path: &Path) -> bool;
 
+    /// The paths in a folder; `None` if it is none.
+    fn entries(&self, _folder: &Path) -> Option<Vec<PathBuf>> {
+        None
+    }
+
     fn absolute(&self, path: &Path) -> std::io::Result<PathBuf>;
 
     /// Whether the content of secrets and configs may be missing, as when a file is only inspected.

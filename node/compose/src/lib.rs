@@ -42,6 +42,7 @@ mod packed;
 mod passed;
 mod place;
 mod placement;
+mod pods;
 mod policy;
 mod ports;
 mod pre_start;
@@ -64,6 +65,7 @@ pub mod units;
 mod volumes;
 mod withheld;
 mod words;
+pub mod yaml;
 
 #[cfg(test)]
 mod tests;
@@ -82,6 +84,7 @@ pub use load::{Asked, find_file, find_files, find_files_in, load, load_from};
 pub use names::label;
 pub use networks::Membership;
 pub use packed::{Packed, PackedFiles, RegularFile};
+pub use pods::{Part, folded};
 pub use pre_start::Step;
 pub use project::{Origin, parse};
 pub use sources::Sources;
@@ -170,6 +173,8 @@ pub struct Written {
     pub pre_start: Vec<Step>,
     /// If this service is a `pre_start` step, the service that it belongs to.
     pub step_of: Option<ServiceKey>,
+    /// Set if this is no service of its own, but a container in the replicas of another.
+    pub part: Option<Part>,
     /// Containers of other projects, each with its local alias: `CONTAINER[:ALIAS]`.
     pub external_links: Vec<String>,
     /// The service's networks, keyed as in the file.

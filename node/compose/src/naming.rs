@@ -105,7 +105,7 @@ fn folder(context: &Context<'_>) -> Option<String> {
 
 /// Derives a project name from any text. Compose's normalisation could reduce non-ASCII text to nothing, or to the name
 /// of another project, so a hash keeps such names distinct.
-fn fitting(text: &str) -> String {
+pub fn fitting(text: &str) -> String {
     match text.is_ascii() {
         true => normal(text),
         false => ServiceKey::namespace_of(text),

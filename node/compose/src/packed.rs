@@ -128,6 +128,16 @@ impl Files for PackedFiles {
         matches!(self.get(path), Some(Packed::File(_) | Packed::TooLarge))
     }
 
+    fn entries(&self, folder: &Path) -> Option<Vec<PathBuf>> {
+        let full = self.normal(folder);
+        let names = self
+            .below(folder)
+            .filter_map(|(path, _)| path.strip_prefix(&full).ok()?.iter().next());
+        let mut paths: Vec<_> = names.map(|name| folder.join(name)).collect();
+        paths.dedup();
+        matches!(self.get(folder), Some(Packed::Folder)).then_some(paths)
+    }
+
     fn absolute(&self, path: &Path) -> std::io::Result<PathBuf> {
         Ok(self.normal(path))
     }

@@ -2,14 +2,16 @@
 //!
 //! Each step becomes a cluster job that shares the service's volumes and networks. Each step waits for the previous
 //! one, and the service waits for the last, as if the file used `depends_on`. A step therefore runs once, regardless of
-//! the number of replicas, and again if it has failed or the service has changed.
+//! the number of replicas, and again if it has failed or the service has changed. A step with `per_replica` becomes an
+//! init container instead.
 
 use std::collections::BTreeSet;
 
 use dunlin_state::desired::check_spec;
 use dunlin_state::model::{
-    Condition, ContainerOptions, ContentId, Dependency, Job, LifecycleHook, MAX_JOB_NAME,
-    Placement, RestartCondition, RestartPolicy, RuntimeKind, ServiceKey, ServiceSpec,
+    CompanionRole, Condition, ContainerOptions, ContentId, Dependency, Job, LifecycleHook,
+    MAX_JOB_NAME, Placement, Pod, RestartCondition, RestartPolicy, RuntimeKind, ServiceKey,
+    ServiceSpec,
 };
 
 use super::lifecycle::hook_field;
@@ -19,6 +21,7 @@ use super::service::{Read, image};
 use super::support::PRE_START;
 use super::together::edition;
 use super::{ProjectService, Written};
+use crate::Part;
 
 /// Maximum number of steps per service.
 const MAX_STEPS: usize = 32;
@@ -29,6 +32,8 @@ pub struct Step {
     /// Defaults to the service's image.
     pub image: Option<String>,
     pub hook: LifecycleHook,
+    /// Whether it is an init container of each replica, and no job.
+    pub per_replica: bool,
 }
 
 pub(super) fn read(report: &mut Report, view: &View<'_>) -> Vec<Step> {
@@ -41,14 +46,7 @@ pub(super) fn read(report: &mut Report, view: &View<'_>) -> Vec<Step> {
         for (key, field) in report.section(&item, &PRE_START) {
             match key {
                 "image" => step.image = report.parsed_given(&field, image),
-                "per_replica" => {
-                    if report.flag(&field) == Some(true) {
-                        let text = "a step that runs for each replica is not supported";
-                        let hint =
-                            "leave 'per_replica' out, or do this in the service's own entry point";
-                        report.fault_hint(&field, text, hint);
-                    }
-                }
+                "per_replica" => step.per_replica = report.flag(&field) == Some(true),
                 _ if hook_field(report, key, &field, &mut step.hook) => {}
                 _ => report.unhandled(&field),
             }
@@ -85,6 +83,39 @@ pub(super) fn with_steps(
             }
         };
         let mut spec = job(&service.spec, step);
+        let written = Written {
+            name: key.name().to_owned(),
+            has_image: step.image.is_some(),
+            pull: service.written.pull.clone(),
+            step_of: Some(service.key.clone()),
+            ..Written::default()
+        };
+        if step.per_replica {
+            spec.container
+                .iter_mut()
+                .for_each(|options| options.network_mode = None);
+            spec.pod_mut(&format!("pre-start-{}", index + 1)).mounts = service
+                .spec
+                .pod
+                .iter()
+                .flat_map(|pod| pod.mounts.clone())
+                .collect();
+            let part = Some(Part {
+                of: service.key.clone(),
+                role: CompanionRole::Init,
+            });
+            all.push(ProjectService {
+                key,
+                spec,
+                replicas: None,
+                build: None,
+                written: Written { part, ..written },
+            });
+            continue;
+        }
+        spec.placement
+            .constraints
+            .retain(|constraint| *constraint != Pod::constraint());
         spec.depends_on = waits_for;
         spec.follow(&edition);
         if let Err(fault) = check_spec(&spec) {
@@ -95,13 +126,6 @@ pub(super) fn with_steps(
             condition: Condition::ServiceCompletedSuccessfully,
             required: true,
         }];
-        let written = Written {
-            name: key.name().to_owned(),
-            has_image: step.image.is_some(),
-            pull: service.written.pull.clone(),
-            step_of: Some(service.key.clone()),
-            ..Written::default()
-        };
         all.push(ProjectService {
             key,
             spec,
@@ -110,7 +134,7 @@ pub(super) fn with_steps(
             written,
         });
     }
-    if !all.is_empty() {
+    if all.iter().any(|step| step.written.part.is_none()) {
         service.spec.depends_on.extend(waits_for);
     }
     all.push(service);
@@ -134,7 +158,7 @@ fn key(service: &ServiceKey, number: usize) -> Option<ServiceKey> {
 
 /// Builds a step's job, which inherits the service's placement, networks, files and environment.
 fn job(service: &ServiceSpec, step: &Step) -> ServiceSpec {
-    let Step { image, hook } = step;
+    let Step { image, hook, .. } = step;
     let mut environment = service.environment.clone();
     environment.extend(hook.environment.clone());
     let user = service.user.clone().filter(|_| image.is_none());

@@ -31,6 +31,8 @@ pub struct Origin {
     /// The profiles of the services that are not active.
     pub profiles: BTreeMap<ServiceKey, Vec<String>>,
     pub active_profiles: BTreeSet<String>,
+    /// Whether the project was read from Kubernetes' manifests.
+    pub is_manifests: bool,
 }
 
 /// Reads a Compose file, or finds all its faults.
@@ -73,7 +75,7 @@ pub(super) fn parse_merged(
 }
 
 /// A placeholder for a file that could not be read. The caller gets the faults instead.
-fn unreadable() -> Project {
+pub(super) fn unreadable() -> Project {
     Project {
         name: String::new(),
         namespace: String::new(),

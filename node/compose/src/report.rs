@@ -21,7 +21,7 @@ pub(super) struct Report<'s> {
 }
 
 impl<'s> Report<'s> {
-    pub(super) fn new(source: &'s Source<'s>) -> Self {
+    pub(super) fn new(source: &Source<'s>) -> Self {
         Self {
             sources: vec![Rc::new(source.clone())],
             errors: Vec::new(),

@@ -4,8 +4,8 @@ mod values;
 
 use dunlin_state::desired::{SpecFault, check_spec};
 use dunlin_state::model::{
-    ContainerOptions, Failover, ItemKind, Mode, RestartCondition, RestartPolicy, RuntimeKind,
-    Schedule, ServiceKey, ServiceSpec, TagRange,
+    ContainerOptions, Failover, ItemKind, Mode, PodMount, RestartCondition, RestartPolicy,
+    RuntimeKind, Schedule, ServiceKey, ServiceSpec, TagRange,
 };
 
 use super::build::{Build, build};
@@ -21,7 +21,7 @@ use super::support::{LIVENESS, READINESS, SERVICE, SERVICE_DUNLIN};
 use super::volumes::{backups, drivers, mounts, standbys};
 use super::{
     ProjectService, Scope, Written, autoscale, container, depend, http, items, job, mount_options,
-    networks, policy, pre_start, preferences, traffic,
+    networks, pods, policy, pre_start, preferences, traffic,
 };
 use crate::units::bytes;
 use values::{absolute, grace_ms, hostname, platform, signal};
@@ -130,6 +130,7 @@ fn is_active(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> bool {
 struct Reader<'n> {
     spec: ServiceSpec,
     container: ContainerOptions,
+    scratch: Vec<PodMount>,
     /// The keys that were read as container options.
     options: Vec<(&'static str, View<'n>)>,
     written: Written,
@@ -343,6 +344,8 @@ impl<'n> Reader<'n> {
                 "disk" => {
                     self.spec.reservation.disk = report.parsed(&field, bytes).unwrap_or_default();
                 }
+                "sidecar_of" => self.written.part = pods::sidecar(report, key, &field),
+                "scratch" => self.scratch = pods::scratch(report, &field),
                 "secret_signal" => self.spec.secret_signal = report.parsed(&field, signal),
                 "stop_delay" => self.spec.drain_ms = report.parsed(&field, grace_ms),
                 "readiness" => {
@@ -480,6 +483,9 @@ impl<'n> Reader<'n> {
         self.spec.networks = joined.map(|one| one.network.clone()).collect();
         if self.container.network_mode.is_none() {
             self.container.network_options = networks::options(&self.written.networks);
+        }
+        if !self.scratch.is_empty() {
+            self.spec.pod_mut(key.name()).mounts = std::mem::take(&mut self.scratch);
         }
         let others: Vec<String> = self.container.joined().map(str::to_owned).collect();
         for other in others {

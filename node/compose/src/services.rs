@@ -104,10 +104,17 @@ fn linked(
     together::restart(&mut found);
     clustered::recognize(&mut found);
     http::of_other_proxies(report, &mut found);
+    super::pods::link(report, &mut found);
+    let places = found
+        .iter()
+        .map(|read| (read.service.key.clone(), (read.at, read.path.clone())))
+        .collect();
     let keys = found.iter().map(|read| read.service.key.clone()).collect();
     let found = found.into_iter();
     let found = found.flat_map(|read| pre_start::with_steps(report, read, &keys));
-    found.collect()
+    let services: Vec<_> = found.collect();
+    super::pods::check(report, &services, &places);
+    services
 }
 
 fn variable_bytes(service: &ProjectService) -> usize {

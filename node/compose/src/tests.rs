@@ -15,6 +15,7 @@ mod merging;
 mod naming;
 mod networks;
 mod placing;
+mod pods;
 mod pre_start;
 mod real;
 mod values;

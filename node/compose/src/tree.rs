@@ -20,6 +20,9 @@ use super::tidy::Tidy;
 /// Deepest nesting. Compose needs ten levels; recursion over the tree stays shallow.
 const MAX_DEPTH: usize = 64;
 
+/// In a larger mapping a repeated key is always a fault, because finding the first one takes a search.
+const MAX_SEARCHED: usize = 256;
+
 /// Maximum number of nodes after aliases and merge keys are expanded: 100 times a large real file.
 const MAX_NODES: usize = 200_000;
 
@@ -30,9 +33,9 @@ const MAX_TEXT_BYTES: usize = 8 * 1024 * 1024;
 const MAX_INTERPOLATED_BYTES: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
-pub(super) struct Node {
-    pub(super) at: Position,
-    pub(super) value: Value,
+pub struct Node {
+    pub at: Position,
+    pub value: Value,
     /// Whether the value is written without quotes and variables, so that YAML may parse it as a number.
     pub(super) plain: bool,
     /// How this value merges with that of an earlier file.
@@ -98,7 +101,7 @@ impl Node {
 }
 
 #[derive(Debug)]
-pub(super) enum Value {
+pub enum Value {
     /// Nothing, `~` or `null`.
     Null,
     /// Any other scalar, as written. The key determines its type.
@@ -111,10 +114,10 @@ pub(super) enum Value {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Pair {
-    pub(super) key: Rc<str>,
-    pub(super) at: Position,
-    pub(super) value: Rc<Node>,
+pub struct Pair {
+    pub key: Rc<str>,
+    pub at: Position,
+    pub value: Rc<Node>,
 }
 
 /// Loads the documents of the file with this index in the report. Returns `None` if they could not be parsed to the
@@ -155,6 +158,8 @@ pub(super) struct Budget {
     repeated: usize,
     /// Nodes and bytes of the services that `extends` has made.
     extended: (usize, usize),
+    /// Whether the text is read as by kubectl: `$` means nothing, and the last of two equal keys counts.
+    pub(super) is_literal: bool,
 }
 
 impl Budget {
@@ -335,7 +340,7 @@ impl Loader<'_, '_> {
 
     /// The text with its variables replaced; `None` when they cannot be.
     fn interpolated(&mut self, at: Position, text: String) -> Result<Option<String>, Fatal> {
-        if !text.contains('$') {
+        if self.budget.is_literal || !text.contains('$') {
             return Ok(Some(text));
         }
         let mut unset = Vec::new();
@@ -488,9 +493,25 @@ impl Loader<'_, '_> {
     }
 
     fn pair(&mut self, key: Rc<str>, at: Position, value: Rc<Node>) {
+        let is_literal = self.budget.is_literal;
         let Some(mapping) = self.mapping() else {
             return;
         };
+        // A second `kind` means that a `---` is missing, and a whole object would be lost.
+        if is_literal
+            && &*key != "kind"
+            && mapping.known.contains_key(&key)
+            && mapping.pairs.len() < MAX_SEARCHED
+            && let Some(pair) = mapping.pairs.iter_mut().find(|pair| pair.key == key)
+        {
+            let is_same = matches!((&pair.value.value, &value.value), (Value::Text(a), Value::Text(b)) if a == b);
+            let text = format!("the key '{key}' is given twice, and this one counts");
+            *pair = Pair { key, at, value };
+            if !is_same {
+                self.report.warn(at, "", text);
+            }
+            return;
+        }
         if let Some(first) = mapping.known.get(&key).copied() {
             let path = join(&self.path(), &key);
             let text = format!("the key '{key}' is given twice");

@@ -24,7 +24,7 @@ use crate::wire::PeerMessage;
 use crate::{alerts, auction, handover};
 pub use runtime::{
     Adopted, Expected, NeededFiles, Obstacle, Probe, ProbeId, ProbeOrder, Running, RuntimeCommand,
-    RuntimeEvent, Workload, WorkloadId,
+    RuntimeEvent, SidecarProbe, Workload, WorkloadId,
 };
 
 #[derive(Debug, Clone)]

@@ -205,7 +205,8 @@ impl SecretKeys {
                 }
             }
         }
-        self.lacks_login(spec, service, desired, now)
+        spec.containers()
+            .find_map(|spec| self.lacks_login(spec, service, desired, now))
     }
 
     /// Like [`Self::lacks`], for the registry login of its image.

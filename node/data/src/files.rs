@@ -71,7 +71,8 @@ async fn find(server: &Data, id: &WorkloadId, path: &str) -> Option<Place> {
     }
     let slot = id.slot.clone();
     let spec = server.engine.ask(move |engine| engine.running_spec(&slot));
-    let spec = spec.await.ok()??;
+    // A pod may have other mounts above a volume, or only parts of it.
+    let spec = spec.await.ok()?.filter(|spec| spec.pod.is_none())?;
     let as_process = server.runtimes.is_process(id).await;
     let (volume, below) = within(&spec, id, path, |volume| {
         as_process.then(|| server.volumes.path(volume))

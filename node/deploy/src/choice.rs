@@ -33,12 +33,8 @@ pub fn choose(project: &mut Project, choice: &Choice) -> Result<(), Refusal> {
 fn keep_used_items(project: &mut Project) {
     let specs = project.services.iter().map(|service| &service.spec);
     let used: BTreeSet<(ItemKind, String)> = specs
-        .flat_map(|spec| {
-            let secrets = spec.secrets.iter().map(|mount| (ItemKind::Secret, mount));
-            let configs = spec.configs.iter().map(|mount| (ItemKind::Config, mount));
-            secrets.chain(configs)
-        })
-        .map(|(kind, mount)| (kind, mount.source.clone()))
+        .flat_map(|spec| spec.item_sources())
+        .map(|(kind, source)| (kind, source.to_owned()))
         .collect();
     let is_used = |kind, name: &str| used.contains(&(kind, name.to_owned()));
     project

@@ -49,10 +49,10 @@ impl Contents {
         let reads = |spec: &ServiceSpec| spec.secret_signal.is_none();
         for service in services.iter_mut().filter(|s| reads(&s.spec)) {
             let namespace = service.service.namespace().to_owned();
-            let items: Vec<Item> = mounts(&service.spec)
-                .filter_map(|(kind, mount)| {
-                    Some((kind, ItemKey::new(&namespace, &mount.source).ok()?))
-                })
+            let items: Vec<Item> = service
+                .spec
+                .item_sources()
+                .filter_map(|(kind, source)| Some((kind, ItemKey::new(&namespace, source).ok()?)))
                 .collect();
             // A service deployed by an earlier release has no edition, and keeps running while nothing has changed.
             let known = snapshot.service(&service.service);

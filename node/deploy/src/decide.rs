@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use dunlin_api::{DeployRequest, DeployService, ImageQuestion, Snapshot, VolumeInheritance};
-use dunlin_compose::{Project, ProjectItem};
+use dunlin_compose::{Project, ProjectItem, folded};
 use dunlin_state::model::{ItemKey, ServiceKey};
 
 use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
 use crate::{
     Facts, Kind, Options, Refusal, binds, builds, choice, clustered, earlier, external, images,
-    kept, links, middlewares, once, orphans, ownership,
+    kept, links, manifests, middlewares, once, orphans, ownership, pods,
 };
 
 /// The plan of a deploy. The fields are in the order in which the caller carries them out.
@@ -95,7 +95,10 @@ pub fn decide(
     if let Kind::Once(once) = &options.kind {
         once::prepare(&mut project, once)?;
     }
-    if !matches!(options.kind, Kind::Single) {
+    let snapshot = &*pods::with_parts(&project, snapshot)?;
+    if project.origin.is_manifests {
+        manifests::settle(&mut project, (options, facts), snapshot, &mut notes)?;
+    } else if !matches!(options.kind, Kind::Single) {
         external::find(&mut project, snapshot);
     }
     middlewares::borrow(&mut project, snapshot, &mut notes);
@@ -115,6 +118,7 @@ pub fn decide(
             project: project.name,
         }));
     }
+    project.services = folded(&project.services);
     notes.extend(project.warnings.iter().map(ToString::to_string));
     if !matches!(options.kind, Kind::Once(_)) {
         notes.extend(clustered::notes(&project, snapshot));
@@ -215,8 +219,8 @@ fn keep_order(service: &mut DeployService, snapshot: &Snapshot) {
 
 /// The project's services in the form of a deploy request.
 pub fn services_of(project: &Project) -> Vec<DeployService> {
-    let services = project.services.iter().map(|service| {
-        let mut spec = service.spec.clone();
+    let services = folded(&project.services).into_iter().map(|service| {
+        let mut spec = service.spec;
         spec.policy.project = Some(project.name.clone());
         DeployService {
             service: service.key.clone(),

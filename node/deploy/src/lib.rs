@@ -20,11 +20,13 @@ mod facts;
 mod images;
 mod kept;
 mod links;
+mod manifests;
 mod middlewares;
 mod once;
 mod options;
 mod orphans;
 mod ownership;
+mod pods;
 mod refusal;
 mod stopping;
 #[cfg(test)]

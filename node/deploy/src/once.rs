@@ -34,7 +34,7 @@ pub struct Once {
 /// Turns the chosen service into the job. The service's pre-start steps do not run.
 pub(crate) fn prepare(project: &mut Project, once: &Once) -> Result<(), Refusal> {
     let services = &mut project.services;
-    services.retain(|service| service.written.step_of.is_none());
+    services.retain(|service| service.written.step_of.is_none() && service.written.part.is_none());
     services
         .iter_mut()
         .try_for_each(|service| alter(service, once))
@@ -62,6 +62,7 @@ fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
     spec.environment.extend(once.environment.iter().cloned());
     spec.user = once.user.clone().or(spec.user.take());
     spec.working_dir = once.working_dir.clone().or(spec.working_dir.take());
+    spec.pod.iter_mut().for_each(|pod| pod.startup = None);
     if !once.with_ports {
         spec.ports.clear();
     }

@@ -20,6 +20,8 @@ pub struct Options {
     /// Whether several replicas may write to data that a single replica had to itself.
     pub share_data: bool,
     pub pull: Option<Pull>,
+    /// What happens to stored secrets that manifests would change.
+    pub secrets: Option<dunlin_api::ChangedSecrets>,
     /// Whether this is a dry run: no image is built, and services keep their current images.
     pub is_look: bool,
 }

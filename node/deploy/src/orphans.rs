@@ -37,7 +37,8 @@ struct Leaving {
 
 /// Finds the services that this project created and its file no longer names.
 pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
-    let named = project.services.iter().map(|service| &service.key);
+    let services = dunlin_compose::folded(&project.services);
+    let named = services.iter().map(|service| &service.key);
     let named: BTreeSet<&ServiceKey> = named.chain(&project.origin.left_out).collect();
     let left = snapshot.services.iter().filter(|known| {
         known.project() == Some(&project.name)
@@ -47,7 +48,8 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
     let mut orphans = Orphans::default();
     for orphan in left {
         let running = |key: &ServiceKey| snapshot.service(key).map(|known| known.running);
-        let new = project.services.iter();
+        // Manifests are often applied one by one, so a new workload is no old one under another name.
+        let new = services.iter().filter(|_| !project.origin.is_manifests);
         let new = new.map(|s| (&s.key, &s.spec, running(&s.key)));
         // The replicas of a stopped service write until they have ended.
         let runs = orphan.running || !orphan.nodes.is_empty();
@@ -176,7 +178,9 @@ impl Orphans {
             let mut orphans = self.services.iter().filter_map(|key| snapshot.service(key));
             let is_successor = match snapshot.service(&service.key) {
                 Some(known) => known.spec.policy.co_writers.is_some(),
-                None => orphans.any(|old| share(&old.spec, &service.spec)),
+                None => {
+                    !file.origin.is_manifests && orphans.any(|old| share(&old.spec, &service.spec))
+                }
             };
             let writers = file
                 .services

@@ -32,6 +32,8 @@ pub enum Setting {
     Project(String),
     /// The project's namespace.
     Namespace(String),
+    /// `keep` or `replace`.
+    Secrets(String),
 }
 
 impl fmt::Display for Setting {
@@ -39,6 +41,7 @@ impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Project(name) => write!(f, "-p {name}"),
+            Self::Secrets(verb) => write!(f, "--{verb}-secrets"),
             Self::Namespace(name) => write!(f, "-n {name}"),
         }
     }
@@ -78,7 +81,7 @@ impl Refusal {
         self.choice(Setting::Namespace(name.to_owned()), meaning)
     }
 
-    fn choice(mut self, setting: Setting, meaning: &str) -> Self {
+    pub(crate) fn choice(mut self, setting: Setting, meaning: &str) -> Self {
         let meaning = meaning.to_owned();
         self.choices.push(Choice { setting, meaning });
         self

@@ -287,7 +287,7 @@ fn needs(engine: &Engine, node: NodeId, slot: &SlotId, image: &str) -> bool {
                 .iter()
                 .any(|claim| claim.slot == *slot)
     });
-    let names = |spec: &ServiceSpec| spec.image == image;
+    let names = |spec: &ServiceSpec| spec.containers().any(|one| one.image == image);
     // The destination of a move gets the image before the replica stops here.
     (holds || engine.gives_to(node) || spares::spare(engine, &slot.service) == Some(node))
         && engine

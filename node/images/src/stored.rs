@@ -118,7 +118,10 @@ fn images_of(engine: &Engine, service: &ServiceKey) -> BTreeSet<String> {
     };
     let previous = known.rollout.previous.as_ref();
     let specs = previous.map(|previous| &previous.spec).into_iter();
-    let images = specs.chain([&known.spec]).map(|spec| spec.image.clone());
+    let images = specs
+        .chain([&known.spec])
+        .flat_map(|spec| spec.containers())
+        .map(|spec| spec.image.clone());
     let mut images: BTreeSet<String> = images.filter(|image| !image.is_empty()).collect();
     for entry in engine.history(service) {
         if images.len() >= VERSIONS {

@@ -35,6 +35,8 @@ const SAVE_EVERY: Duration = Duration::from_secs(30);
 pub(crate) struct Follower {
     path: PathBuf,
     places: BTreeMap<SlotId, Place>,
+    /// The replica that each container belongs to.
+    replicas: BTreeMap<SlotId, SlotId>,
     turns: BTreeMap<SlotId, (Instant, Duration)>,
     /// Whether there are no saved positions. Existing lines are then skipped.
     is_new: bool,
@@ -68,6 +70,7 @@ impl Follower {
             is_new: places.is_none(),
             places: places.unwrap_or_default().into_iter().collect(),
             turns: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             saved: Instant::now(),
             is_saved: true,
         }
@@ -94,10 +97,14 @@ impl Follower {
             return Batch::default();
         };
         let now = Instant::now();
-        let all = here.iter().chain(self.places.keys());
+        self.replicas
+            .retain(|slot, _| self.places.contains_key(slot));
+        self.replicas.extend(here.clone());
+        let replica = |slot: &SlotId| self.replicas.get(slot).unwrap_or(slot).clone();
+        let all = here.keys().chain(self.places.keys());
         let is_due = |slot: &&SlotId| self.turns.get(*slot).is_none_or(|(at, _)| *at <= now);
         let due: BTreeSet<SlotId> = all
-            .filter(|s| wanted(&s.service))
+            .filter(|s| wanted(&replica(s).service))
             .filter(is_due)
             .cloned()
             .collect();
@@ -118,9 +125,9 @@ impl Follower {
                 };
                 self.turns.insert(slot.clone(), (now + pause, pause));
                 bytes += lines.iter().map(|line| line.text.len()).sum::<usize>();
-                let lines = lines.into_iter().map(|line| (slot.clone(), line));
+                let lines = lines.into_iter().map(|line| (replica(slot), line));
                 batch.lines.extend(lines);
-                let is_over = !here.contains(slot) && place.is_none_or(|p| p.attempt.is_none());
+                let is_over = !here.contains_key(slot) && place.is_none_or(|p| p.attempt.is_none());
                 batch
                     .places
                     .push((slot.clone(), place.filter(|_| !is_over)));
@@ -171,9 +178,28 @@ fn write(path: &Path, places: &BTreeMap<SlotId, Place>) -> io::Result<()> {
     fs::rename(beside, path)
 }
 
-fn slots(engine: &Engine) -> BTreeSet<SlotId> {
-    let report = engine.report();
-    report.claims.into_iter().map(|claim| claim.slot).collect()
+fn slots(engine: &Engine) -> BTreeMap<SlotId, SlotId> {
+    let mut all = BTreeMap::new();
+    for slot in engine.report().claims.into_iter().map(|claim| claim.slot) {
+        for one in engine
+            .desired()
+            .services
+            .get(&slot.service)
+            .into_iter()
+            .flat_map(|service| service.spec.companions())
+        {
+            let service = slot.service.of_companion(one.spec.container_name());
+            all.insert(
+                SlotId {
+                    service,
+                    slot: slot.slot,
+                },
+                slot.clone(),
+            );
+        }
+        all.insert(slot.clone(), slot);
+    }
+    all
 }
 
 /// Reads from a position and returns the next position; `None` if the replica is unknown.

@@ -85,6 +85,9 @@ impl Attempt {
         };
         // When the daemon shuts down, the replica keeps running and still needs its files.
         if !self.orders.is_closed() {
+            if let Some(docker) = &self.shared.docker {
+                docker.end_companions(&self.id).await;
+            }
             self.shared.remove_files(&self.id).await;
         }
         if let Some(ending) = ending {

@@ -341,6 +341,14 @@ impl Dispatch {
             docker.doom(&id);
         }
         self.tasks.spawn(async move {
+            if let Some(docker) = &shared.docker {
+                // An outage of the engine may have left them running.
+                docker.end_companions(&id).await;
+                for companion in docker.companions(&id) {
+                    shared.keep_log(&companion, &**docker).await;
+                    docker.remove(&companion).await;
+                }
+            }
             for runtime in shared.all() {
                 shared.keep_log(&id, &*runtime).await;
                 runtime.remove(&id).await;

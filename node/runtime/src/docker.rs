@@ -69,6 +69,7 @@ mod marks;
 mod naming;
 mod networks;
 mod options;
+mod pod;
 mod podman;
 mod prepare;
 mod previous;
@@ -170,6 +171,8 @@ struct Inner {
     restarted: Restarted,
     oom_kills: OomKills,
     fences: Fences,
+    pods: pod::Pods,
+    partners: join::Partners,
     front: front::Front,
     /// Held while GPUs are chosen for a container.
     gpus: Mutex<()>,
@@ -227,6 +230,8 @@ impl DockerRuntime {
                 places,
                 advertise: config.own_address(),
                 resolver: config.resolver.clone(),
+                pods: pod::Pods::new(&config.data_dir, &files),
+                partners: join::Partners::default(),
                 files,
                 outputs: OutputFiles::below(&config.data_dir),
                 volumes: VolumeRoot::below(&config.data_dir),
@@ -386,7 +391,10 @@ impl Runtime for DockerRuntime {
         workload: &'a Workload,
         context: StartContext<'a>,
     ) -> BoxFuture<'a, Result<(), StartError>> {
-        self.inner.bring(workload, context).boxed()
+        match workload.spec.pod {
+            Some(_) => self.inner.bring_pod(workload, context).boxed(),
+            None => self.inner.bring(workload, context).boxed(),
+        }
     }
 
     fn expect<'a>(
@@ -410,7 +418,10 @@ impl Runtime for DockerRuntime {
         workload: &'a Workload,
         context: StartContext<'a>,
     ) -> BoxFuture<'a, Result<Live, StartError>> {
-        self.inner.clone().start(workload, context).boxed()
+        match workload.spec.pod {
+            Some(_) => self.inner.start_pod(workload, context).boxed(),
+            None => self.inner.clone().start(workload, context).boxed(),
+        }
     }
 
     fn stop<'a>(
@@ -419,6 +430,7 @@ impl Runtime for DockerRuntime {
         signal: Option<String>,
         grace_ms: u64,
     ) -> BoxFuture<'a, ()> {
+        self.inner.pods.note_stop(id, grace_ms);
         self.inner.clone().stop(id, signal, grace_ms).boxed()
     }
 

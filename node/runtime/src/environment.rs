@@ -11,7 +11,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// A replica's environment, in increasing precedence: job outputs, the specification's environment, and Dunlin's own
 /// variables, which programs can therefore rely on.
 pub(super) fn of_replica(workload: &Workload) -> BTreeMap<String, String> {
-    let id = &workload.id;
+    let id = workload.replica();
     let own = [
         ("DUNLIN_SERVICE", id.slot.service.name().to_owned()),
         ("DUNLIN_NAMESPACE", id.slot.service.namespace().to_owned()),
@@ -23,14 +23,22 @@ pub(super) fn of_replica(workload: &Workload) -> BTreeMap<String, String> {
     ];
     let mut environment = workload.given.clone();
     let own_values = workload.spec.environment.iter();
-    environment.extend(own_values.map(|(name, value)| (name.clone(), fill_in(value, workload))));
+    // Manifests have no templates, and their variables may hold secrets.
+    let filled = |value: &String| {
+        if workload.spec.is_of_kubernetes() {
+            value.clone()
+        } else {
+            fill_in(value, workload)
+        }
+    };
+    environment.extend(own_values.map(|(name, value)| (name.clone(), filled(value))));
     environment.extend(own.map(|(name, value)| (name.to_owned(), value)));
     environment
 }
 
 pub(super) fn fill_in(text: &str, workload: &Workload) -> String {
     let task = Task {
-        slot: &workload.id.slot,
+        slot: &workload.replica().slot,
         epoch: workload.id.epoch,
         node: workload.node,
         node_name: &workload.node_name,
@@ -87,6 +95,7 @@ mod tests {
             files: Vec::new(),
             given: BTreeMap::new(),
             reports_outputs: false,
+            part_of: None,
             lease_ms: None,
             addresses: Vec::new(),
         }

@@ -88,6 +88,7 @@ impl Shared {
             files: Vec::new(),
             given: BTreeMap::new(),
             reports_outputs: false,
+            part_of: None,
             lease_ms: None,
             addresses: replica.addresses,
         }

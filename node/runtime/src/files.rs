@@ -20,6 +20,7 @@
 //! Note that the kernel may swap out a tmpfs.
 
 mod place;
+mod pod;
 mod write;
 
 use std::collections::BTreeSet;
@@ -93,7 +94,9 @@ impl Files {
         let made = write::directory(&directory, owner.of_attempt(choice));
         drop(turn);
         let written = made.and_then(|()| self.write(&directory, &contents, owner, choice));
-        written.map(drop).map_err(|error| {
+        let written =
+            written.and_then(|_| self.write_pod(&directory, &workload.id, &workload.spec));
+        written.map_err(|error| {
             let _ = fs::remove_dir_all(&directory);
             StartError::transient(format!(
                 "its secrets and configs cannot be written: {error}"
@@ -115,7 +118,8 @@ impl Files {
             Ok(owner) => owner,
             Err(_reason) => return false,
         };
-        match self.write(&directory, &contents, owner, choice) {
+        let own = self.write(&directory, &contents, owner, choice);
+        match own.and_then(|changed| self.write_pod(&directory, id, spec).map(|()| changed)) {
             Ok(changed) => changed,
             Err(error) => {
                 warn!(slot = %id.slot, %error, "secrets or configs cannot be brought up to date");
@@ -184,13 +188,16 @@ impl Files {
     }
 
     pub(super) fn binds(&self, workload: &Workload) -> Vec<Bind> {
-        let Ok(directory) = self.directory(&workload.id) else {
+        let Ok(mut directory) = self.directory(workload.replica()) else {
             return Vec::new();
         };
         let spec = &workload.spec;
+        if workload.part_of.is_some() {
+            directory = pod::of_companion(&directory, spec);
+        }
         let all = spec.secrets.iter().map(|m| (ItemKind::Secret, m));
         let all = all.chain(spec.configs.iter().map(|m| (ItemKind::Config, m)));
-        let mut binds = Vec::new();
+        let mut binds = pod::binds(&directory, spec);
         let mut whole = false;
         for (kind, mount) in all {
             let place = place(kind, mount, Choice::Docker);
@@ -317,7 +324,7 @@ fn place(kind: ItemKind, mount: &FileMount, choice: Choice) -> Place {
 }
 
 fn has_files(spec: &ServiceSpec) -> bool {
-    !spec.secrets.is_empty() || !spec.configs.is_empty()
+    !spec.secrets.is_empty() || !spec.configs.is_empty() || pod::has_files(spec)
 }
 
 /// Default owner of files that name no owner.

@@ -207,6 +207,7 @@ impl StartError {
 }
 
 /// The event channel, cancellation token and deadline of a start.
+#[derive(Clone, Copy)]
 struct StartContext<'a> {
     events: &'a mpsc::Sender<RuntimeEvent>,
     /// Cancelled when the attempt should stop before it has started.
@@ -517,7 +518,19 @@ impl RuntimesHandle {
     pub async fn usage(&self, id: &WorkloadId) -> Result<Usage, String> {
         for runtime in self.shared.all() {
             if let Some(used) = runtime.usage(id).await {
-                return used;
+                let mut used = used?;
+                for sidecar in self
+                    .shared
+                    .docker
+                    .as_ref()
+                    .map(|docker| docker.sidecars(id))
+                    .unwrap_or_default()
+                {
+                    if let Some(Ok(more)) = runtime.usage(&sidecar).await {
+                        used.add_sidecar(more);
+                    }
+                }
+                return Ok(used);
             }
         }
         Err(format!("{} does not run any more", id.slot))
@@ -527,6 +540,15 @@ impl RuntimesHandle {
 impl Freezes for Shared {
     fn freezer(&self) -> &Arc<Freezer> {
         &self.freezer
+    }
+
+    fn companions<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Vec<WorkloadId>> {
+        Box::pin(async move {
+            match &self.docker {
+                Some(docker) => docker.running_companions(id).await,
+                None => Vec::new(),
+            }
+        })
     }
 
     fn target<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Result<Target, String>> {

@@ -4,6 +4,7 @@
 //! killed. There is at most one task per check of a replica: a later probe replaces an earlier one, and all of them end
 //! with the replica. Concurrency is bounded. Other probes wait, and their timeout starts only when they run.
 
+mod grpc;
 mod http;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::io::{Probe, ProbeOrder, RuntimeEvent, WorkloadId};
+use dunlin_core::io::{Probe, ProbeOrder, RuntimeEvent, SidecarProbe, WorkloadId};
+use dunlin_state::model::HttpScheme;
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
@@ -55,7 +57,9 @@ impl Prober {
         let key = (order.id.workload.clone(), order.id.check);
         let turns = match &order.probe {
             Probe::Tcp(_) | Probe::Http { .. } => self.calls.clone(),
-            Probe::Exec(_) => self.commands.clone(),
+            Probe::Exec(_) | Probe::Sidecar(_, SidecarProbe::Exec(_)) => self.commands.clone(),
+            // These mostly wait, and must not hold up others.
+            Probe::Sidecar(..) => Arc::new(Semaphore::new(1)),
         };
         let handle = self.tasks.spawn(async move {
             // The semaphore is never closed.
@@ -117,13 +121,21 @@ async fn attempt(order: &ProbeOrder, shared: &Shared) -> Result<(), String> {
     let call = async {
         match &order.probe {
             Probe::Tcp(address) => connect(*address).await.map(drop),
+            Probe::Http { address, test } if test.scheme == Some(HttpScheme::Grpc) => {
+                grpc::check(*address, test.path.trim_start_matches('/')).await
+            }
+            Probe::Sidecar(name, probe) => {
+                shared
+                    .probe_sidecar(&order.id.workload, name, probe, limit)
+                    .await
+            }
             Probe::Http { address, test } => http::get(*address, test).await,
             // The command enforces the time limit itself, and kills all its descendants.
             Probe::Exec(command) => shared.execute(&order.id.workload, command, limit).await,
         }
     };
     match &order.probe {
-        Probe::Exec(_) => call.await,
+        Probe::Exec(_) | Probe::Sidecar(..) => call.await,
         Probe::Tcp(_) | Probe::Http { .. } => tokio::time::timeout(limit, call)
             .await
             .unwrap_or_else(|_elapsed| Err(no_answer(limit))),
@@ -141,6 +153,24 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, String> {
 }
 
 impl Shared {
+    async fn probe_sidecar(
+        &self,
+        replica: &WorkloadId,
+        name: &str,
+        probe: &SidecarProbe,
+        limit: Duration,
+    ) -> Result<(), String> {
+        let (docker, id) = (
+            self.docker.as_ref().ok_or("this node runs no containers")?,
+            replica.of_companion(name),
+        );
+        match probe {
+            SidecarProbe::Exec(command) => self.execute(&id, command, limit).await,
+            SidecarProbe::Watch => docker.watch_sidecar(&id, limit).await,
+            SidecarProbe::Restart => docker.restart_sidecar(replica, &id).await,
+        }
+    }
+
     /// Runs a command beside a replica; an error unless it ends with code 0.
     pub(crate) async fn execute(
         &self,

@@ -17,7 +17,8 @@ use bytes::Bytes;
 use dunlin_core::secrets::{Answer, Order};
 use dunlin_state::desired::{Item, Items, NewItem};
 use dunlin_state::model::{
-    ContentId, FileMount, ItemKey, ItemKind, NodeId, RegistryLogin, ServiceKey, ServiceSpec,
+    ContentId, FileMount, ItemKey, ItemKind, ItemRef, Keys, NodeId, RegistryLogin, ServiceKey,
+    ServiceSpec,
 };
 use dunlin_trust::{BadSecret, ContentKey, PublicKey, SealedKey, SecretKey};
 use thiserror::Error;
@@ -240,6 +241,27 @@ impl SecretVault {
 
     pub fn config(&self, config: &ItemKey) -> Option<Vec<u8>> {
         read(&self.state(), ItemKind::Config, config)
+    }
+
+    /// The keys that a reference names, with their values. The error quotes no value.
+    pub(crate) fn keys(&self, namespace: &str, wanted: &ItemRef) -> Result<Keys, String> {
+        let ItemRef {
+            kind,
+            name,
+            key,
+            optional,
+        } = wanted;
+        let item = ItemKey::new(namespace, name).map_err(|bad| bad.to_string())?;
+        let content = read(&self.state(), *kind, &item);
+        let content = content.ok_or_else(|| Lacking { kind: *kind, item }.to_string())?;
+        let mut keys = Keys::unpack(&content).ok_or_else(|| format!("{kind} '{name}' has no keys; write it with `dunlin {kind} update {name} --from-literal KEY=VALUE`"))?;
+        if let Some(key) = key {
+            keys.0.retain(|known, _| known == key);
+            if keys.0.is_empty() && !optional {
+                return Err(format!("{kind} '{name}' has no key '{key}'"));
+            }
+        }
+        Ok(keys)
     }
 
     /// The registry login for an image and namespace, with its version, if there is one that this node can decrypt.

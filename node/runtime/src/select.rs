@@ -17,6 +17,11 @@ pub(super) fn choose(
     allowed: RuntimeKind,
     engine_up: bool,
 ) -> Result<Choice, StartError> {
+    if spec.has_lost_pod() {
+        return Err(StartError::permanent(
+            "a node of an earlier release has changed it, and left out parts of its pod; deploy it again through an upgraded node",
+        ));
+    }
     let container = || match (allowed != RuntimeKind::Process, engine_up) {
         (false, _) => Err(StartError::permanent(
             "it needs a container, and this node was started with --runtime process",

@@ -103,6 +103,8 @@ pub(crate) trait Freezes: Sync {
     fn freezer(&self) -> &Arc<Freezer>;
 
     fn target<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Result<Target, String>>;
+    /// The other containers of a replica that run.
+    fn companions<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Vec<WorkloadId>>;
 }
 
 /// A copy of a directory that is updated incrementally, in rounds.
@@ -257,7 +259,9 @@ impl<F: Follows> Work<F> {
     ) -> Result<(Self, bool), NoSnapshot> {
         let mut targets = Vec::new();
         for id in ids {
-            targets.push(runtimes.target(id).await.map_err(NoSnapshot::Writers)?);
+            for id in runtimes.companions(id).await.iter().chain([id]) {
+                targets.push(runtimes.target(id).await.map_err(NoSnapshot::Writers)?);
+            }
         }
         let until = Instant::now() + PAUSE;
         let frozen = runtimes.freezer().freeze(ids, targets, PAUSE).await?;

@@ -58,6 +58,7 @@ impl RuntimesHandle {
             files: Vec::new(),
             given: BTreeMap::new(),
             reports_outputs: false,
+            part_of: None,
             lease_ms: None,
             addresses: Vec::new(),
         };

@@ -27,6 +27,20 @@ impl Usage {
     }
 }
 
+impl Usage {
+    /// The containers of a pod share one network, whose traffic counts once.
+    pub(crate) fn add_sidecar(&mut self, other: Self) {
+        for (own, more) in [
+            (&mut self.cpu_us, other.cpu_us),
+            (&mut self.memory, other.memory),
+            (&mut self.processes, other.processes),
+        ] {
+            *own = own.map(|own| own.saturating_add(more.unwrap_or(0)));
+        }
+        self.network = self.network.max(other.network);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

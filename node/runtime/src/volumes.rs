@@ -55,7 +55,7 @@ impl VolumeRoot {
         if mount.is_bind() {
             return Ok(None);
         }
-        let Some(volume) = mount.volume(&workload.id.slot) else {
+        let Some(volume) = mount.volume(&workload.replica().slot) else {
             return Err(StartError::permanent(format!(
                 "'{}' cannot be the name of a volume: use up to 128 letters, digits, '_', '-' and \
                  '.'",

@@ -79,7 +79,7 @@ fn known(
     let changed_at = changes.map(|entry| entry.time).max();
     let specs = rollouts::past_specs(past).into_iter();
     let configs: BTreeSet<String> = specs
-        .flat_map(|spec| spec.configs)
+        .flat_map(|spec| Vec::from_iter(spec.containers().flat_map(|one| one.configs.clone())))
         .map(|file| file.source)
         .collect();
     KnownService {

@@ -12,7 +12,7 @@ use dunlin_core::engine::Engine;
 use dunlin_data::operations::volumes;
 use dunlin_deploy::stop_order;
 use dunlin_state::desired::Command;
-use dunlin_state::model::{ItemKey, ItemKind, RunId, ServiceKey, VolumeId};
+use dunlin_state::model::{ItemKey, ItemKind, Keys, RunId, ServiceKey, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -252,6 +252,14 @@ impl Teardown {
             (ItemKind::Config, &self.request.configs, &mut report.configs),
         ] {
             for key in items {
+                if kind == ItemKind::Secret
+                    && let Some(volume) = self.opened_by(context, key).await?
+                {
+                    report.notes.push(format!(
+                        "secret {key} is kept, since volume {volume} may need its passwords"
+                    ));
+                    continue;
+                }
                 let item = key.clone();
                 match context
                     .change(caller, Command::RemoveItem { kind, item })
@@ -267,6 +275,32 @@ impl Teardown {
             }
         }
         Ok(())
+    }
+
+    /// A volume that stays, and whose data a secret of manifests may open. The next rendering may have other passwords.
+    async fn opened_by(&self, context: &Services, secret: &ItemKey) -> Answer<Option<VolumeId>> {
+        let (secret, removed) = (secret.clone(), self.request.volumes.clone());
+        let found = context.engine.ask(move |engine| {
+            let names = engine
+                .desired()
+                .items
+                .secrets
+                .get(&secret)?
+                .labels
+                .get(Keys::VOLUMES_LABEL)?;
+            let mut volumes = engine
+                .observed()
+                .flat_map(|register| &register.report.volumes)
+                .map(|held| &held.volume);
+            volumes
+                .find(|volume| {
+                    volume.namespace() == secret.namespace()
+                        && volume.is_among(names)
+                        && !removed.contains(volume)
+                })
+                .cloned()
+        });
+        Ok(found.await?)
     }
 
     async fn remove_volumes(

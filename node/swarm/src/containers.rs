@@ -111,7 +111,8 @@ impl Cluster {
                 .and_then(|claim| claim.started_at)
                 .unwrap_or(task.at),
         );
-        let mut shown = local.unwrap_or_else(|| {
+        // The engine has the command with secrets filled in.
+        let mut shown = local.filter(|_| !spec.is_of_kubernetes()).unwrap_or_else(|| {
             let ports = spec.ports.iter().map(|port| match port.published.filter(|_| port.publish_mode == PublishMode::Host) {
                 Some(public) => json!({"IP": "0.0.0.0", "PrivatePort": port.target, "PublicPort": public, "Type": port.protocol}),
                 None => json!({"PrivatePort": port.target, "Type": port.protocol}),
@@ -188,6 +189,22 @@ impl Cluster {
         shown.set(&["Config", "Image"], derive::image(task.spec()));
         shown.set(&["Config", "Healthcheck"], derive::health(task.spec()));
         task.label(&mut shown["Config"]["Labels"]);
+        let spec = task.spec();
+        if spec.is_of_kubernetes() {
+            // The engine has these with secrets filled in.
+            shown.set(
+                &["Config", "Env"],
+                Vec::from_iter(
+                    spec.environment
+                        .iter()
+                        .map(|(name, value)| format!("{name}={value}")),
+                ),
+            );
+            shown.set(&["Config", "Entrypoint"], spec.entrypoint.clone());
+            shown.set(&["Config", "Cmd"], spec.command.clone());
+            shown.set(&["Args"], spec.command.clone());
+            shown.set(&["Path"], spec.entrypoint.join(" "));
+        }
         self.redact(shown, "/Config/Env");
         if task.health() != "none" {
             shown.set(

@@ -224,6 +224,7 @@ impl Entry {
                     Probe::Tcp(_) => "tcp",
                     Probe::Http { .. } => "http",
                     Probe::Exec(_) => "exec",
+                    Probe::Sidecar(..) => "sidecar",
                 };
                 self.kind(kind).workload(&order.id.workload);
                 self.value(&(order.id.check, order.id.seq, order.timeout_ms));

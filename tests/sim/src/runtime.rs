@@ -170,7 +170,7 @@ impl Runtime {
                 let process = self.processes.get(&id.workload);
                 let at = now + delay;
                 let well = process.is_some_and(|p| match order.probe {
-                    Probe::Exec(_) => p.is_well(at),
+                    Probe::Exec(_) | Probe::Sidecar(..) => p.is_well(at),
                     Probe::Tcp(_) | Probe::Http { .. } => p.answers(at),
                 });
                 // An unhealthy workload refuses the probe or lets it time out.

@@ -285,6 +285,7 @@ impl Simulation {
             RuntimeEvent::Adopted(_)
             | RuntimeEvent::Preparing(_)
             | RuntimeEvent::Fetched(..)
+            | RuntimeEvent::Initializing(..)
             | RuntimeEvent::Prepared { .. }
             | RuntimeEvent::Listening { .. }
             | RuntimeEvent::Started(_)
@@ -567,7 +568,9 @@ impl Simulation {
 fn describe(event: &RuntimeEvent) -> String {
     match event {
         RuntimeEvent::Adopted(found) => format!("finds {} workloads", found.len()),
-        RuntimeEvent::Preparing(id) | RuntimeEvent::Fetched(id, _) => {
+        RuntimeEvent::Preparing(id)
+        | RuntimeEvent::Fetched(id, _)
+        | RuntimeEvent::Initializing(id, _) => {
             format!("prepares {}", id.slot)
         }
         RuntimeEvent::Prepared { id, result, .. } => match result {

@@ -26,11 +26,16 @@ pub(super) struct Replica {
     client: dunlin_api::client::Client,
     service: ServiceKey,
     slot: String,
+    container: Option<String>,
 }
 
 impl Replica {
     /// Finds the named replica, or the service's only replica.
-    pub(super) async fn find(text: &str, context: &mut Context) -> Result<Self, Failure> {
+    pub(super) async fn find(
+        text: &str,
+        container: Option<String>,
+        context: &mut Context,
+    ) -> Result<Self, Failure> {
         let (name, slot) = words::service_and_slot(text);
         let service = context.service(name).await?;
         let slot = match slot {
@@ -41,6 +46,7 @@ impl Replica {
             client: context.client.clone(),
             service,
             slot,
+            container,
         })
     }
 
@@ -127,6 +133,7 @@ impl Replica {
             command: command.iter().map(|word| (*word).to_owned()).collect(),
             stdin: matches!(files, FileAct::Write(_)),
             files: Some(files),
+            container: self.container.clone(),
             ..ExecStart::default()
         };
         Ok(self.client.exec(&self.service, start).await?)

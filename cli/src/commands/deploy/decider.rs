@@ -61,6 +61,15 @@ impl Decider {
         &mut self,
         context: &mut Context,
     ) -> Result<Deployment, Failure> {
+        if self.project.origin.is_manifests {
+            // Whether a secret changes must be known before anything is written.
+            self.facts.sealed =
+                items::foresee(&self.project.items, &self.snapshot, &context.client).await?;
+        } else if self.options.secrets.is_some() {
+            return Err(Failure::usage(
+                "--keep-secrets and --replace-secrets are for Kubernetes' manifests",
+            ));
+        }
         let deployment = self.settle(context).await?;
         for note in &deployment.notes {
             context.out.note(note)?;
@@ -121,7 +130,7 @@ impl Decider {
         if sealed.is_empty() {
             return Ok(deployment);
         }
-        self.facts.sealed = sealed;
+        self.facts.sealed.extend(sealed);
         self.settle(context).await
     }
 
@@ -132,7 +141,9 @@ impl Decider {
         context: &mut Context,
     ) -> Result<Deployment, Failure> {
         let items = &deployment.project.items;
-        self.facts.sealed = items::foresee(items, &self.snapshot, &context.client).await?;
+        self.facts
+            .sealed
+            .extend(items::foresee(items, &self.snapshot, &context.client).await?);
         match self.facts.sealed.is_empty() {
             true => Ok(deployment),
             false => self.settle(context).await,

@@ -28,7 +28,7 @@ pub struct FileArgs {
 /// The options of [`FileArgs`] without the positional file argument.
 #[derive(Debug, Clone, Default, Args)]
 pub struct FileOptions {
-    /// The Compose file; if repeated, later files override earlier ones
+    /// The Compose file, or a file or folder of Kubernetes' manifests; later Compose files override earlier ones
     #[arg(short, long, value_name = "FILE")]
     pub file: Vec<PathBuf>,
     /// Read variables from this file instead of the .env next to the Compose file; if repeated, later files override
@@ -41,6 +41,9 @@ pub struct FileOptions {
     /// Name of the project, which overrides `name:` in the file and the folder's name
     #[arg(short, long, value_name = "NAME")]
     pub project_name: Option<String>,
+    /// Leave this object of Kubernetes' manifests out, or all of this kind
+    #[arg(long, value_name = "KIND[/NAME]", value_delimiter = ',')]
+    pub skip: Vec<String>,
 }
 
 impl FileArgs {
@@ -62,6 +65,15 @@ pub(in crate::commands) fn look(
     args: &FileArgs,
     context: &mut Context,
 ) -> Result<Project, Failure> {
+    let project = look_as_written(args, context)?;
+    Ok(Project {
+        services: compose::folded(&project.services),
+        ..project
+    })
+}
+
+/// Like [`look`], with sidecars as entries of their own.
+pub(super) fn look_as_written(args: &FileArgs, context: &mut Context) -> Result<Project, Failure> {
     let namespace = context.namespace.clone();
     let mut project = load(args, (namespace.as_deref(), true), context)?;
     if let Some(choice) = &args.choice {
@@ -110,7 +122,16 @@ fn load(
         choice: args.choice.as_ref(),
         is_look,
     };
-    compose::load(&files, &asked, &variables).map_err(|faults| refuse(first, &faults, context))
+    let project = match dunlin_kubernetes::are_manifests(&compose::Disk, &files) {
+        true => dunlin_kubernetes::load(&compose::Disk, &files, &asked, &options.skip),
+        false if !options.skip.is_empty() => {
+            return Err(Failure::usage(
+                "--skip is for Kubernetes' manifests; --only chooses services of a Compose file",
+            ));
+        }
+        false => compose::load(&files, &asked, &variables),
+    };
+    project.map_err(|faults| refuse(first, &faults, context))
 }
 
 /// The namespace of the project in the current folder, if there is one and its files can be read.

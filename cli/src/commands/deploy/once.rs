@@ -17,6 +17,14 @@ pub(in crate::commands) fn needed(
 ) -> Result<Vec<String>, Failure> {
     let file = file.only(&[service.to_owned()], true);
     let project = file::look(&file, context)?;
+    if !project.services.iter().any(|one| {
+        one.written.name == service
+            || dunlin_compose::label(service).as_deref() == Some(one.key.name())
+    }) {
+        return Err(Failure::usage(format!(
+            "'{service}' is a sidecar; run the command in it with `dunlin exec -c {service}`"
+        )));
+    }
     let others = project.services.iter().filter(|one| is_whole(one));
     let others = others.map(|one| &one.written.name);
     let others = others.filter(|name| *name != service);

@@ -62,7 +62,7 @@ pub(super) async fn offer(
     (args, snapshot): (&TakeoverArgs, &Snapshot),
     context: &mut Context,
 ) -> Result<Takeover, Failure> {
-    if args.fresh {
+    if args.fresh || project.origin.is_manifests {
         return Ok(Takeover::default());
     }
     let mut services = project.services.iter();

@@ -56,19 +56,6 @@ const ANSWERS: &[(&[&str], &str)] = &[
         "`dunlin doctor` checks this node, `dunlin nodes` lists all; `docker system prune` works as usual",
     ),
     (
-        &["apply"],
-        "`dunlin deploy` takes a Compose file, and changes only what differs",
-    ),
-    (
-        &["get"],
-        "`dunlin ls` lists services, `dunlin ps` replicas, `dunlin nodes` nodes",
-    ),
-    (
-        &["describe"],
-        "`dunlin inspect SERVICE` shows it in full, `dunlin explain SERVICE` explains its state",
-    ),
-    (&["delete"], "`dunlin rm SERVICE`, or `dunlin down PROJECT`"),
-    (
         &["uninstall"],
         "`apt remove dunlin`, or stop the service and remove what `dunlin install` lists",
     ),

@@ -5,7 +5,8 @@ use crate::model::{HealthTest, HttpTest, ServiceSpec};
 
 pub(super) fn check_health(spec: &ServiceSpec) -> Result<(), SpecFault> {
     let checks = [&spec.health, &spec.readiness, &spec.liveness];
-    for check in checks.into_iter().flatten() {
+    let startup = spec.pod.as_ref().map(|pod| &pod.startup);
+    for check in checks.into_iter().chain(startup).flatten() {
         check_health_test(&check.test)?;
         let longest = [
             check.interval_ms,

@@ -2,7 +2,8 @@
 
 use dunlin_model::route::{Presence, ReplicaRoute, ServiceReplicas, ServiceRoute};
 use dunlin_model::{
-    EndpointMode, NodeId, OwnAddress, Segment, ServiceKey, ServiceSpec, Slot, Vip, networks_of,
+    EndpointMode, NamedEndpoint, NamedPort, NodeId, OwnAddress, Segment, ServiceKey, ServiceSpec,
+    Slot, Vip, networks_of,
 };
 use hickory_proto::op::{Message, MessageType, OpCode, Query as Asked};
 use hickory_proto::rr::Name;
@@ -214,4 +215,53 @@ fn an_alias_with_dots_resolves_in_its_own_project_only() {
     );
     assert!(cluster.query(31, "store.old-db.", RecordType::A).is_empty());
     assert!(cluster.query(21, "old-db.", RecordType::A).is_empty());
+}
+
+#[test]
+fn named_endpoints_answer_in_the_forms_of_kubernetes() {
+    let mut cluster = Cluster::default();
+    cluster.add("p/db", 10, &[Presence::Ready, Presence::Running], |spec| {
+        spec.hostname = Some("db-#".to_owned())
+    });
+    for (name, number, headless, unready) in [
+        ("db", 20, false, false),
+        ("ready", 30, true, false),
+        ("all", 40, true, true),
+    ] {
+        let name = ServiceKey::new("p", name).unwrap();
+        cluster.add(name.of_endpoint().as_str(), number, &[], |_| {});
+        let ports = vec![NamedPort {
+            name: "sql".to_owned(),
+            port: 5,
+            target: 5,
+            ..NamedPort::default()
+        }];
+        let part = NamedEndpoint {
+            ports,
+            headless,
+            unready,
+            ..NamedEndpoint::default()
+        };
+        cluster
+            .0
+            .endpoints
+            .insert(name, [("p/db".parse().unwrap(), part)].into());
+    }
+    for end in [
+        "svc.cluster.local",
+        "svc",
+        "dunlin.internal",
+        "svc.dunlin.internal",
+    ] {
+        let ask = |name: &str, kind| cluster.query(11, &format!("{name}.p.{end}."), kind);
+        assert_eq!(ask("db", RecordType::A), ["10.93.0.20"]);
+        assert_eq!(ask("ready", RecordType::A), ["172.26.0.11"]);
+        assert_eq!(ask("all", RecordType::A), ["172.26.0.11", "172.26.0.12"]);
+        assert_eq!(ask("db-1.all", RecordType::A), ["172.26.0.12"]);
+        assert_eq!(
+            ask("_sql._tcp.ready", RecordType::SRV),
+            ["0 1 5 db-0.ready.p.svc.cluster.local."]
+        );
+        assert!(ask("db-2.all", RecordType::A).is_empty());
+    }
 }

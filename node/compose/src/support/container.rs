@@ -72,7 +72,10 @@ pub const PRE_START: Section = Section {
         yes("privileged", ""),
         yes("working_dir", ""),
         yes("environment", ""),
-        yes("per_replica", "`true` is refused, as by Docker Compose"),
+        yes(
+            "per_replica",
+            "`true` runs the step as an init container of each new replica",
+        ),
     ],
 };
 

@@ -6,6 +6,14 @@ pub const SERVICE_DUNLIN: Section = Section {
     path: "services.<name>.x-dunlin",
     keys: &[
         yes(
+            "sidecar_of",
+            "runs this service as a container in each replica of that one",
+        ),
+        yes(
+            "scratch",
+            "a list of `NAME:/PATH[:ro]`: volumes that the containers of a replica share, and that end with it",
+        ),
+        yes(
             "secret_signal",
             "sent to a replica when a secret or config has changed",
         ),

@@ -87,11 +87,6 @@ fn the_official_tool_reads_the_same_back() {
 
 #[test]
 fn what_cannot_be_is_refused() {
-    let shown = bad(&FILE.replace("per_replica: false", "per_replica: true"));
-    assert!(
-        shown.contains("for each replica is not supported"),
-        "{shown}"
-    );
     let shown = bad("services:\n  a: {image: a, pre_start: [{user: root}]}\n");
     assert!(shown.contains("neither a command nor an image"), "{shown}");
     let long = "x".repeat(63);

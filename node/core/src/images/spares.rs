@@ -25,9 +25,14 @@ pub fn wanted(engine: &Engine) -> Vec<(String, SlotId)> {
     });
     let wanted = contained.filter_map(|(key, service)| {
         let (_, slot) = holder(engine, key)?;
-        (spare(engine, key) == Some(me)).then(|| (service.spec.image.clone(), slot))
+        let pinned = service
+            .spec
+            .containers()
+            .filter(|spec| ImageRef::new(&spec.image).digest.is_some());
+        (spare(engine, key) == Some(me))
+            .then(|| pinned.map(move |spec| (spec.image.clone(), slot.clone())))
     });
-    wanted.collect()
+    wanted.flatten().collect()
 }
 
 /// The only node that runs a service, and one of its slots.

@@ -42,6 +42,25 @@ pub struct Workload {
     pub lease_ms: Option<u64>,
     /// Its addresses. In other networks the engine chooses one, which is valid only on this host.
     pub addresses: Vec<OwnAddress>,
+    /// Set by a runtime for a further container of a pod: the attempt of the whole replica.
+    pub part_of: Option<WorkloadId>,
+}
+
+impl WorkloadId {
+    /// The id under which a runtime keeps a further container of this attempt.
+    #[must_use]
+    pub fn of_companion(&self, container: &str) -> Self {
+        let mut id = self.clone();
+        id.slot.service = self.slot.service.of_companion(container);
+        id
+    }
+}
+
+impl Workload {
+    /// The attempt of the replica that this container belongs to.
+    pub fn replica(&self) -> &WorkloadId {
+        self.part_of.as_ref().unwrap_or(&self.id)
+    }
 }
 
 /// Files that a replica has written through a bind mount.
@@ -144,6 +163,18 @@ pub enum Probe {
     },
     /// A command run beside the replica; exit code 0 means success.
     Exec(Vec<String>),
+    /// A question or an order about the sidecar of this name.
+    Sidecar(String, SidecarProbe),
+}
+
+/// Sidecars are watched and restarted by probes, which are repeated when they get lost and end with their replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SidecarProbe {
+    Exec(Vec<String>),
+    /// Fails as soon as the sidecar has ended, and succeeds at the timeout.
+    Watch,
+    /// Stops the sidecar if it runs, and starts it again.
+    Restart,
 }
 
 #[derive(Debug, Clone)]
@@ -154,6 +185,8 @@ pub enum RuntimeEvent {
     Preparing(WorkloadId),
     /// Bytes of the image that have arrived so far.
     Fetched(WorkloadId, u64),
+    /// The init container of this name runs.
+    Initializing(WorkloadId, String),
     /// The result of preparing an attempt.
     Prepared {
         id: WorkloadId,

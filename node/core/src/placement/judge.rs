@@ -170,9 +170,23 @@ fn refuse_by_company(
     reasons.extend(unwanted.map(Reason::AntiAffinity));
     let missed = spec.placement.affinity.iter();
     let missed = missed
-        .filter(|other| !node.services.contains_key(*other))
+        .filter(|other| {
+            node.services.get(*other).is_none_or(|count| {
+                is_paired(spec, other) && node.services.get(service).is_some_and(|own| own >= count)
+            })
+        })
         .cloned();
     reasons.extend(missed.map(Reason::Affinity));
+}
+
+/// Whether each replica needs a replica of the other service for itself.
+fn is_paired(spec: &ServiceSpec, other: &ServiceKey) -> bool {
+    spec.policy.pairs
+        && spec
+            .container
+            .iter()
+            .flat_map(|options| options.joined())
+            .any(|name| name == other.name())
 }
 
 fn refuse_by_resources(spec: &ServiceSpec, node: &NodeView, reasons: &mut Vec<Reason>) {

@@ -37,14 +37,19 @@ impl Reconciler {
     ) {
         match event {
             RuntimeEvent::Adopted(found) => self.on_adopted(found, view, now, out),
-            RuntimeEvent::Preparing(id) => {
+            RuntimeEvent::Preparing(ref id)
+            | RuntimeEvent::Fetched(ref id, _)
+            | RuntimeEvent::Initializing(ref id, _) => {
                 if let Some((replica, mut around)) = self.find(&id.slot, view, now, out) {
-                    replica.on_preparing(&id, &mut around);
-                }
-            }
-            RuntimeEvent::Fetched(id, bytes) => {
-                if let Some((replica, mut around)) = self.find(&id.slot, view, now, out) {
-                    replica.on_fetched(&id, bytes, &mut around);
+                    match &event {
+                        RuntimeEvent::Fetched(_, bytes) => {
+                            replica.on_fetched(id, *bytes, &mut around)
+                        }
+                        RuntimeEvent::Initializing(_, name) => {
+                            replica.on_initializing(id, name, &mut around)
+                        }
+                        _ => replica.on_preparing(id, &mut around),
+                    }
                 }
             }
             RuntimeEvent::Prepared {

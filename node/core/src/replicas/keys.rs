@@ -162,9 +162,10 @@ impl Reconciler {
     /// Retries refused revisions, since a registry that denied an image may serve it with the new login.
     fn forgive_registry(&mut self, login: &ItemKey, view: &ClusterView, now: Now) {
         let uses = |key: &ServiceKey| {
-            let image = view.desired.services.get(key).map(|s| &s.spec.image);
-            image.is_some_and(|image| {
-                RegistryLogin::keys_for(image, key.namespace()).any(|own| own == *login)
+            view.desired.services.get(key).is_some_and(|service| {
+                service.spec.containers().any(|spec| {
+                    RegistryLogin::keys_for(&spec.image, key.namespace()).any(|own| own == *login)
+                })
             })
         };
         for service in self.shared.refusals.forgive(uses) {

@@ -25,6 +25,7 @@ mod engine;
 mod gang;
 mod health;
 mod moving;
+mod pod;
 mod ports;
 mod resize;
 mod restart;

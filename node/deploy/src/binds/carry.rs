@@ -28,7 +28,8 @@ pub(super) fn file<'f>(
     mount: &VolumeMount,
     facts: &'f Facts,
 ) -> Option<&'f RegularFile> {
-    let container = !spec.image.is_empty() && spec.runtime != RuntimeKind::Process;
+    let container =
+        !spec.image.is_empty() && spec.runtime != RuntimeKind::Process && !spec.is_of_kubernetes();
     let Some(OnDisk::File(file)) = facts.at(&mount.source) else {
         return None;
     };

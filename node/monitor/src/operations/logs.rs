@@ -19,7 +19,9 @@ use dunlin_base::views::jobs;
 use dunlin_base::{Answer, ByteStream, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_runtime::{LogChunk, LogFilter, LogLine, LogQuery, LogStream as From, RuntimesHandle};
-use dunlin_state::model::{Impact, LogPattern, Mode, NodeId, ServiceKey, Slot, SlotId, alert_text};
+use dunlin_state::model::{
+    CompanionRole, Impact, LogPattern, Mode, NodeId, ServiceKey, Slot, SlotId, alert_text,
+};
 use futures::future::join_all;
 use futures::stream;
 use serde::{Deserialize, Serialize};
@@ -210,6 +212,7 @@ pub async fn stream(context: &Monitor, call: Call<op::Logs>) -> Answer<ByteStrea
     let running = move |engine: &Engine| jobs::running(engine, service);
     let service = context.engine.ask(running).await?;
     let mut reader = Reader::new(context.clone(), service, asked)?;
+    reader.choose_container().await?;
     reader.check().await?;
     let body = stream::unfold(reader, |mut reader| async move {
         let lines = reader.next().await?;
@@ -219,6 +222,10 @@ pub async fn stream(context: &Monitor, call: Call<op::Logs>) -> Answer<ByteStrea
 }
 
 struct Reader {
+    /// The name under which runtimes keep the log: that of the service, or of a container of its pod.
+    source: ServiceKey,
+    /// Whether that is an init container, which may be gone already.
+    is_init: bool,
     context: Monitor,
     service: ServiceKey,
     asked: Asked,
@@ -236,6 +243,8 @@ impl Reader {
             Failure::new(ErrorCode::BadRequest, text)
         })?;
         Ok(Self {
+            source: service.clone(),
+            is_init: false,
             context,
             service,
             asked,
@@ -244,6 +253,28 @@ impl Reader {
             positions: BTreeMap::new(),
             complained: BTreeSet::new(),
         })
+    }
+
+    async fn choose_container(&mut self) -> Result<(), Failure> {
+        let Some(name) = &self.asked.container else {
+            return Ok(());
+        };
+        let key = self.service.clone();
+        let spec = self
+            .context
+            .engine
+            .ask(move |engine| Some(Arc::clone(&engine.desired().services.get(&key)?.spec)))
+            .await?;
+        let spec = spec.ok_or_else(|| Failure::no_such_service(&self.service))?;
+        if let Some(one) = spec
+            .companion(&self.service, name)
+            .map_err(|text| Failure::new(ErrorCode::BadRequest, text))?
+        {
+            self.source = self.service.of_companion(name);
+            self.is_init = one.role == CompanionRole::Init;
+            self.asked.previous |= self.is_init;
+        }
+        Ok(())
     }
 
     /// Refuses requests that can never succeed, before the response stream starts.
@@ -337,7 +368,7 @@ impl Reader {
             return None;
         }
         let slot = SlotId {
-            service: self.service.clone(),
+            service: self.source.clone(),
             slot: holder.slot,
         };
         // When an attempt has ended, ask for the next attempt.
@@ -420,7 +451,8 @@ impl Reader {
     /// Reports once that a replica's log is unavailable.
     fn complain(&mut self, holder: &Holder, unread: PeerError) -> Option<LogRecord> {
         let is_new = self.complained.insert((holder.slot, holder.node));
-        let had_none = holder.is_previous && matches!(unread, PeerError::Refused(_));
+        let had_none =
+            (holder.is_previous || self.is_init) && matches!(unread, PeerError::Refused(_));
         if !is_new || had_none {
             return None;
         }

@@ -29,9 +29,16 @@ impl Inner {
         if let Some((engine, list)) = list {
             let there = list.iter().filter_map(|container| container.id.clone());
             self.restarted.keep(&there.collect()).await;
+            let mut labelled = Vec::new();
             for container in list {
-                found.extend(self.take_over(&engine, container).await);
+                let label = super::pod::label_of(&container);
+                labelled.extend(
+                    self.take_over(&engine, container)
+                        .await
+                        .map(|one| (one, label)),
+                );
             }
+            found = self.adopt_pods(labelled).await;
         }
         self.waiters.set_adopted(is_listed);
         self.clients.set_adopted();

@@ -266,6 +266,7 @@ mod tests {
             files: Vec::new(),
             given: BTreeMap::new(),
             reports_outputs: false,
+            part_of: None,
             lease_ms: None,
             addresses: Vec::new(),
         };

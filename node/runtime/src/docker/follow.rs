@@ -282,7 +282,10 @@ impl Inner {
 
     /// Whether a container runs that no task knows. It may have exited since the event or list that names it.
     async fn is_stray(&self, engine: &Engine, container: &str, name: &str) -> bool {
-        let is_unknown = || self.waiters.is_stray(container, name);
+        let is_unknown = || {
+            self.waiters.is_stray(container, name)
+                && !self.pods.has_companion(|id| self.owner.name(id) == name)
+        };
         is_unknown() && runs(engine, container).await && is_unknown()
     }
 
@@ -310,7 +313,9 @@ impl Inner {
         };
         let labels = config.labels.as_ref();
         let read = labels.and_then(|labels| self.owner.read(labels, None));
-        let serves = read.is_some_and(|r| RunId::of_service(&r.id.slot.service).is_none());
+        let serves = read.is_some_and(|r| {
+            RunId::of_service(&r.id.slot.service).is_none() && !r.id.slot.service.is_companion()
+        });
         let own = config.stop_signal.as_deref();
         let own = own.and_then(signal::parse).map(Signal::as_raw);
         let ends = |signal: &i32| ENDING_SIGNALS.contains(signal) || Some(*signal) == own;

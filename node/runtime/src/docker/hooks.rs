@@ -24,7 +24,7 @@ const START_LIMIT: Duration = Duration::from_secs(600);
 /// Minimum grace period left for the program itself, however long the `pre_stop` hooks take.
 const MIN_GRACE: Duration = Duration::from_secs(2);
 
-const PRE_STOP: &str = "io.dunlin.pre_stop";
+pub(super) const PRE_STOP: &str = "io.dunlin.pre_stop";
 
 /// The label that stores the `pre_stop` hooks.
 pub(super) fn labels(spec: &ServiceSpec) -> Option<(String, String)> {

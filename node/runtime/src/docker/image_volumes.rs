@@ -34,8 +34,12 @@ impl Inner {
         let mut places = places.unwrap_or_default();
         let mounted = mounted(body);
         places.retain(|place| !mounted.contains(plain(place)));
-        // For a job run, the engine creates the volumes and removes them with the container.
-        if places.is_empty() || RunId::of_service(&workload.id.slot.service).is_some() {
+        // For a job run or a pod, the engine creates the volumes and removes them with the container.
+        if places.is_empty()
+            || workload.part_of.is_some()
+            || workload.spec.is_of_kubernetes()
+            || RunId::of_service(&workload.id.slot.service).is_some()
+        {
             return Ok(());
         }
         places.sort_unstable();

@@ -233,6 +233,11 @@ impl Inner {
         workload: &Workload,
         context: &StartContext<'_>,
     ) -> Result<Image, StartError> {
+        // Logins and progress belong to the whole replica.
+        let workload = &Workload {
+            id: workload.replica().clone(),
+            ..workload.clone()
+        };
         let image = with_tag(&workload.spec.image);
         let transfer = self.images.transfer(&image);
         let got = async {

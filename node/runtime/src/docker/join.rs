@@ -4,20 +4,21 @@
 //! looked up when a replica starts. When that container exits, the joined container has lost its network permanently
 //! and is stopped too. It is then restarted like any other replica that has exited.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, EndpointSettings};
 use bollard::query_parameters::StopContainerOptions;
 use dunlin_core::io::Workload;
-use dunlin_state::model::{ContainerOptions, NetworkMode, ServiceKey, ServiceSpec};
+use dunlin_state::model::{ContainerOptions, NetworkMode, ServiceKey, ServiceSpec, SlotId};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, select_all};
 use tracing::info;
 
 use super::super::{Ending, StartError};
 use super::follow::is_alive;
-use super::naming::Labelled;
+
 use super::start::refused;
 use super::{Engine, Inner};
 
@@ -67,6 +68,51 @@ pub(super) fn apply(joined: &Joined, spec: &ServiceSpec, body: &mut ContainerCre
     }
 }
 
+/// A running container of this node.
+struct Candidate {
+    slot: SlotId,
+    container: String,
+    /// The container whose network it shares.
+    joins: Option<String>,
+}
+
+/// The containers that slots have chosen to join. The engine does not list the choice of a replica that is starting.
+#[derive(Default)]
+pub(super) struct Partners(Mutex<BTreeSet<(SlotId, String)>>);
+
+impl Partners {
+    /// Chooses the replica of a service that the fewest other replicas of the joining service have.
+    fn choose(&self, workload: &Workload, name: &str, running: &[Candidate]) -> Option<String> {
+        let own = &workload.id.slot;
+        let wanted = ServiceKey::new(own.service.namespace(), name).ok()?;
+        let mut candidates = running.iter().filter(|one| one.slot.service == wanted);
+        if wanted.is_companion() || wanted == workload.replica().slot.service {
+            return candidates
+                .find(|one| one.slot.slot == own.slot)
+                .map(|one| one.container.clone());
+        }
+        let mut chosen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        chosen.retain(|(_, container)| running.iter().any(|one| one.container == *container));
+        let is_sibling = |slot: &SlotId| slot.service == own.service && slot != own;
+        let best = candidates.min_by_key(|one| {
+            let joined = running.iter().filter(|other| {
+                is_sibling(&other.slot) && other.joins.as_ref() == Some(&one.container)
+            });
+            let promised = chosen
+                .iter()
+                .filter(|(slot, container)| is_sibling(slot) && *container == one.container);
+            (
+                joined.count(),
+                promised.count(),
+                !chosen.contains(&(own.clone(), one.container.clone())),
+                one.slot.slot != own.slot,
+            )
+        })?;
+        chosen.insert((own.clone(), best.container.clone()));
+        Some(best.container.clone())
+    }
+}
+
 impl Inner {
     /// Finds the containers that a replica shares namespaces with.
     pub(super) async fn joined(
@@ -84,21 +130,25 @@ impl Inner {
         let running = list.into_iter().filter_map(|container| {
             let labelled = self.owner.read(&container.labels?, None)?;
             let alive = container.state.is_some_and(is_alive);
-            alive.then_some((labelled, container.id?))
+            let network = container.host_config.and_then(|host| host.network_mode);
+            let joins = network.and_then(|mode| Some(mode.strip_prefix(OF_CONTAINER)?.to_owned()));
+            alive.then_some(Candidate {
+                slot: labelled.id.slot,
+                container: container.id?,
+                joins,
+            })
         });
-        let running: Vec<(Labelled, String)> = running.collect();
-        let namespace = workload.id.slot.service.namespace();
+        let running: Vec<Candidate> = running.collect();
         let found = names.into_iter().map(|name| {
-            let key = ServiceKey::new(namespace, name).ok();
-            let mut of_service = running
-                .iter()
-                .filter(|(labelled, _)| Some(&labelled.id.slot.service) == key.as_ref());
-            let (_, container) = of_service.next().ok_or_else(|| {
-                StartError::transient(format!(
-                    "no replica of {name}, which it joins, runs here yet"
-                ))
-            })?;
-            Ok((name.to_owned(), container.clone()))
+            let container = self
+                .partners
+                .choose(workload, name, &running)
+                .ok_or_else(|| {
+                    StartError::transient(format!(
+                        "no replica of {name}, which it joins, runs here yet"
+                    ))
+                })?;
+            Ok((name.to_owned(), container))
         });
         found.collect()
     }

@@ -312,6 +312,7 @@ mod tests {
             files: Vec::new(),
             given: std::collections::BTreeMap::new(),
             reports_outputs: false,
+            part_of: None,
             lease_ms: None,
             addresses: Vec::new(),
         }

@@ -57,6 +57,10 @@ impl Inner {
         workload: &Workload,
         context: StartContext<'_>,
     ) -> Result<(), StartError> {
+        // Its containers are made one after the other, from what the earlier ones have left.
+        if workload.spec.pod.is_some() {
+            return Ok(());
+        }
         let engine = self.engine_to_start()?;
         let _starting = self.waiters.starting(&self.owner.name(&workload.id));
         let surroundings = self.surroundings(&engine, workload).await?;

@@ -4,7 +4,7 @@
 //! engine or the host. An attempt therefore reuses the previous attempt's container and renames it, provided that it
 //! was created for the same specification. A new specification gets a new container.
 //!
-//! - Job runs always get a new container.
+//! - Job runs and pods always get a new container.
 //! - A strict singleton reads the epoch of its claim from its environment to fence its writes, so each claim gets its
 //!   own container. Other replicas may see the epoch of an earlier claim.
 //! - A container that is running when the next attempt starts was either started by another program, or written off
@@ -88,7 +88,9 @@ fn is_going(state: ContainerSummaryStateEnum) -> bool {
 
 /// Whether later attempts may reuse the replica's container.
 fn is_kept(workload: &Workload) -> bool {
-    !workload.reports_outputs && RunId::of_service(&workload.id.slot.service).is_none()
+    workload.spec.pod.is_none()
+        && !workload.reports_outputs
+        && RunId::of_service(&workload.id.slot.service).is_none()
 }
 
 impl Inner {

@@ -14,6 +14,9 @@ impl Inner {
         revision: &str,
         spec: &ServiceSpec,
     ) -> Result<(), String> {
+        if !spec.companions().is_empty() {
+            return Err("it has several containers".to_owned());
+        }
         let engine = self
             .client()
             .ok_or("the container engine does not answer")?;

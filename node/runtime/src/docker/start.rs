@@ -164,6 +164,7 @@ impl Inner {
         join::apply(joined, &workload.spec, &mut body);
         let labels = body.labels.get_or_insert_default();
         labels.insert(setting_label(), setting.clone());
+        super::pod::label(workload, labels);
         labels.extend(hooks::labels(&workload.spec));
         labels.extend(health::label(&workload.spec));
         self.add_image_volumes(engine, workload, image, previous_containers, &mut body)

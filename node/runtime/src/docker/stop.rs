@@ -91,7 +91,9 @@ impl Inner {
         let name = self.owner.name(id);
         if let Some(engine) = self.client() {
             let options = RemoveContainerOptions {
-                v: RunId::of_service(&id.slot.service).is_some(),
+                v: RunId::of_service(&id.slot.service).is_some()
+                    || id.slot.service.is_companion()
+                    || self.pods.drops_volumes(id),
                 ..RemoveContainerOptions::default()
             };
             match engine.client.remove_container(&name, Some(options)).await {
@@ -100,6 +102,7 @@ impl Inner {
                 Err(error) => warn!(name, %error, "cannot remove a container"),
             }
         }
+        self.pods.forget(id).await;
         self.waiters.set_doomed(&name, false);
         self.removals.notify_one();
     }

@@ -64,7 +64,7 @@ impl Inner {
         workload: &Workload,
     ) -> Result<BTreeMap<String, String>, StartError> {
         let mut names = BTreeMap::new();
-        let slot = &workload.id.slot;
+        let slot = &workload.replica().slot;
         for mount in &workload.spec.volumes {
             let driven = driver(&workload.spec, mount).zip(mount.volume(slot));
             let Some((driver, volume)) = driven else {

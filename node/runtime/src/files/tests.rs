@@ -111,6 +111,7 @@ fn workload(secrets: Vec<FileMount>, configs: Vec<FileMount>) -> Workload {
         files: Vec::new(),
         given: BTreeMap::new(),
         reports_outputs: false,
+        part_of: None,
         lease_ms: None,
         addresses: Vec::new(),
     }

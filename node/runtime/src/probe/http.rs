@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::pin::pin;
 
 use bytes::Bytes;
-use dunlin_state::model::HttpTest;
+use dunlin_outbound::{Connection, secure_unverified};
+use dunlin_state::model::{HttpScheme, HttpTest};
 use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper::{Request, StatusCode};
@@ -28,7 +29,12 @@ pub(super) async fn get(address: SocketAddr, test: &HttpTest) -> Result<(), Stri
     let request = request
         .body(Empty::<Bytes>::new())
         .map_err(|error| format!("the request cannot be sent: {error}"))?;
-    let stream = super::connect(address).await?;
+    let mut stream: Box<dyn Connection> = Box::new(super::connect(address).await?);
+    if test.scheme == Some(HttpScheme::Https) {
+        stream = secure_unverified(&address.ip().to_string(), stream)
+            .await
+            .map_err(|error| format!("no TLS with {address}: {error}"))?;
+    }
     let (mut sender, connection) = http1::Builder::new()
         .max_buf_size(MAX_HEAD_BYTES)
         .max_headers(MAX_HEADERS)

@@ -98,6 +98,7 @@ async fn start(lab: &mut Lab, namespace: &str, attempt: u32, spec: &ServiceSpec)
         files: Vec::new(),
         given: BTreeMap::new(),
         reports_outputs: false,
+        part_of: None,
         lease_ms: None,
         addresses: Vec::new(),
     };

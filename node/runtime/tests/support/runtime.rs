@@ -189,6 +189,7 @@ impl Lab {
             live,
             given: BTreeMap::new(),
             reports_outputs: false,
+            part_of: None,
             lease_ms: None,
             revision: "r1".to_owned(),
             config,
@@ -288,6 +289,7 @@ impl Lab {
             files: Vec::new(),
             given: self.given.clone(),
             reports_outputs: self.reports_outputs,
+            part_of: None,
             lease_ms: self.lease_ms.take(),
         }
     }

@@ -11,7 +11,7 @@ use dunlin_core::io::WorkloadId;
 use dunlin_data::files;
 use dunlin_runtime::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
 use dunlin_state::desired::check_confined;
-use dunlin_state::model::{ServiceSpec, SlotId};
+use dunlin_state::model::{CompanionRole, ServiceSpec, SlotId};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -92,10 +92,26 @@ async fn find(server: &Services, order: &Order) -> Result<WorkloadId, ErrorBody>
         Some((id, engine.running_spec(&slot)))
     });
     match running.await {
-        Ok(Some((id, spec))) => match order.confined {
-            true => check(&order.slot, spec.as_deref()).map(|()| id),
-            false => Ok(id),
-        },
+        Ok(Some((id, spec))) => {
+            if order.confined {
+                check(&order.slot, spec.as_deref())?;
+            }
+            let Some(name) = &order.start.container else {
+                return Ok(id);
+            };
+            let spec = spec.unwrap_or_default();
+            match spec
+                .companion(&id.slot.service, name)
+                .map_err(|text| ErrorBody::new(ErrorCode::BadRequest, text))?
+            {
+                None => Ok(id),
+                Some(one) if one.role == CompanionRole::Init => Err(ErrorBody::new(
+                    ErrorCode::Refused,
+                    format!("init container '{name}' has ended"),
+                )),
+                Some(_) => Ok(id.of_companion(name)),
+            }
+        }
         Ok(None) => Err(ErrorBody::new(
             ErrorCode::NoSuchSlot,
             format!("{} does not run on {} any more", order.slot, server.name),

@@ -211,6 +211,7 @@ fn options(sent: &Sent) -> Options {
             PullWhen::Never => Pull::Never,
         }),
         is_look: query.dry_run,
+        secrets: query.secrets,
         ..Options::default()
     }
 }
@@ -233,6 +234,7 @@ fn refused(refusal: &Refusal) -> Failure {
     let choices = refusal.choices.iter().map(|choice| {
         let (parameter, value) = match &choice.setting {
             Setting::Project(name) => ("project_name", name),
+            Setting::Secrets(verb) => ("secrets", verb),
             Setting::Namespace(name) => ("namespace", name),
         };
         AnswerChoice {

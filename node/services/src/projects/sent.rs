@@ -120,7 +120,15 @@ impl Sent {
             choice: choice.as_ref(),
             is_look: false,
         };
-        let project = self.withheld.load(&self.files, &files, &asked, &variables);
+        let project = match dunlin_kubernetes::are_manifests(&self.files, &files) {
+            true => dunlin_kubernetes::load(
+                &self.files,
+                &files,
+                &asked,
+                &Vec::from_iter(split(&self.asked.skip).map(str::to_owned)),
+            ),
+            false => self.withheld.load(&self.files, &files, &asked, &variables),
+        };
         let project = project.map_err(|faults| refused(&faults))?;
         self.check_name(&project)?;
         Ok(project)

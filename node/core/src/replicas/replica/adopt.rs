@@ -157,7 +157,7 @@ impl LocalReplica {
         let Some(spec) = &self.spec else {
             return;
         };
-        let has_files = !spec.secrets.is_empty() || !spec.configs.is_empty();
+        let has_files = spec.item_sources().next().is_some();
         let may_run = self.is_up() || matches!(self.stage, Stage::Starting { .. });
         if has_files && may_run {
             out.runtime(RuntimeCommand::Refresh {

@@ -199,6 +199,7 @@ fn order(id: &WorkloadId, ask: &Ask, endpoints: &[Endpoint]) -> Option<Box<Probe
             test: test.clone(),
         },
         Test::Exec(words) => Probe::Exec(words.clone()),
+        Test::Sidecar(name, probe) => Probe::Sidecar(name.clone(), probe.clone()),
     };
     Some(Box::new(ProbeOrder {
         id: probe_id(id, ask),

@@ -333,6 +333,10 @@ pub(super) fn is_of_host(reason: &str) -> bool {
         "stale file handle",
         "transport endpoint is not connected",
     ];
+    // Such a reason quotes the program, not the host.
+    if reason.starts_with("init container") {
+        return false;
+    }
     let reason = reason.to_lowercase();
     // A missing mount point in the container's own root is the same on every node.
     let of_image = ["mountpoint", "rootfs"]

@@ -26,9 +26,13 @@
 //!   them: some images never open all the ports that they declare.
 //! - If the specification declares no port but the image or the predecessor has one, the replica gets a moment to open
 //!   it. If it never does, it is treated as having no clients and becomes ready anyway.
+//! - A startup check holds the others back until it has passed. It and the checks of Kubernetes' pods begin after their
+//!   start period, and restart an attempt that never passes them.
+//! - A replica is ready only while all its sidecars are ([`sidecar`]).
 //! - Probes of replicas that started together are jittered by a tenth of the interval.
 
 mod plan;
+mod sidecar;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +40,9 @@ use dunlin_state::model::{Health, HttpTest};
 
 pub(crate) use plan::Plan;
 use plan::{Origin, Pace, Role};
+
+use self::sidecar::Sidecar;
+use crate::io::SidecarProbe;
 
 /// Milliseconds beyond a probe's timeout after which its answer counts as lost. The shell may queue a probe until
 /// others have finished.
@@ -59,6 +66,7 @@ pub(crate) enum Test {
     InTurn(u32),
     Http(HttpTest),
     Exec(Vec<String>),
+    Sidecar(String, SidecarProbe),
 }
 
 /// A probe that is due.
@@ -86,6 +94,9 @@ pub(crate) enum Verdict {
 pub(crate) struct Monitor {
     since: u64,
     checks: Vec<Check>,
+    sidecars: Vec<Sidecar>,
+    /// Whether time has passed. A check that begins late has sent no probe by then.
+    has_begun: bool,
     /// Whether this attempt is known to have been healthy, although no check has passed yet.
     was_well: bool,
     /// Whether the previous specification was healthy on this node.
@@ -133,6 +144,11 @@ impl Monitor {
             checks: checks
                 .map(|(role, pace)| Check::new(role, pace, since))
                 .collect(),
+            sidecars: (1..)
+                .zip(plan.sidecars)
+                .map(|(number, (name, plan))| Sidecar::new(number, name, plan, since))
+                .collect(),
+            has_begun: false,
             was_well: false,
             follows_well: false,
             holds_data: false,
@@ -152,20 +168,35 @@ impl Monitor {
     }
 
     pub(crate) fn is_new(&self) -> bool {
-        self.checks.iter().all(|check| check.seq == 0)
+        !self.has_begun
     }
 
     /// Records that the attempt was healthy before this monitor began, so it may be restarted without having passed
     /// again.
     pub(crate) fn set_was_well(&mut self) {
         self.was_well = true;
+        for check in self
+            .checks
+            .iter_mut()
+            .filter(|check| check.role == Role::Startup)
+        {
+            check.succeed();
+            check.next = Next::Done;
+        }
+        for sidecar in &mut self.sidecars {
+            sidecar.checks.set_was_well();
+        }
     }
 
     /// Records that the attempt began long before this monitor, so any of its ports shows that it listens.
     pub(crate) fn set_taken_over(&mut self) {
         for check in &mut self.checks {
             check.pace.try_any_port();
+            if check.role.decides_traffic() && matches!(check.next, Next::Due(_)) {
+                check.next = Next::Due(self.since);
+            }
         }
+        self.sidecars.iter_mut().for_each(Sidecar::set_taken_over);
     }
 
     /// Records that the attempt was unhealthy before this monitor began. An image check that was being ignored is
@@ -190,7 +221,7 @@ impl Monitor {
     pub(crate) fn set_unwatched(&mut self, unwatched: bool, now: u64) {
         self.unwatched = unwatched;
         for check in self.checks.iter_mut().filter(|_| unwatched) {
-            if check.next == Next::Done {
+            if check.next == Next::Done && check.role != Role::Startup {
                 check.next = Next::Due(now);
             }
         }
@@ -213,11 +244,28 @@ impl Monitor {
     /// Whether the replica should get traffic.
     pub(crate) fn is_ready(&self) -> bool {
         !self.checks.iter().any(Check::keeps_traffic_away)
+            && self.sidecars.iter().all(Sidecar::is_ready)
+    }
+
+    fn awaits_startup(&self) -> bool {
+        self.checks
+            .iter()
+            .any(|check| check.role == Role::Startup && !check.passing)
     }
 
     /// The combined result of the explicitly defined checks; `None` if there are none.
     pub(crate) fn health(&self) -> Option<Health> {
-        let defined = || self.checks.iter().filter(|check| !check.pace.once);
+        let of_sidecars = || {
+            self.sidecars
+                .iter()
+                .flat_map(|sidecar| &sidecar.checks.checks)
+        };
+        let defined = || {
+            self.checks
+                .iter()
+                .chain(of_sidecars())
+                .filter(|check| !check.pace.once)
+        };
         defined().next()?;
         Some(if defined().any(|check| check.failing) {
             Health::Unhealthy
@@ -230,13 +278,21 @@ impl Monitor {
 
     /// When to call [`Self::handle_timeout`], in milliseconds of the monotonic clock.
     pub(crate) fn poll_timeout(&self) -> Option<u64> {
-        self.checks.iter().filter_map(Check::due).min()
+        let held = self.awaits_startup();
+        let own = self.checks.iter().filter_map(|check| check.due(held));
+        own.chain(self.sidecars.iter().map(Sidecar::due)).min()
     }
 
     pub(crate) fn handle_timeout(&mut self, now: u64) -> Vec<Ask> {
-        let mut asks = Vec::new();
+        self.has_begun = true;
+        let held = self.awaits_startup();
+        let mut asks: Vec<Ask> = self
+            .sidecars
+            .iter_mut()
+            .flat_map(|sidecar| sidecar.handle_timeout(now))
+            .collect();
         for (index, check) in (0_u8..).zip(&mut self.checks) {
-            if check.due().is_some_and(|at| at <= now) {
+            if check.due(held).is_some_and(|at| at <= now) {
                 check.seq = check.seq.wrapping_add(1);
                 check.next = Next::Asked(now);
                 asks.push(Ask {
@@ -252,6 +308,9 @@ impl Monitor {
 
     /// Resends outstanding probes after a period in which their answers were ignored.
     pub(crate) fn listen_again(&mut self, now: u64) {
+        for sidecar in &mut self.sidecars {
+            sidecar.listen_again(now);
+        }
         for check in &mut self.checks {
             if let Next::Asked(_) = check.next {
                 check.next = Next::Due(now);
@@ -261,6 +320,33 @@ impl Monitor {
 
     /// Handles a probe's answer; `random` jitters the next probe.
     pub(crate) fn handle_probed(
+        &mut self,
+        check: u8,
+        seq: u32,
+        result: &Result<(), String>,
+        now: u64,
+        random: u64,
+    ) -> Verdict {
+        let was_ready = self.is_ready();
+        if let Some(sidecar) = self.sidecars.iter_mut().find(|sidecar| sidecar.owns(check)) {
+            return match sidecar.handle_probed(check, seq, result, now, random) {
+                Some(verdict) => verdict,
+                None if !was_ready && self.is_ready() => Verdict::Ready,
+                None => Verdict::Same,
+            };
+        }
+        let held = self.awaits_startup();
+        let verdict = self.judge(check, seq, result, now, random);
+        if held && !self.awaits_startup() {
+            // The other checks get all their tries from now on.
+            for Check { pace, .. } in &mut self.checks {
+                pace.start_period_ms = pace.start_period_ms.max(now.saturating_sub(self.since));
+            }
+        }
+        verdict
+    }
+
+    fn judge(
         &mut self,
         check: u8,
         seq: u32,
@@ -297,7 +383,7 @@ impl Monitor {
         check.schedule(now, random, unwatched);
         if let Some(reason) = unwell
             && check.role.decides_restart()
-            && (was_well || !check.starting)
+            && (was_well || !check.starting || check.pace.is_strict)
             && !only_reports
             && !check.condemned
         {
@@ -326,10 +412,15 @@ impl Monitor {
 
 impl Check {
     fn new(role: Role, pace: Pace, since: u64) -> Self {
+        let delay = if pace.is_strict {
+            pace.start_period_ms
+        } else {
+            0
+        };
         Self {
             role,
             pace,
-            next: Next::Due(since),
+            next: Next::Due(since.saturating_add(delay)),
             seq: 0,
             starting: true,
             delay: FIRST_DELAY_MS,
@@ -342,8 +433,9 @@ impl Check {
         }
     }
 
-    fn due(&self) -> Option<u64> {
+    fn due(&self, awaits_startup: bool) -> Option<u64> {
         match self.next {
+            _ if awaits_startup && self.role != Role::Startup => None,
             Next::Due(at) => Some(at),
             Next::Asked(at) => Some(
                 at.saturating_add(self.pace.timeout_ms)
@@ -381,7 +473,11 @@ impl Check {
         self.successes = 0;
         if self.starting {
             self.pace.try_next_port(age);
-            self.failing |= age >= self.pace.start_patience();
+            // Kubernetes sets no time by which a pod must be ready, so manifests do not allow for a slow start.
+            let may_wait = self.pace.is_strict
+                && self.role == Role::Traffic
+                && age < super::trial::POD_DEADLINE_MS;
+            self.failing |= age >= self.pace.start_patience() && !may_wait;
             return self.failing;
         }
         self.failures = self.failures.saturating_add(1);

@@ -149,6 +149,7 @@ impl LocalReplica {
             spec: Arc::clone(spec),
             given: outputs::given(&id.slot, spec, view),
             reports_outputs: outputs::reports_outputs(&id.slot, spec),
+            part_of: None,
             node_name: view.host.name.clone(),
             node: view.me(),
             volumes: around.shared.volumes.expected(self, spec),

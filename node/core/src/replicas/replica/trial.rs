@@ -11,6 +11,9 @@ use crate::services::rollout::Rollout;
 /// follows a deploy.
 const DEADLINE_MS: u64 = 120_000;
 
+/// The same for pods, as in Kubernetes. Init containers count too.
+pub(super) const POD_DEADLINE_MS: u64 = 600_000;
+
 /// Consecutive failed starts that fail the revision. Fewer may be a hiccup of a registry or an engine.
 const START_TRIES: u32 = 3;
 
@@ -108,7 +111,9 @@ impl LocalReplica {
             (Trial::Pending, _) => {
                 let checks = self.spec.iter().flat_map(|s| [&s.health, &s.readiness]);
                 let period = checks.flatten().map(|c| c.start_period_ms).max();
-                let patience = DEADLINE_MS.saturating_add(period.unwrap_or(0));
+                let is_pod = self.spec.as_ref().is_some_and(|spec| spec.pod.is_some());
+                let deadline = if is_pod { POD_DEADLINE_MS } else { DEADLINE_MS };
+                let patience = deadline.saturating_add(period.unwrap_or(0));
                 self.trial_since.map(|at| at.saturating_add(patience))
             }
             (Trial::Failed(_), _) => None,

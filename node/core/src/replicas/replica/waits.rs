@@ -59,6 +59,7 @@ impl LocalReplica {
             || self.lacks_outputs(around.view, around.now)
             || self.lacks_volumes(around)
             || self.lacks_confirmation(around)
+            || self.awaits_turn(around)
             || self.waits_for_engine(around)
     }
 

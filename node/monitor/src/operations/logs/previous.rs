@@ -41,7 +41,7 @@ impl Reader {
     pub(super) async fn previous(&self) -> VecDeque<LogRecord> {
         let all = self.context.engine.ask(members).await.unwrap_or_default();
         let query = KeptQuery {
-            service: self.service.clone(),
+            service: self.source.clone(),
             grep: self.asked.grep.clone(),
             since: self.asked.since.unwrap_or(0),
         };

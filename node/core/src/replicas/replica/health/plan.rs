@@ -40,19 +40,21 @@ pub(super) enum Role {
     Both,
     Traffic,
     Restart,
+    /// Passes once, before the other checks begin.
+    Startup,
 }
 
 impl Role {
     pub(super) fn decides_traffic(self) -> bool {
         match self {
-            Self::Both | Self::Traffic => true,
+            Self::Both | Self::Traffic | Self::Startup => true,
             Self::Restart => false,
         }
     }
 
     pub(super) fn decides_restart(self) -> bool {
         match self {
-            Self::Both | Self::Restart => true,
+            Self::Both | Self::Restart | Self::Startup => true,
             Self::Traffic => false,
         }
     }
@@ -80,6 +82,8 @@ pub(super) struct Pace {
     /// Whether the check ends after its first success.
     pub(super) once: bool,
     pub(super) origin: Origin,
+    /// Whether it begins only after its start period, and may restart an attempt that has never passed it.
+    pub(super) is_strict: bool,
 }
 
 impl Pace {
@@ -111,6 +115,7 @@ impl Pace {
             successes: check.successes.max(1),
             once: false,
             origin: Origin::Named,
+            is_strict: false,
         })
     }
 
@@ -126,6 +131,7 @@ impl Pace {
             successes: 1,
             once: true,
             origin: Origin::Named,
+            is_strict: false,
         }
     }
 
@@ -166,7 +172,9 @@ impl Pace {
     pub(super) fn is_guess(&self) -> bool {
         match &self.test {
             Test::Open(_) => true,
-            Test::Tcp(_) | Test::InTurn(_) | Test::Http(_) | Test::Exec(_) => false,
+            Test::Tcp(_) | Test::InTurn(_) | Test::Http(_) | Test::Exec(_) | Test::Sidecar(..) => {
+                false
+            }
         }
     }
 
@@ -176,7 +184,7 @@ impl Pace {
             Test::Tcp(port) => port.is_none(),
             Test::Open(_) | Test::InTurn(_) => true,
             Test::Http(test) => test.port.is_none(),
-            Test::Exec(_) => false,
+            Test::Exec(_) | Test::Sidecar(..) => false,
         }
     }
 
@@ -184,7 +192,7 @@ impl Pace {
     pub(super) fn speaks(&self) -> bool {
         match &self.test {
             Test::Http(_) | Test::Exec(_) => self.origin != Origin::Image,
-            Test::Tcp(_) | Test::Open(_) | Test::InTurn(_) => false,
+            Test::Tcp(_) | Test::Open(_) | Test::InTurn(_) | Test::Sidecar(..) => self.is_strict,
         }
     }
 
@@ -194,7 +202,7 @@ impl Pace {
             Test::Tcp(_) if self.once => "its TCP port accepts no connection",
             Test::Tcp(_) => "the TCP health check fails",
             Test::Http(_) => "the HTTP health check fails",
-            Test::Exec(_) => "the health check fails",
+            Test::Exec(_) | Test::Sidecar(..) => "the health check fails",
         };
         let reason: String = reason.chars().take(MAX_COMPLAINT).collect();
         format!("{what}: {reason}")
@@ -205,6 +213,7 @@ impl Pace {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(super) checks: Vec<(Role, Pace)>,
+    pub(super) sidecars: Vec<(String, Plan)>,
 }
 
 impl Plan {
@@ -247,6 +256,23 @@ impl Plan {
                 });
             checks.push((Role::Traffic, pace));
         }
-        Self { checks }
+        if let Some(pod) = spec.and_then(|spec| spec.pod.as_ref()) {
+            let startup = pod.startup.as_ref().and_then(Pace::of);
+            checks.extend(startup.map(|pace| (Role::Startup, Pace { once: true, ..pace })));
+            for (role, pace) in &mut checks {
+                pace.is_strict = pod.kubernetes || *role == Role::Startup;
+            }
+        }
+        let sidecars = spec.into_iter().flat_map(ServiceSpec::sidecars);
+        let sidecars = sidecars.map(|spec| {
+            (
+                spec.container_name().to_owned(),
+                Self::of(Some(spec), None, false),
+            )
+        });
+        Self {
+            checks,
+            sidecars: sidecars.collect(),
+        }
     }
 }

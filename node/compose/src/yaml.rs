@@ -1,0 +1,60 @@
+//! The YAML tree, its limits and its faults, for the readers of other formats.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+pub use crate::naming::fitting as project_name;
+use crate::report::Report;
+use crate::source::Source;
+use crate::tree::{self, Budget};
+pub use crate::tree::{Node, Pair, Value};
+use crate::{ComposeError, Position, Project};
+
+/// Reads the files of one project, and collects their faults and warnings.
+pub struct Documents {
+    report: Report<'static>,
+    budget: Budget,
+}
+
+impl Documents {
+    /// Faults without a position are about `name`.
+    pub fn new(name: &str) -> Self {
+        let mut budget = Budget::default();
+        budget.is_literal = true;
+        Self {
+            report: Report::new(&Source::owned(name.to_owned(), String::new())),
+            budget,
+        }
+    }
+
+    /// The documents of a file; none if it cannot be parsed.
+    pub fn add(&mut self, file: &str, text: &str) -> Vec<Rc<Node>> {
+        let file = self
+            .report
+            .add_source(Source::owned(file.to_owned(), text.to_owned()));
+        tree::load(file, &BTreeMap::new(), &mut self.budget, &mut self.report).unwrap_or_default()
+    }
+
+    pub fn error(&mut self, at: Position, path: &str, message: String, hint: &str) {
+        match hint {
+            "" => self.report.error(at, path, message),
+            hint => self.report.error_hint(at, path, message, hint),
+        }
+    }
+
+    pub fn warn(&mut self, at: Position, path: &str, text: String) {
+        self.report.warn(at, path, text);
+    }
+
+    pub fn is_clean(&self) -> bool {
+        self.report.is_clean()
+    }
+
+    /// An empty project with the warnings, or all faults.
+    pub fn finish(self) -> Result<Project, Vec<ComposeError>> {
+        Ok(Project {
+            warnings: self.report.finish()?,
+            ..crate::project::unreadable()
+        })
+    }
+}

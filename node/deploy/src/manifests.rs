@@ -1,0 +1,356 @@
+//! The parts of Kubernetes' manifests whose meaning depends on the cluster.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use dunlin_api::{ChangedSecrets, ItemSummary, Snapshot};
+use dunlin_compose::{Project, ProjectService};
+use dunlin_state::model::{Entry, HttpCertificate, ItemKind, ItemRef, Keys, PodVolume, Protocol};
+
+use crate::{Facts, Options, PROJECT_LABEL, Refusal, Setting};
+
+pub(crate) fn settle(
+    project: &mut Project,
+    (options, facts): (&Options, &Facts),
+    snapshot: &Snapshot,
+    notes: &mut Vec<String>,
+) -> Result<(), Refusal> {
+    check_names(project, snapshot)?;
+    if !options.remove_orphans && !facts.is_kept {
+        project
+            .services
+            .iter()
+            .try_for_each(|service| check_whole(service, &project.services, snapshot))?;
+    }
+    guard_secrets(project, (options, facts), snapshot, notes)?;
+    find_items(project, snapshot, notes)?;
+    publish(project, snapshot, notes);
+    Ok(())
+}
+
+fn stored(snapshot: &Snapshot, kind: ItemKind) -> &[ItemSummary] {
+    match kind {
+        ItemKind::Secret => &snapshot.secrets,
+        ItemKind::Config => &snapshot.configs,
+    }
+}
+
+/// Refuses a name that another project of the namespace has: its clients or its files would change.
+fn check_names(project: &Project, snapshot: &Snapshot) -> Result<(), Refusal> {
+    let taken = |what: String, owner: &str| {
+        Err(Refusal::new(format!(
+            "{what} belongs to the project '{owner}'; nothing was changed"
+        ))
+        .project(owner, "deploys as that project")
+        .hint("or choose another namespace"))
+    };
+    let names: BTreeSet<&str> = project
+        .services
+        .iter()
+        .flat_map(|one| one.spec.traffic.endpoints.keys())
+        .map(String::as_str)
+        .collect();
+    let near = snapshot.services.iter().filter(|known| {
+        known.service.namespace() == project.namespace && known.project() != Some(&project.name)
+    });
+    for known in near.filter(|known| project.services.iter().all(|own| own.key != known.service)) {
+        let mut theirs = known
+            .spec
+            .traffic
+            .endpoints
+            .keys()
+            .map(String::as_str)
+            .chain([known.service.name()]);
+        if let Some(name) = theirs.find(|name| names.contains(name)) {
+            return taken(
+                format!("the name '{name}'"),
+                known.project().unwrap_or_default(),
+            );
+        }
+    }
+    for item in project
+        .items
+        .iter()
+        .filter(|item| item.labels.contains_key(Keys::LABEL))
+    {
+        let known = stored(snapshot, item.kind)
+            .iter()
+            .find(|known| known.name == item.key);
+        if let Some(owner) = known
+            .and_then(|known| known.labels.get(PROJECT_LABEL))
+            .filter(|owner| **owner != project.name)
+        {
+            return taken(format!("{} '{}'", item.kind, item.key.name()), owner);
+        }
+    }
+    Ok(())
+}
+
+/// kubectl leaves a Service alone when only its Deployment is applied. Here it is part of the workload.
+fn check_whole(
+    ProjectService { key, spec, .. }: &ProjectService,
+    all: &[ProjectService],
+    snapshot: &Snapshot,
+) -> Result<(), Refusal> {
+    let Some(known) = snapshot
+        .service(key)
+        .map(|known| &known.spec)
+        .filter(|known| known.is_of_kubernetes())
+    else {
+        return Ok(());
+    };
+    let lost = known.traffic.endpoints.keys().find(|name| {
+        all.iter()
+            .all(|one| !one.spec.traffic.endpoints.contains_key(*name))
+    });
+    let has_routes = all.iter().any(|one| !one.spec.traffic.http.is_empty());
+    let what = match lost {
+        Some(name) => format!("Service '{name}'"),
+        None if !has_routes && !known.traffic.http.is_empty() => "Ingress".to_owned(),
+        None if spec.autoscale.is_none() && known.autoscale.is_some() => "autoscaler".to_owned(),
+        None => return Ok(()),
+    };
+    Err(Refusal::new(format!(
+        "'{}' would lose its {what}; nothing was changed",
+        key.name()
+    ))
+    .hint(
+        "deploy all files of the application together; `--remove-orphans` removes what they lack",
+    ))
+}
+
+/// Many charts make new passwords at each rendering, while a database keeps the one that it was created with.
+fn guard_secrets(
+    project: &mut Project,
+    (options, facts): (&Options, &Facts),
+    snapshot: &Snapshot,
+    notes: &mut Vec<String>,
+) -> Result<(), Refusal> {
+    let (mut changed, mut guarded) = (Vec::new(), Vec::new());
+    for item in project
+        .items
+        .iter_mut()
+        .filter(|item| item.kind == ItemKind::Secret && item.labels.contains_key(Keys::LABEL))
+    {
+        let Some(known) = snapshot.secrets.iter().find(|known| known.name == item.key) else {
+            continue;
+        };
+        if let Some(volumes) = known.labels.get(Keys::VOLUMES_LABEL) {
+            item.labels
+                .entry(Keys::VOLUMES_LABEL.to_owned())
+                .or_insert_with(|| volumes.clone());
+        }
+        if facts
+            .content_of(item)
+            .is_none_or(|content| content == known.content)
+        {
+            continue;
+        }
+        let volumes = item
+            .labels
+            .get(Keys::VOLUMES_LABEL)
+            .map_or("", String::as_str);
+        let has_data = snapshot.volumes.iter().any(|one| {
+            one.volume.namespace() == item.key.namespace() && one.volume.is_among(volumes)
+        }) || known
+            .used_by
+            .iter()
+            .filter_map(|user| snapshot.service(user))
+            .any(|user| user.spec.may_migrate_data());
+        changed.push(item.key.name().to_owned());
+        guarded.extend(has_data.then(|| item.key.name().to_owned()));
+    }
+    match options.secrets {
+        None if !guarded.is_empty() => {
+            let text = format!(
+                "the manifests have other values for the secret {}, and the project's data may need the stored ones; nothing was changed",
+                guarded.join(", ")
+            );
+            return Err(Refusal::new(text)
+                .choice(Setting::Secrets("keep".to_owned()), "keeps the stored values, which is right if a chart makes new passwords each time")
+                .choice(Setting::Secrets("replace".to_owned()), "stores the new ones"));
+        }
+        Some(ChangedSecrets::Keep) if !changed.is_empty() => {
+            project.items.retain(|item| {
+                item.kind == ItemKind::Config || !changed.iter().any(|name| name == item.key.name())
+            });
+            notes.push(format!(
+                "the stored values stay in the secret {}",
+                changed.join(", ")
+            ));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Drops optional references to items that do not exist, and refuses other references that no replica could start with.
+fn find_items(
+    project: &mut Project,
+    snapshot: &Snapshot,
+    notes: &mut Vec<String>,
+) -> Result<(), Refusal> {
+    let Project {
+        services,
+        items,
+        namespace,
+        ..
+    } = project;
+    let labels = |kind, name: &str| {
+        let new = items
+            .iter()
+            .filter(|item| item.kind == kind)
+            .map(|item| (&item.key, &item.labels));
+        let mut all = new.chain(
+            stored(snapshot, kind)
+                .iter()
+                .map(|item| (&item.name, &item.labels)),
+        );
+        all.find(|(key, _)| key.namespace() == *namespace && key.name() == name)
+            .map(|(_, labels)| labels)
+    };
+    let stays = |entry: &Entry| {
+        entry
+            .item()
+            .is_none_or(|item| !item.optional || labels(item.kind, &item.name).is_some())
+    };
+    for spec in services.iter_mut().map(|service| &mut service.spec) {
+        for route in &mut spec.traffic.http {
+            if matches!(route.certificate(), HttpCertificate::Secret(name) if labels(ItemKind::Secret, name).is_none())
+            {
+                notes.push(format!(
+                    "there is no Secret with a certificate for '{}', so the cluster gets one",
+                    route.host
+                ));
+                route.certificate.clear();
+            }
+        }
+        let pod = spec.pod_mut("");
+        pod.variables.retain(stays);
+        for mount in &mut pod.mounts {
+            if let PodVolume::Folder(files) = &mut mount.source {
+                files.retain(stays);
+            }
+        }
+        for ItemRef {
+            kind, name, key, ..
+        } in pod.items().filter(|item| !item.optional)
+        {
+            let refuse = |what: String| {
+                Refusal::new(format!(
+                    "container '{}' needs {what}; nothing was changed",
+                    pod.name
+                ))
+            };
+            let Some(labels) = labels(*kind, name) else {
+                return Err(refuse(format!("{kind} '{name}', which does not exist")).hint(format!("add it to the manifests, or run `dunlin -n {namespace} {kind} create {name} --from-literal KEY=VALUE`")));
+            };
+            if let (Some(key), Some(keys)) = (key, labels.get(Keys::LABEL))
+                && !keys.split(',').any(|known| known == key || known == "*")
+            {
+                return Err(refuse(format!(
+                    "the key '{key}' of {kind} '{name}', which has only '{keys}'"
+                )));
+            }
+        }
+    }
+    notes.dedup();
+    Ok(())
+}
+
+/// Gives NodePorts and LoadBalancers the ports that they had, or else free ones.
+fn publish(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<String>) {
+    let others = snapshot
+        .services
+        .iter()
+        .filter(|known| project.services.iter().all(|own| own.key != known.service));
+    let specs = Vec::from_iter(
+        others
+            .map(|known| (&known.spec, false))
+            .chain(project.services.iter().map(|own| (&own.spec, true))),
+    );
+    let mut taken = BTreeSet::new();
+    for (spec, is_own) in specs {
+        let movable = spec
+            .traffic
+            .endpoints
+            .values()
+            .flat_map(|endpoint| &endpoint.ports)
+            .filter(|port| is_own && port.movable);
+        let movable: BTreeSet<_> = movable
+            .filter_map(|port| Some((port.published?, port.protocol)))
+            .collect();
+        let held = spec
+            .ports
+            .iter()
+            .flat_map(|port| port.publications().map(|place| (place.port, port.protocol)));
+        taken.extend(held.filter(|port| !movable.contains(port)));
+        taken.extend(
+            [80, 443]
+                .iter()
+                .filter(|_| !spec.traffic.http.is_empty())
+                .map(|port| (*port, Protocol::Tcp)),
+        );
+    }
+    let near = snapshot
+        .services
+        .iter()
+        .filter(|known| known.service.namespace() == project.namespace);
+    let before = Vec::from_iter(
+        near.flat_map(|known| &known.spec.traffic.endpoints)
+            .flat_map(|(name, endpoint)| endpoint.ports.iter().map(move |port| (name, port))),
+    );
+    for spec in project.services.iter_mut().map(|service| &mut service.spec) {
+        for (name, port) in spec
+            .traffic
+            .endpoints
+            .iter_mut()
+            .flat_map(|(name, endpoint)| endpoint.ports.iter_mut().map(move |port| (name, port)))
+        {
+            let (Some(wish), protocol) = (port.published, port.protocol) else {
+                continue;
+            };
+            let had = before
+                .iter()
+                .filter(|(of, old)| {
+                    *of == name && (old.port, old.protocol) == (port.port, protocol)
+                })
+                .find_map(|(_, old)| old.published);
+            let is_new = |number: &u16| {
+                before
+                    .iter()
+                    .all(|(_, old)| (old.published, old.protocol) != (Some(*number), protocol))
+            };
+            let mut wishes = had.into_iter().chain(
+                [wish]
+                    .into_iter()
+                    .chain(port.node_ports(name))
+                    .filter(is_new),
+            );
+            let chosen = wishes
+                .find(|number| !port.movable || taken.insert((*number, protocol)))
+                .filter(|_| port.movable)
+                .unwrap_or(wish);
+            port.published = Some(chosen);
+            let own = spec
+                .ports
+                .iter_mut()
+                .filter(|own| (own.target, own.protocol) == (port.target, protocol));
+            let numbers = own.flat_map(|own| {
+                own.published
+                    .iter_mut()
+                    .chain(own.also.iter_mut().map(|place| &mut place.port))
+            });
+            numbers
+                .filter(|number| **number == wish)
+                .take(1)
+                .for_each(|number| *number = chosen);
+            notes.push(format!(
+                "port {} of Service '{name}' is port {chosen}/{protocol} of every node",
+                port.port
+            ));
+        }
+    }
+}

@@ -1,0 +1,154 @@
+use dunlin_compose::Asked;
+use dunlin_state::model::ContentId;
+
+use super::*;
+use crate::tests::{known_service, node, volume};
+use crate::{Kept, services_of};
+
+const SHOP: &str = include_str!("../../../../examples/kubernetes/shop.yaml");
+
+fn read(text: &str) -> Project {
+    let kept = Kept::of_text("/shop/a.yaml".as_ref(), text);
+    dunlin_kubernetes::load(&kept.files(), &kept.compose, &Asked::default(), &[]).unwrap()
+}
+
+fn settled(
+    text: &str,
+    secrets: Option<ChangedSecrets>,
+    snapshot: &Snapshot,
+) -> Result<Project, String> {
+    let mut project = read(text);
+    let facts = Facts {
+        sealed: project
+            .items
+            .iter()
+            .map(|item| (item.key.clone(), ContentId::of(&item.value)))
+            .collect(),
+        ..Facts::default()
+    };
+    let done = settle(
+        &mut project,
+        (
+            &Options {
+                secrets,
+                ..Options::default()
+            },
+            &facts,
+        ),
+        snapshot,
+        &mut Vec::new(),
+    );
+    done.map(|()| project)
+        .map_err(|refusal| format!("{refusal}; {:?}", refusal.advice()))
+}
+
+fn deployed(text: &str) -> Snapshot {
+    let project = settled(text, None, &Snapshot::default()).unwrap();
+    let secrets = project
+        .items
+        .iter()
+        .filter(|item| item.kind == ItemKind::Secret);
+    Snapshot {
+        services: services_of(&project)
+            .into_iter()
+            .map(|one| known_service(one.service.as_str(), one.spec))
+            .collect(),
+        secrets: secrets
+            .map(|item| ItemSummary {
+                name: item.key.clone(),
+                version: 1,
+                content: ContentId::of(&item.value),
+                updated: 0,
+                labels: item.labels.clone(),
+                used_by: Vec::new(),
+            })
+            .collect(),
+        ..Snapshot::default()
+    }
+}
+
+#[test]
+fn new_password_needs_a_choice_once_there_is_data() {
+    let (mut snapshot, second) = (deployed(SHOP), SHOP.replace("change-me", "other"));
+    settled(&second, None, &snapshot).unwrap();
+    // As after `down`.
+    snapshot.services.clear();
+    snapshot.volumes.push(volume("claim.data@db.0", "n1"));
+    settled(SHOP, None, &snapshot).unwrap();
+    assert!(
+        settled(&second, None, &snapshot)
+            .unwrap_err()
+            .contains("--keep-secrets")
+    );
+    let writes = |choice| {
+        settled(&second, Some(choice), &snapshot)
+            .unwrap()
+            .items
+            .iter()
+            .any(|item| item.kind == ItemKind::Secret)
+    };
+    assert_eq!(
+        (
+            writes(ChangedSecrets::Keep),
+            writes(ChangedSecrets::Replace)
+        ),
+        (false, true)
+    );
+    let renamed = settled(
+        &second.replace("password", "word"),
+        Some(ChangedSecrets::Keep),
+        &snapshot,
+    );
+    assert!(renamed.unwrap_err().contains("needs the key 'word'"));
+}
+
+#[test]
+fn workload_alone_does_not_drop_its_service() {
+    let part = Vec::from_iter(SHOP.split("---\n").take(2)).join("---\n");
+    assert!(
+        settled(&part, None, &deployed(SHOP))
+            .unwrap_err()
+            .contains("would lose its Service 'web'")
+    );
+}
+
+#[test]
+fn load_balancer_leaves_port_80_to_the_proxy_and_keeps_its_own() {
+    let text = SHOP.replace(
+        "  selector: {app: web}",
+        "  type: LoadBalancer\n  selector: {app: web}",
+    );
+    let alone = Vec::from_iter(text.split("---\n").take(3)).join("---\n");
+    let port = |text: &str, snapshot: &Snapshot| {
+        settled(text, None, snapshot).unwrap().services[0]
+            .spec
+            .ports[0]
+            .published
+            .unwrap()
+    };
+    assert_eq!(port(&alone, &Snapshot::default()), 80);
+    let (moved, mut snapshot) = (port(&text, &Snapshot::default()), deployed(&text));
+    snapshot
+        .services
+        .iter_mut()
+        .for_each(|known| known.spec.traffic.http.clear());
+    assert!(moved >= 30_000 && port(&alone, &snapshot) == moved);
+}
+
+#[test]
+fn node_of_an_earlier_release_writes_no_pod() {
+    let nodes = vec![dunlin_api::Node {
+        this: true,
+        ..node("n1")
+    }];
+    assert!(
+        crate::pods::with_parts(
+            &read(SHOP),
+            &Snapshot {
+                nodes,
+                ..Snapshot::default()
+            }
+        )
+        .is_err()
+    );
+}

@@ -1,0 +1,100 @@
+//! Reads Kubernetes' manifests into the [`Project`] that a Compose file gives too.
+//!
+//! The readers take the fields that they need. A table (`support`) then accounts for every other field, so nothing is
+//! dropped silently. The crate is pure except for the files that it reads through [`Files`].
+
+mod autoscaler;
+mod container;
+mod field;
+mod ingress;
+mod items;
+mod objects;
+mod placement;
+mod pod;
+mod project;
+mod service;
+mod sources;
+mod support;
+#[cfg(test)]
+mod tests;
+mod variables;
+mod volumes;
+mod workload;
+
+use std::path::{Path, PathBuf};
+
+use dunlin_compose::yaml::Documents;
+use dunlin_compose::{Asked, ComposeError, Files, Origin, Project, Sources};
+
+use field::Findings;
+pub use sources::are_manifests;
+pub use support::documentation;
+
+/// Reads files and folders; `-` is standard input. `skip` names objects to leave out, as `KIND/NAME` or `KIND`.
+///
+/// # Errors
+/// All faults, each with its file and line.
+pub fn load(
+    files: &dyn Files,
+    paths: &[PathBuf],
+    asked: &Asked<'_>,
+    skip: &[String],
+) -> Result<Project, Vec<ComposeError>> {
+    let first = paths.first().map_or(Path::new("."), PathBuf::as_path);
+    let findings = Findings::new(Documents::new(&sources::shown(first)));
+    let texts = sources::read(files, paths, &findings);
+    let objects = objects::of(&texts, skip, &findings);
+    let namespace = project::namespace(&objects, asked.namespace, &findings);
+    let directory = sources::directory(files, first);
+    let (name, is_of_folder) =
+        project::name(&objects, asked.project, directory.as_deref(), &findings);
+    let (services, items) = project::read(&objects, &namespace, &findings);
+    // Manifests without a workload are only a part of their project.
+    let kept = if services.is_empty() {
+        Default::default()
+    } else {
+        sources::kept(&texts, &objects)
+    };
+    let sources = Sources {
+        compose: kept.keys().cloned().collect(),
+        files: kept,
+        project: Some(name.clone()),
+        namespace: Some(namespace.clone()),
+        ..Sources::default()
+    };
+    let origin = Origin {
+        directory,
+        is_of_folder,
+        has_namespace: true,
+        is_manifests: true,
+        ..Origin::default()
+    };
+    let mut project = findings
+        .documents
+        .into_inner()
+        .finish()
+        .map_err(|mut faults| {
+            // Faults end up in the logs of pipelines.
+            for fault in faults.iter_mut().filter(|fault| {
+                ["Secret/", "data.", "stringData."]
+                    .iter()
+                    .any(|start| fault.path.starts_with(start))
+            }) {
+                fault.excerpt = None;
+            }
+            faults
+        })?;
+    project
+        .warnings
+        .iter_mut()
+        .for_each(|warning| warning.excerpt = None);
+    Ok(Project {
+        name,
+        namespace,
+        origin,
+        services,
+        items,
+        sources,
+        ..project
+    })
+}

@@ -1,0 +1,318 @@
+//! The kinds that run pods: how many, in which order, and how they are replaced.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_compose::{ProjectService, Written};
+use dunlin_state::desired::MAX_REPLICAS;
+use dunlin_state::model::{
+    CatchUp, Condition, Dependency, Job, MAX_JOB_NAME, Mode, Overlap, RestartCondition, Schedule,
+    ServiceKey, ServiceSpec, UpdateOrder, VolumeScope,
+};
+
+use crate::field::Field;
+use crate::objects::{Object, shortened};
+use crate::pod;
+
+pub(crate) struct Workload<'a> {
+    pub(crate) kind: &'a str,
+    pub(crate) root: Field<'a>,
+    /// The object that has the pod's `metadata` and `spec`.
+    pub(crate) template: Field<'a>,
+    /// The main container.
+    pub(crate) service: ProjectService,
+    pub(crate) parts: Vec<ProjectService>,
+    pub(crate) named_ports: BTreeMap<String, u16>,
+    /// For a hook of Helm: whether it follows the other workloads, and its weight.
+    hook: Option<(bool, i32)>,
+}
+
+impl Workload<'_> {
+    pub(crate) fn containers(&self) -> impl Iterator<Item = &ServiceSpec> {
+        self.parts
+            .iter()
+            .chain([&self.service])
+            .map(|one| &one.spec)
+    }
+
+    /// The pod's name, as a template.
+    pub(crate) fn pod_name(&self) -> String {
+        let name = self.service.key.name();
+        match self.kind {
+            "Pod" => name.to_owned(),
+            "StatefulSet" => format!("{name}-{{{{.Task.Rank}}}}"),
+            _ => format!("{name:.54}-{{{{.Task.Suffix}}}}"),
+        }
+    }
+}
+
+pub(crate) fn read_all<'a>(objects: &[Object<'a>], namespace: &str) -> Vec<Workload<'a>> {
+    let mut workloads: Vec<_> = objects
+        .iter()
+        .filter_map(|object| read(object, objects, namespace))
+        .collect();
+    let mut names = BTreeSet::new();
+    for workload in workloads
+        .iter()
+        .filter(|workload| !names.insert(&workload.service.key))
+    {
+        workload.root.at("metadata.name").refuse(
+            format!("two workloads are called '{}'", workload.service.key.name()),
+            "rename one of them",
+        );
+    }
+    order_hooks(&mut workloads);
+    workloads
+}
+
+fn read<'a>(object: &Object<'a>, objects: &[Object<'a>], namespace: &str) -> Option<Workload<'a>> {
+    let spec = object.spec();
+    let (template, job) = match object.section {
+        "Deployment" | "StatefulSet" | "DaemonSet" => (spec.get("template"), None),
+        "Job" => (spec.get("template"), Some(job(&spec))),
+        "CronJob" => (spec.at("jobTemplate.spec.template"), Some(cron_job(&spec))),
+        "Pod" => {
+            let retries = match spec.get("restartPolicy").str() {
+                "Never" => Some(0),
+                "OnFailure" => Some(1_000),
+                _ => None,
+            };
+            (
+                object.root.clone(),
+                retries.map(|retries| Job {
+                    retries,
+                    ..Job::default()
+                }),
+            )
+        }
+        _ => return None,
+    };
+    let words: Vec<_> = object
+        .name
+        .split(['.', '-'])
+        .filter(|word| !word.is_empty())
+        .collect();
+    let key = ServiceKey::new(
+        namespace,
+        &shortened(
+            &words.join("-"),
+            if job.is_some() { MAX_JOB_NAME } else { 63 },
+        ),
+    );
+    let key = key
+        .map_err(|bad| object.root.at("metadata.name").refuse(bad, ""))
+        .ok()?;
+    let written = Written {
+        name: object.name.to_owned(),
+        has_image: true,
+        ..Written::default()
+    };
+    let service = ProjectService {
+        key,
+        spec: ServiceSpec::default(),
+        replicas: spec.get("replicas").number(),
+        build: None,
+        written,
+    };
+    let mut workload = Workload {
+        kind: object.kind,
+        root: object.root.clone(),
+        template,
+        service,
+        parts: Vec::new(),
+        named_ports: BTreeMap::new(),
+        hook: None,
+    };
+    pod::read(&mut workload, objects)?;
+    match job {
+        Some(job) => make_job(&mut workload, object, job),
+        None => make_lasting(&mut workload, &spec),
+    }
+    Some(workload)
+}
+
+fn job(spec: &Field<'_>) -> Job {
+    let parallelism = spec.get("parallelism").number().unwrap_or(1);
+    let usual = Job::default();
+    Job {
+        completions: spec
+            .get("completions")
+            .number()
+            .unwrap_or(parallelism.max(1)),
+        parallelism,
+        retries: spec.get("backoffLimit").number().unwrap_or(6).min(1_000),
+        backoff_ms: 10_000,
+        deadline_ms: spec.get("activeDeadlineSeconds").millis(),
+        ttl_ms: spec
+            .get("ttlSecondsAfterFinished")
+            .millis()
+            .unwrap_or(usual.ttl_ms),
+        manual: spec.get("suspend").is_true() || parallelism == 0,
+        ..usual
+    }
+}
+
+fn cron_job(spec: &Field<'_>) -> Job {
+    let cron = match spec.get("schedule").required().str() {
+        "@yearly" | "@annually" => "0 0 1 1 *",
+        "@monthly" => "0 0 1 * *",
+        "@weekly" => "0 0 * * 0",
+        "@daily" | "@midnight" => "0 0 * * *",
+        "@hourly" => "0 * * * *",
+        fields => fields,
+    };
+    let schedule = Schedule {
+        cron: cron.replace('?', "*"),
+        timezone: spec
+            .get("timeZone")
+            .text()
+            .unwrap_or(Schedule::default().timezone),
+        overlap: match spec
+            .get("concurrencyPolicy")
+            .choice(["Allow", "Forbid", "Replace"])
+        {
+            "Allow" => Overlap::Allow,
+            "Forbid" => Overlap::Forbid,
+            _ => Overlap::Replace,
+        },
+        catch_up: spec
+            .get("startingDeadlineSeconds")
+            .number()
+            .map_or(CatchUp::Last, |_| CatchUp::None),
+    };
+    let manual = spec.get("suspend").is_true();
+    Job {
+        manual,
+        schedule: (!manual).then_some(schedule),
+        ..job(&spec.at("jobTemplate.spec"))
+    }
+}
+
+fn make_job(workload: &mut Workload<'_>, object: &Object<'_>, mut job: Job) {
+    let pod = workload.template.get("spec");
+    pod.get("restartPolicy").choice(["Never", "OnFailure"]);
+    if let Some(second) = pod.get("containers").list().get(1) {
+        second.refuse("a job has one entry in 'containers'", "move this one to initContainers; with 'restartPolicy: Always' it runs beside the first");
+    }
+    job.deadline_ms = job
+        .deadline_ms
+        .or_else(|| pod.get("activeDeadlineSeconds").millis());
+    let hooks = object.hooks();
+    let weight = object
+        .annotation("helm.sh/hook-weight")
+        .str()
+        .parse()
+        .unwrap_or(0);
+    if hooks.contains(&"post-install") || hooks.contains(&"pre-install") {
+        workload.hook = Some((hooks.contains(&"post-install"), weight));
+    } else if !hooks.is_empty() {
+        job.manual = true;
+        let name = workload.service.key.name();
+        object.annotation("helm.sh/hook").warn(format!(
+            "a hook for {} does not start by itself; `dunlin job run {name}` runs it",
+            hooks.join(", ")
+        ));
+    }
+    let spec = &mut workload.service.spec;
+    spec.restart.condition = RestartCondition::Never;
+    spec.job = Some(Box::new(job));
+}
+
+fn make_lasting(workload: &mut Workload<'_>, fields: &Field<'_>) {
+    workload
+        .template
+        .at("spec.restartPolicy")
+        .choice(["Always"]);
+    let has_claim = workload
+        .containers()
+        .flat_map(|one| &one.volumes)
+        .any(|mount| !mount.read_only && mount.scope == VolumeScope::Node);
+    let ProjectService {
+        key,
+        spec,
+        replicas,
+        ..
+    } = &mut workload.service;
+    let count = replicas.unwrap_or(1);
+    if count > MAX_REPLICAS {
+        fields.get("replicas").refuse(
+            format!("a workload has at most {MAX_REPLICAS} replicas"),
+            "",
+        );
+    }
+    let strategy = fields.get("strategy").or(fields.get("updateStrategy"));
+    let amount = |name: &str| {
+        strategy.get("rollingUpdate").get(name).parsed(
+            "a number or a percentage",
+            |text| match text.strip_suffix('%') {
+                Some(percent) => Some(percent.parse::<u32>().ok()?.saturating_mul(count)),
+                None => Some(text.parse::<u32>().ok()?.saturating_mul(100)),
+            },
+        )
+    };
+    let usual = if matches!(workload.kind, "StatefulSet" | "DaemonSet" | "Pod") {
+        0
+    } else {
+        count.max(1).saturating_mul(25)
+    };
+    let (surge, unavailable) = (
+        amount("maxSurge").unwrap_or(usual).div_ceil(100),
+        amount("maxUnavailable").unwrap_or(usual) / 100,
+    );
+    let kind = strategy
+        .get("type")
+        .choice(["RollingUpdate", "Recreate", "OnDelete"]);
+    (spec.update.order, spec.update.parallelism) = match kind {
+        "Recreate" => (UpdateOrder::StopFirst, MAX_REPLICAS),
+        // Two replicas would write to the claim at once.
+        _ if surge > 0 && !has_claim && workload.kind != "DaemonSet" => {
+            (UpdateOrder::StartFirst, surge)
+        }
+        _ => (UpdateOrder::StopFirst, unavailable.max(1)),
+    };
+    if kind == "OnDelete" {
+        strategy.get("type").warn("OnDelete has no effect: a deploy replaces the replicas one by one, or with `--canary N` only some");
+    }
+    spec.update.monitor_ms = spec
+        .update
+        .monitor_ms
+        .max(fields.get("minReadySeconds").millis().unwrap_or(0));
+    if workload.kind == "DaemonSet" {
+        spec.mode = Mode::Global;
+    }
+    if workload.kind == "StatefulSet" {
+        spec.pod_mut("").ordered = fields
+            .get("podManagementPolicy")
+            .choice(["OrderedReady", "Parallel"])
+            == "OrderedReady";
+        spec.policy.quorum = (count > 1).then(|| key.name().to_owned());
+        for (_, when) in fields.get("persistentVolumeClaimRetentionPolicy").pairs() {
+            if when.choice(["Retain", "Delete"]) == "Delete" {
+                when.warn("claims are always kept; `dunlin volume rm` deletes one");
+            }
+        }
+    }
+}
+
+/// Chains the hooks by weight; other workloads follow those before the install. As in Helm, the hooks after it do not
+/// wait for pods, whose init containers may wait for them.
+fn order_hooks(workloads: &mut [Workload<'_>]) {
+    let mut hooks = Vec::from_iter(
+        workloads
+            .iter()
+            .filter_map(|one| Some((one.hook?, one.service.key.clone()))),
+    );
+    hooks.sort();
+    let on = |service: &ServiceKey, condition| Dependency {
+        service: service.clone(),
+        condition,
+        required: true,
+    };
+    for Workload { service, hook, .. } in workloads {
+        let place = (hook.unwrap_or((true, i32::MIN)), service.key.clone());
+        let before = hooks.iter().rfind(|other| **other < place);
+        service
+            .spec
+            .depends_on
+            .extend(before.map(|(_, key)| on(key, Condition::ServiceCompletedSuccessfully)));
+    }
+}
