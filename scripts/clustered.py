@@ -15,6 +15,7 @@ from internet import OPTIONS, Host, home, public, require, run, until
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
 IMAGE = "local/tools"
 APPLETS = ["sh", "cat", "touch", "sleep", "nc", "ping", "netstat", "nslookup", "head", "md5sum", "ip", "httpd", "wget"]
+APPLETS += ["cp", "tee"]
 
 PACKETS = """
 x-echo: &echo

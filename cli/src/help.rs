@@ -5,7 +5,7 @@ use clap::Command;
 use crate::args::ABSENT;
 
 /// Each command is in exactly one group, in the order in which a user needs them.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Commands to start with",
         &["deploy", "status", "ps", "logs", "explain", "panel", "add"],

@@ -146,6 +146,7 @@ fn facts(detail: &ServiceDetail) -> Vec<(&'static str, String)> {
         ("Mode", show::mode(spec.mode, spec.job.is_some()).to_owned()),
         ("Runtime", show::runtime(spec.runtime).to_owned()),
         ("Image", spec.image.clone()),
+        ("Containers", show::containers(spec)),
         ("Entrypoint", spec.entrypoint.join(" ")),
         ("Command", spec.command.join(" ")),
         ("Environment", pairs(&spec.environment)),

@@ -94,7 +94,19 @@ async fn write(
         true => context.item(kind, &args.name).await?,
         false => context.exact_item(&args.name)?,
     };
-    let labels = labels(&args.labels)?;
+    let mut labels = labels(&args.labels)?;
+    if existing && labels.is_empty() && args.file.is_none() {
+        let all = context.client.items(kind, &ItemQuery::default()).await?;
+        labels.extend(
+            all.into_iter()
+                .filter(|item| item.name == key)
+                .flat_map(|item| item.labels),
+        );
+        // The list of keys from its manifest holds no longer.
+        labels
+            .entry(Keys::LABEL.to_owned())
+            .and_modify(|keys| *keys = "*".to_owned());
+    }
     let value = match &args.file {
         Some(file) => read(kind, file)?,
         None => keys(kind, args)?,

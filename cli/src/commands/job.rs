@@ -263,6 +263,7 @@ async fn show_logs(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failu
     let long = || Failure::usage(format!("{run} is not a run of {}", args.service));
     let service = run.service(&key).ok_or_else(long)?;
     let words = logs::LogsArgs {
+        container: None,
         follow: args.follow,
         tail: logs::Tail::All,
         since: None,

@@ -2,8 +2,8 @@
 
 use dunlin_api::{AutoscaleStatus, Node, NodeState, Replica};
 use dunlin_state::model::{
-    Availability, Endpoint, ExitReport, Health, ImageRef, Mode, Phase, PortRange, PortSpec,
-    Protocol, RuntimeKind, ServiceKey, Slot,
+    Availability, CompanionRole, Endpoint, ExitReport, Health, ImageRef, Mode, Phase, PortRange,
+    PortSpec, Protocol, RuntimeKind, ServiceKey, ServiceSpec, Slot,
 };
 use dunlin_state::windows::in_words;
 
@@ -251,6 +251,27 @@ pub(crate) fn unique(key: &ServiceKey, all: &[&ServiceKey]) -> String {
 /// A slot after its service's name: `web.0`.
 pub(super) fn slot_name(service: &str, slot: Slot) -> String {
     format!("{service}.{slot}")
+}
+
+/// The containers of a pod that has several.
+pub(crate) fn containers(spec: &ServiceSpec) -> String {
+    let others = spec.companions().iter().map(|one| {
+        let role = if one.role == CompanionRole::Init {
+            "init"
+        } else {
+            "sidecar"
+        };
+        format!(
+            "{} ({role}, {})",
+            one.spec.container_name(),
+            ImageRef::shown(&one.spec.image)
+        )
+    });
+    let main = spec
+        .companions()
+        .first()
+        .map(|_| format!("{} (main)", spec.container_name()));
+    Vec::from_iter(main.into_iter().chain(others)).join(", ")
 }
 
 #[cfg(test)]

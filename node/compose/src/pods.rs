@@ -128,27 +128,7 @@ pub(super) fn link(report: &mut Report, found: &mut [Read]) {
         let waits_for = std::mem::take(&mut spec.depends_on);
         found[whole].service.spec.depends_on.extend(waits_for);
     }
-    let mut early = Vec::new();
-    for ProjectService { key, spec, .. } in found.iter_mut().map(|read| &mut read.service) {
-        for dependency in &mut spec.depends_on {
-            if let Some(whole) = wholes.get(&dependency.service) {
-                let sidecar = std::mem::replace(&mut dependency.service, whole.clone());
-                early.extend((whole == key).then_some(sidecar));
-            }
-        }
-        spec.depends_on
-            .retain(|dependency| dependency.service != *key);
-    }
-    for read in found
-        .iter_mut()
-        .filter(|read| early.contains(&read.service.key))
-    {
-        read.service
-            .written
-            .part
-            .iter_mut()
-            .for_each(|part| part.role = CompanionRole::EarlySidecar);
-    }
+    redirect_dependencies(found, &wholes);
     pair(found);
 }
 
@@ -257,4 +237,29 @@ pub(super) fn sidecar(report: &mut Report, key: &ServiceKey, view: &View<'_>) ->
         of,
         role: CompanionRole::Sidecar,
     })
+}
+
+/// A dependency on a sidecar means its service. If that is the dependent one, the sidecar starts first.
+fn redirect_dependencies(found: &mut [Read], wholes: &BTreeMap<ServiceKey, ServiceKey>) {
+    let mut early = Vec::new();
+    for ProjectService { key, spec, .. } in found.iter_mut().map(|read| &mut read.service) {
+        for dependency in &mut spec.depends_on {
+            if let Some(whole) = wholes.get(&dependency.service) {
+                let sidecar = std::mem::replace(&mut dependency.service, whole.clone());
+                early.extend((whole == key).then_some(sidecar));
+            }
+        }
+        spec.depends_on
+            .retain(|dependency| dependency.service != *key);
+    }
+    for read in found
+        .iter_mut()
+        .filter(|read| early.contains(&read.service.key))
+    {
+        read.service
+            .written
+            .part
+            .iter_mut()
+            .for_each(|part| part.role = CompanionRole::EarlySidecar);
+    }
 }

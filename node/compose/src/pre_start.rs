@@ -91,15 +91,7 @@ pub(super) fn with_steps(
             ..Written::default()
         };
         if step.per_replica {
-            spec.container
-                .iter_mut()
-                .for_each(|options| options.network_mode = None);
-            spec.pod_mut(&format!("pre-start-{}", index + 1)).mounts = service
-                .spec
-                .pod
-                .iter()
-                .flat_map(|pod| pod.mounts.clone())
-                .collect();
+            make_init(&mut spec, &service, index);
             let part = Some(Part {
                 of: service.key.clone(),
                 role: CompanionRole::Init,
@@ -204,4 +196,17 @@ fn job(service: &ServiceSpec, step: &Step) -> ServiceSpec {
     };
     options.put_into(&mut spec);
     spec
+}
+
+/// An init container has the network of its replica, and the service's scratch volumes.
+fn make_init(spec: &mut ServiceSpec, service: &ProjectService, index: usize) {
+    spec.container
+        .iter_mut()
+        .for_each(|options| options.network_mode = None);
+    spec.pod_mut(&format!("pre-start-{}", index + 1)).mounts = service
+        .spec
+        .pod
+        .iter()
+        .flat_map(|pod| pod.mounts.clone())
+        .collect();
 }

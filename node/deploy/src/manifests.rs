@@ -262,38 +262,7 @@ fn find_items(
 
 /// Gives NodePorts and LoadBalancers the ports that they had, or else free ones.
 fn publish(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<String>) {
-    let others = snapshot
-        .services
-        .iter()
-        .filter(|known| project.services.iter().all(|own| own.key != known.service));
-    let specs = Vec::from_iter(
-        others
-            .map(|known| (&known.spec, false))
-            .chain(project.services.iter().map(|own| (&own.spec, true))),
-    );
-    let mut taken = BTreeSet::new();
-    for (spec, is_own) in specs {
-        let movable = spec
-            .traffic
-            .endpoints
-            .values()
-            .flat_map(|endpoint| &endpoint.ports)
-            .filter(|port| is_own && port.movable);
-        let movable: BTreeSet<_> = movable
-            .filter_map(|port| Some((port.published?, port.protocol)))
-            .collect();
-        let held = spec
-            .ports
-            .iter()
-            .flat_map(|port| port.publications().map(|place| (place.port, port.protocol)));
-        taken.extend(held.filter(|port| !movable.contains(port)));
-        taken.extend(
-            [80, 443]
-                .iter()
-                .filter(|_| !spec.traffic.http.is_empty())
-                .map(|port| (*port, Protocol::Tcp)),
-        );
-    }
+    let mut taken = taken_ports(project, snapshot);
     let near = snapshot
         .services
         .iter()
@@ -353,4 +322,41 @@ fn publish(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<String>) 
             ));
         }
     }
+}
+
+/// The ports of hosts that other services, fixed ports of the project, or the HTTP proxy have.
+fn taken_ports(project: &Project, snapshot: &Snapshot) -> BTreeSet<(u16, Protocol)> {
+    let others = snapshot
+        .services
+        .iter()
+        .filter(|known| project.services.iter().all(|own| own.key != known.service));
+    let specs = Vec::from_iter(
+        others
+            .map(|known| (&known.spec, false))
+            .chain(project.services.iter().map(|own| (&own.spec, true))),
+    );
+    let mut taken = BTreeSet::new();
+    for (spec, is_own) in specs {
+        let movable = spec
+            .traffic
+            .endpoints
+            .values()
+            .flat_map(|endpoint| &endpoint.ports)
+            .filter(|port| is_own && port.movable);
+        let movable: BTreeSet<_> = movable
+            .filter_map(|port| Some((port.published?, port.protocol)))
+            .collect();
+        let held = spec
+            .ports
+            .iter()
+            .flat_map(|port| port.publications().map(|place| (place.port, port.protocol)));
+        taken.extend(held.filter(|port| !movable.contains(port)));
+        taken.extend(
+            [80, 443]
+                .iter()
+                .filter(|_| !spec.traffic.http.is_empty())
+                .map(|port| (*port, Protocol::Tcp)),
+        );
+    }
+    taken
 }

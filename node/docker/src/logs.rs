@@ -54,6 +54,7 @@ pub(crate) async fn follow(exchange: &mut Exchange, kind: &str, name: &str) -> A
     let previous = tail.is_none() && listed.service.rollout.previous.is_some();
     let since = since.max(previous.then_some(born)).filter(|at| *at > 0);
     let query = LogQuery {
+        container: None,
         slot,
         tail,
         since,

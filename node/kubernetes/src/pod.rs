@@ -22,28 +22,7 @@ pub(crate) fn read<'a>(workload: &mut Workload<'a>, objects: &[Object<'a>]) -> O
         pod.get("initContainers").list(),
         pod.get("containers").list(),
     );
-    if others.is_empty() || init.len() + others.len() > Pod::MAX_COMPANIONS + 1 {
-        pod.get("containers").refuse(
-            format!(
-                "{} needs 1 to {} containers",
-                pod.path,
-                Pod::MAX_COMPANIONS + 1
-            ),
-            "",
-        );
-        return None;
-    }
-    let lists = others
-        .iter()
-        .chain(&init)
-        .flat_map(|one| [one.get("ports"), one.get("volumeMounts")]);
-    if let Some(long) = lists
-        .chain([pod.get("volumes")])
-        .find(|list| list.list().len() > MAX_LIST)
-    {
-        long.refuse(format!("this list has more than {MAX_LIST} entries"), "");
-        return None;
-    }
+    check_size(&pod, &init, &others)?;
     let usual = annotations
         .get("kubectl.kubernetes.io/default-container")
         .str();
@@ -63,9 +42,9 @@ pub(crate) fn read<'a>(workload: &mut Workload<'a>, objects: &[Object<'a>]) -> O
     for (field, role) in roles {
         let (mut own, options) = container::read(field, workload, objects);
         options.put_into(&mut own);
-        std::mem::take(&mut own.ports).into_iter().for_each(|port| {
+        for port in std::mem::take(&mut own.ports) {
             declare(&mut spec, port.target, port.protocol);
-        });
+        }
         read_ports(field, &mut spec, workload);
         let (of, name) = (
             workload.service.key.clone(),
@@ -251,4 +230,30 @@ fn read_annotations(annotations: &Field<'_>, spec: &mut ServiceSpec) {
             ));
         }
     }
+}
+
+fn check_size<'a>(pod: &Field<'a>, init: &[Field<'a>], others: &[Field<'a>]) -> Option<()> {
+    if others.is_empty() || init.len() + others.len() > Pod::MAX_COMPANIONS + 1 {
+        pod.get("containers").refuse(
+            format!(
+                "{} needs 1 to {} containers",
+                pod.path,
+                Pod::MAX_COMPANIONS + 1
+            ),
+            "",
+        );
+        return None;
+    }
+    let lists = others
+        .iter()
+        .chain(init)
+        .flat_map(|one| [one.get("ports"), one.get("volumeMounts")]);
+    if let Some(long) = lists
+        .chain([pod.get("volumes")])
+        .find(|list| list.list().len() > MAX_LIST)
+    {
+        long.refuse(format!("this list has more than {MAX_LIST} entries"), "");
+        return None;
+    }
+    Some(())
 }

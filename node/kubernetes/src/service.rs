@@ -78,38 +78,7 @@ fn read(
             slot,
             ..endpoint.clone()
         };
-        for (port, field) in &mut ports {
-            let Some(target) = Some(port.target)
-                .filter(|target| *target > 0)
-                .or_else(|| workload.named_ports.get(field.str()).copied())
-            else {
-                continue;
-            };
-            let (own, published) = (
-                pod::declare(&mut workload.service.spec, target, port.protocol),
-                port.published.take(),
-            );
-            match (published, own.published) {
-                (None, _) => {}
-                (Some(_), _) if own.publish_mode == PublishMode::Host => field.refuse(
-                    format!("port {target} is a port of the host already"),
-                    "make the Service a ClusterIP",
-                ),
-                (Some(_), None) => own.published = published,
-                (Some(port), Some(_)) => own.also.push(Publication {
-                    port,
-                    host_ip: None,
-                }),
-            }
-            // Clients of a headless Service connect to the pods themselves.
-            let number = if part.headless { target } else { port.port };
-            part.ports.push(NamedPort {
-                port: number,
-                target,
-                published,
-                ..port.clone()
-            });
-        }
+        map_ports(&mut ports, workload, &mut part);
         workload
             .service
             .spec
@@ -254,5 +223,45 @@ pub(crate) fn check_policy(object: &Object<'_>) {
             Some(rule) => rule.refuse(format!("{} limits {what} in '{key}', which Dunlin cannot enforce within a namespace", object.root.path), &object.skip_hint()),
             None => spec.get(key).warn("a NetworkPolicy that limits ports has no effect: pods of the namespace reach all ports, and those of other namespaces none"),
         }
+    }
+}
+
+/// Gives a member the ports that it has targets for. The first such member publishes a port.
+fn map_ports(
+    ports: &mut [(NamedPort, Field<'_>)],
+    workload: &mut Workload<'_>,
+    part: &mut NamedEndpoint,
+) {
+    for (port, field) in ports {
+        let Some(target) = Some(port.target)
+            .filter(|target| *target > 0)
+            .or_else(|| workload.named_ports.get(field.str()).copied())
+        else {
+            continue;
+        };
+        let (own, published) = (
+            pod::declare(&mut workload.service.spec, target, port.protocol),
+            port.published.take(),
+        );
+        match (published, own.published) {
+            (None, _) => {}
+            (Some(_), _) if own.publish_mode == PublishMode::Host => field.refuse(
+                format!("port {target} is a port of the host already"),
+                "make the Service a ClusterIP",
+            ),
+            (Some(_), None) => own.published = published,
+            (Some(port), Some(_)) => own.also.push(Publication {
+                port,
+                host_ip: None,
+            }),
+        }
+        // Clients of a headless Service connect to the pods themselves.
+        let number = if part.headless { target } else { port.port };
+        part.ports.push(NamedPort {
+            port: number,
+            target,
+            published,
+            ..port.clone()
+        });
     }
 }

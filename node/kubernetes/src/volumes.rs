@@ -196,13 +196,6 @@ impl<'a> Mount<'_, 'a> {
             &source.at("nodeAffinity.required"),
             &mut self.spec.placement,
         );
-        let below = |place: &Field<'_>| {
-            let parts = [
-                relative(&place.get("path").required()),
-                self.subpath.clone(),
-            ];
-            format!("/{}", parts.join("/").trim_matches('/'))
-        };
         if let Some(nfs) = source.get("nfs").given() {
             let flags = [
                 vec![format!("addr={}", nfs.get("server").required().str())],
@@ -242,7 +235,10 @@ impl<'a> Mount<'_, 'a> {
                 ..VolumeMount::default()
             });
         }
-        let place = source.get("local").or(source.get("hostPath"));
+        self.bind(&source.get("local").or(source.get("hostPath")));
+    }
+
+    fn bind(self, place: &Field<'a>) {
         let propagation = match self.field.get("mountPropagation").choice([
             "None",
             "HostToContainer",
@@ -253,7 +249,8 @@ impl<'a> Mount<'_, 'a> {
             _ => "rshared",
         };
         let must_exist = !matches!(place.get("type").str(), "" | "DirectoryOrCreate");
-        let source = below(&place);
+        let parts = [relative(&place.get("path").required()), self.subpath];
+        let source = format!("/{}", parts.join("/").trim_matches('/'));
         self.options.mounts.insert(
             self.target.clone(),
             MountOptions {

@@ -285,11 +285,7 @@ fn make_lasting(workload: &mut Workload<'_>, fields: &Field<'_>) {
             .choice(["OrderedReady", "Parallel"])
             == "OrderedReady";
         spec.policy.quorum = (count > 1).then(|| key.name().to_owned());
-        for (_, when) in fields.get("persistentVolumeClaimRetentionPolicy").pairs() {
-            if when.choice(["Retain", "Delete"]) == "Delete" {
-                when.warn("claims are always kept; `dunlin volume rm` deletes one");
-            }
-        }
+        check_retention(fields);
     }
 }
 
@@ -314,5 +310,13 @@ fn order_hooks(workloads: &mut [Workload<'_>]) {
             .spec
             .depends_on
             .extend(before.map(|(_, key)| on(key, Condition::ServiceCompletedSuccessfully)));
+    }
+}
+
+fn check_retention(fields: &Field<'_>) {
+    for (_, when) in fields.get("persistentVolumeClaimRetentionPolicy").pairs() {
+        if when.choice(["Retain", "Delete"]) == "Delete" {
+            when.warn("claims are always kept; `dunlin volume rm` deletes one");
+        }
     }
 }

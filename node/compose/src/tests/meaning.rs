@@ -297,6 +297,7 @@ fn traffic_and_restarts_have_checks_of_their_own() {
     let ready = spec.readiness.expect("a check");
     assert_eq!(ready.successes, 2);
     let expected = HttpTest {
+        scheme: None,
         port: Some(81),
         path: "/ready?x=1".to_owned(),
         host: Some("a.example".to_owned()),

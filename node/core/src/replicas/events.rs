@@ -41,15 +41,7 @@ impl Reconciler {
             | RuntimeEvent::Fetched(ref id, _)
             | RuntimeEvent::Initializing(ref id, _) => {
                 if let Some((replica, mut around)) = self.find(&id.slot, view, now, out) {
-                    match &event {
-                        RuntimeEvent::Fetched(_, bytes) => {
-                            replica.on_fetched(id, *bytes, &mut around)
-                        }
-                        RuntimeEvent::Initializing(_, name) => {
-                            replica.on_initializing(id, name, &mut around)
-                        }
-                        _ => replica.on_preparing(id, &mut around),
-                    }
+                    replica.on_progress(id, &event, &mut around);
                 }
             }
             RuntimeEvent::Prepared {

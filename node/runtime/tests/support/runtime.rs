@@ -189,7 +189,6 @@ impl Lab {
             live,
             given: BTreeMap::new(),
             reports_outputs: false,
-            part_of: None,
             lease_ms: None,
             revision: "r1".to_owned(),
             config,

@@ -288,6 +288,7 @@ pub(super) fn log_query(filter: &LogFilter, reader: &Reader, follow: bool) -> Lo
         (false, false) => Some(LINES),
     };
     LogQuery {
+        container: None,
         slot: is_set(&filter.slot),
         tail,
         since: since.filter(|_| !follow),

@@ -7,7 +7,7 @@ use dunlin_state::model::{NodeId, Phase, ServiceSpec, Trial};
 use super::update::Successor;
 use super::{LocalReplica, Stage, Surroundings};
 use crate::cluster::addresses;
-use crate::io::{Running, RuntimeCommand, Workload, WorkloadId};
+use crate::io::{Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
 use crate::replicas::{outputs, volumes};
 use crate::services::rollout::Rollout;
 
@@ -162,6 +162,19 @@ impl LocalReplica {
                 }
             },
             id,
+        }
+    }
+
+    pub(crate) fn on_progress(
+        &mut self,
+        id: &WorkloadId,
+        event: &RuntimeEvent,
+        around: &mut Surroundings<'_>,
+    ) {
+        match event {
+            RuntimeEvent::Fetched(_, bytes) => self.on_fetched(id, *bytes, around),
+            RuntimeEvent::Initializing(_, name) => self.on_initializing(id, name, around),
+            _ => self.on_preparing(id, around),
         }
     }
 
