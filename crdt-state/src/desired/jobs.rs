@@ -216,6 +216,9 @@ pub struct RunRecord {
 pub(super) struct JobsValue {
     pub(super) until: u64,
     pub(super) runs: BTreeMap<RunId, RunState>,
+    /// Open runs of hidden requests, since release 0.1.0 starts every open run in `runs`. Reading moves them there.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    hidden: BTreeMap<RunId, RunState>,
     #[serde(rename = "told", skip_serializing_if = "Option::is_none")]
     pub(super) last_outputs: Option<JobOutputs>,
 }
@@ -224,6 +227,7 @@ impl Value for JobsValue {
     fn read(json: serde_json::Value) -> Result<Self, String> {
         let mut value: Self =
             serde_json::from_value(json).map_err(|e| format!("it cannot be read: {e}"))?;
+        value.runs.append(&mut value.hidden);
         if value.runs.len() > MAX_RUNS {
             return Err(format!("it names {} runs", value.runs.len()));
         }
@@ -337,10 +341,16 @@ impl Jobs {
         }
     }
 
-    pub(super) fn stored(&self) -> JobsValue {
+    pub(super) fn stored(&self, is_gang: bool) -> JobsValue {
+        let (hidden, runs) = self.runs.clone().into_iter().partition(|(id, run)| {
+            id.is_asked()
+                && run.result.is_none()
+                && self.asks.of(id).is_none_or(|ask| ask.is_hidden(is_gang))
+        });
         JobsValue {
             until: self.until,
-            runs: self.runs.clone(),
+            runs,
+            hidden,
             last_outputs: self.last_outputs.clone(),
         }
     }

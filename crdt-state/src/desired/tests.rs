@@ -1,6 +1,7 @@
 //! Tests of the document, by theme. Helpers first.
 
 mod access;
+mod asks;
 mod commands;
 mod confined;
 mod converge;
