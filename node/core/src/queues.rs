@@ -6,6 +6,7 @@
 
 mod dispatcher;
 mod order;
+mod packing;
 mod plan;
 mod room;
 

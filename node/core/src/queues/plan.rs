@@ -9,6 +9,7 @@ use dunlin_state::desired::Service;
 use dunlin_state::model::{Amounts, NodeId, QueuePolicy, ServiceKey};
 
 use super::order::{Demand, lines};
+use super::packing::{MAX_SIZES, Packing};
 use super::room::{Awaited, Node, Nodes};
 use crate::cluster::{ClusterView, volumes};
 use crate::placement::Shares;
@@ -61,6 +62,11 @@ struct Planner<'a, 'g> {
     shares: Shares<'a>,
     /// The sizes of the replicas that wait.
     sizes: Vec<Amounts>,
+    packing: Option<Packing>,
+    /// The different sizes that get room or wait for it.
+    rivals: Vec<Amounts>,
+    /// Whether a demand waits for room.
+    is_full: bool,
     may_evict: bool,
     /// Queues that keep room for a demand.
     collecting: BTreeSet<Option<&'a str>>,
@@ -73,7 +79,21 @@ struct Planner<'a, 'g> {
 
 impl<'a> Plan<'a> {
     pub(super) fn of(view: &'a ClusterView, given: &Circumstances<'_>) -> Self {
-        let mut planner = Planner {
+        let spread = Planner::run(view, given, None);
+        if !spread.is_full || spread.rivals.len() < 2 || spread.plan.awards.is_empty() {
+            return spread.plan;
+        }
+        let packing = Packing::of(&spread.rivals, spread.shares.total);
+        Planner::run(view, given, Some(packing)).plan
+    }
+}
+
+impl<'a, 'g> Planner<'a, 'g> {
+    fn run(view: &'a ClusterView, given: &'g Circumstances<'g>, packing: Option<Packing>) -> Self {
+        let mut planner = Self {
+            packing,
+            rivals: Vec::new(),
+            is_full: false,
             view,
             given,
             nodes: Nodes::of(view),
@@ -83,7 +103,7 @@ impl<'a> Plan<'a> {
             collecting: BTreeSet::new(),
             halted: BTreeMap::new(),
             stuck: BTreeMap::new(),
-            plan: Self::default(),
+            plan: Plan::default(),
         };
         given.awarded.iter().for_each(|award| planner.count(award));
         let mut lines = lines(view, &planner.shares, given);
@@ -110,6 +130,7 @@ impl<'a> Plan<'a> {
             && let Some(demand) = lines[line].pop_front()
         {
             let obstacle = planner.serve(&demand);
+            planner.note_rival(demand.each, obstacle);
             if let Some(queue) = demand.queue.filter(|_| listed.insert(demand.key)) {
                 planner.plan.waiting.entry(queue).or_default().push((
                     demand.key,
@@ -123,11 +144,20 @@ impl<'a> Plan<'a> {
                     .map(|next| turn(next, line, &planner.shares)),
             );
         }
-        planner.plan
+        planner
     }
-}
 
-impl<'a> Planner<'a, '_> {
+    fn note_rival(&mut self, size: Amounts, obstacle: Obstacle) {
+        let waits = matches!(obstacle, Obstacle::Collecting(_) | Obstacle::Room);
+        self.is_full |= waits;
+        if (waits || obstacle == Obstacle::None)
+            && self.rivals.len() < MAX_SIZES
+            && !self.rivals.contains(&size)
+        {
+            self.rivals.push(size);
+        }
+    }
+
     fn count(&mut self, award: &Award) {
         let Some((key, service)) = self.view.desired.services.get_key_value(&award.service) else {
             return;
@@ -237,7 +267,7 @@ impl<'a> Planner<'a, '_> {
                 allowed(node) && !self.given.avoided.contains(&(demand.job, node.view.id))
             };
             let now = nodes
-                .best(demand, &domains, willing)
+                .best(demand, &domains, self.packing.as_ref(), willing)
                 .map(|index| (index, Vec::new()));
             let now = now.or_else(|| {
                 self.may_evict

@@ -7,6 +7,7 @@ use dunlin_state::desired::Desired;
 use dunlin_state::model::{Amounts, Claim, NodeReport, Resources, ServiceKey, Slot, SlotId};
 
 use super::order::Demand;
+use super::packing::Packing;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::preempt;
@@ -130,13 +131,20 @@ impl<'a> Nodes<'a> {
             && volumes::lacks(cluster, demand.key, demand.spec, slot, id).is_empty()
     }
 
-    /// The node that would win an auction.
+    /// The node that would win an auction, or else the one that a run fills best.
     pub(super) fn best(
         &self,
         demand: &Demand<'_>,
         domains: &Domains,
+        packing: Option<&Packing>,
         may: impl Fn(&Node<'_>) -> bool,
     ) -> Option<usize> {
+        // Services and gangs stay spread, and preferences keep their effect.
+        let packing = packing.filter(|_| {
+            demand.service.jobs.run.is_some()
+                && !demand.service.is_gang()
+                && demand.spec.placement.preferences.is_empty()
+        });
         let roomy = self
             .all
             .iter()
@@ -146,7 +154,8 @@ impl<'a> Nodes<'a> {
             roomy.filter_map(
                 |(index, node)| match judge(demand.spec, demand.key, &node.view) {
                     Verdict::Fit { score } => {
-                        Some((domains.cost(node.view.id), Reverse(score), index))
+                        let waste = packing.map(|packing| packing.cost(node.free(), demand.each));
+                        Some((domains.cost(node.view.id), waste, Reverse(score), index))
                     }
                     Verdict::Refused(_) => None,
                 },
