@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use dunlin_state::model::devices::GpuNeed;
 use dunlin_state::model::{Availability, Constraint, ConstraintOp, HostPort, Protocol, ServiceKey};
 use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
@@ -134,6 +135,15 @@ impl Reason {
     /// Whether the specification names other nodes.
     pub(crate) fn is_about_names(&self) -> bool {
         matches!(self, Self::Constraint { constraint, .. } if constraint.names_nodes())
+    }
+
+    /// Whether other replicas have a resource that queues divide.
+    pub(crate) fn is_about_shares(&self) -> bool {
+        match self {
+            Self::Cpu { need, total, .. } | Self::Memory { need, total, .. } => need <= total,
+            Self::Constraint { constraint, .. } => constraint.key() == GpuNeed::free(1).key(),
+            _ => false,
+        }
     }
 
     /// Advice on how the user can fix the problem.

@@ -97,6 +97,23 @@ impl<'a> Shares<'a> {
         self.share_with(queue, self.used(queue))
     }
 
+    /// Whether other queues compete with this one, and none has more than it would with `more`.
+    pub(crate) fn is_served(&self, queue: &str, more: Amounts) -> bool {
+        let others = self
+            .queues
+            .iter()
+            .filter(|(other, (used, _))| **other != queue && !used.is_zero());
+        let most = others.map(|(other, (used, _))| {
+            let guaranteed = self.settings(other).guaranteed;
+            match used.share_of(guaranteed) {
+                1..=Amounts::MILLION => Share::Weighted(0),
+                _ => self.share(other),
+            }
+        });
+        most.max()
+            .is_some_and(|most| most <= self.share_with(queue, self.used(queue).plus(more)))
+    }
+
     fn share_with(&self, queue: &str, used: Amounts) -> Share {
         let Queue {
             weight, guaranteed, ..

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
-    Claim, FailedStart, Health, Level, Mode, NodeId, Phase, ServiceKey, Slot, Trial,
+    Amounts, Claim, FailedStart, Health, Level, Mode, NodeId, Phase, ServiceKey, Slot, Trial,
 };
 
 use super::{Fault, LATER_MS, SOON_MS, rule};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{ClusterView, volumes};
-use crate::placement::{Reason, Verdict};
+use crate::placement::{Reason, Shares, Verdict};
 use crate::planning::explain::{Explanation, Sources, default_message, explain, ready_count};
 use crate::services::depend::Gate;
 
@@ -217,7 +217,7 @@ impl<'a> Replicas<'a> {
             .map(|replica| replica.fault(key, level, self.wall))
             .collect();
         slots.extend(self.of(key).map(|replica| replica.claim.slot.slot));
-        if slots.len() < wanted {
+        if slots.len() < wanted && (ready == 0 || !self.has_its_share(key, service)) {
             faults.push(self.vacancy(key, service, &slots, level));
         }
         let mut worst = faults
@@ -228,6 +228,28 @@ impl<'a> Replicas<'a> {
                 format!("{}; {}", ready_count(ready, wanted), worst.finding.reason);
         }
         Some(worst)
+    }
+
+    /// Whether the service lacks only room that it would have to borrow.
+    fn has_its_share(&mut self, key: &ServiceKey, service: &Service) -> bool {
+        if !borrows(service) {
+            return false;
+        }
+        let (shares, each) = (Shares::of(self.view), Amounts::of(&service.spec));
+        let queue = service.queue(key, &self.view.desired);
+        if shares
+            .used(queue)
+            .plus(each)
+            .exceeds(shares.settings(queue).max)
+            .is_some()
+        {
+            return true;
+        }
+        let is_full = |verdict: &Verdict| matches!(verdict, Verdict::Refused(reasons) if reasons.iter().all(Reason::is_about_shares));
+        shares.is_served(queue, each)
+            && self
+                .explain(key)
+                .is_some_and(|found| found.nodes.iter().any(|node| is_full(&node.verdict)))
     }
 
     fn vacancy(
@@ -336,6 +358,10 @@ impl<'a> Replicas<'a> {
     }
 }
 
+fn borrows(service: &Service) -> bool {
+    service.is_queued() && service.spec.policy.preemptible
+}
+
 /// The level and summary of a running service without findings.
 pub(super) fn when_well(service: &Service) -> (Level, String) {
     let text = match service.wanted_replicas() as usize {
@@ -346,6 +372,9 @@ pub(super) fn when_well(service: &Service) -> (Level, String) {
         0 if service.wakes() => "it sleeps until a client connects".to_owned(),
         0 => return (Level::Stopped, "it has no replicas".to_owned()),
         wanted if service.closed_slots().len() == wanted => "it has done its work".to_owned(),
+        wanted @ 2.. if borrows(service) => {
+            format!("as many of its {wanted} replicas are ready as its queue has room for")
+        }
         wanted => ready_count(wanted, wanted),
     };
     (Level::Ok, text)

@@ -1,7 +1,7 @@
 //! How queues divide nodes of 4 cores and 8 GiB.
 
 use dunlin_state::desired::Setting;
-use dunlin_state::model::{Amounts, Queue, QueuePolicy, Resources};
+use dunlin_state::model::{Amounts, Level, Queue, QueuePolicy, Resources};
 
 use super::*;
 
@@ -196,5 +196,44 @@ fn runs_start_once_after_a_long_wait_and_on_slow_nodes() {
         cluster.busy.clear();
         settled(&mut cluster);
         assert_eq!(cluster.started.len(), 17, "{cpu} {delay}");
+    }
+}
+
+#[test]
+fn a_full_cluster_keeps_large_gaps_for_large_runs() {
+    let mut cluster = TestCluster::new(5);
+    let jobs = [
+        ("a/work", task(500, 2_048)),
+        ("b/work", task(1_000, 512)),
+        ("c/work", task(1_000, 2_048)),
+    ];
+    submit(&mut cluster, &jobs, 16);
+    settled(&mut cluster);
+    // These take all 20 cores.
+    assert_eq!(jobs.map(|(job, _)| active(&cluster, job)), [8; 3]);
+}
+
+#[test]
+fn a_preemptible_service_is_well_while_it_has_its_share() {
+    for (earlier_runs, later_runs, level) in [
+        (0, 0, Level::Degraded),
+        (0, 4, Level::Ok),
+        (3, 0, Level::Degraded),
+    ] {
+        let mut cluster = TestCluster::new(1);
+        submit(&mut cluster, &[("b/early", task(1_000, 1))], earlier_runs);
+        cluster.run(20_000);
+        let mut worker = ServiceSpec {
+            job: None,
+            ..task(1_000, 1)
+        };
+        (worker.policy.queue, worker.policy.preemptible) = (Some("a".to_owned()), true);
+        cluster.deploy("a/worker", worker, 5);
+        cluster.run(20_000);
+        submit(&mut cluster, &[("b/late", task(1_000, 1))], later_runs);
+        cluster.run(60_000);
+        assert_eq!(cluster.running().len(), 4);
+        let status = cluster.controller(0).status(None, cluster.now());
+        assert_eq!(status.level, level, "{status:?}");
     }
 }
