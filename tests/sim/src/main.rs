@@ -35,7 +35,7 @@ struct Args {
     seed: Option<u64>,
     /// Only this scenario: calm, crash, partition, lossy, disk, runtime, clock, drain, full, health,
     /// rollout, liar, depend, jobs, ranks, strict, standby, projects, churn, volumes, autoscale, rebalance, quota, forget,
-    /// far, site, evacuation, scale, placement.
+    /// far, site, evacuation, scale, placement, tenants.
     #[arg(long)]
     scenario: Option<String>,
     /// Simulated hours of faults in each run of 'lossy', 'far' and 'site', instead of a minute.
@@ -81,6 +81,12 @@ fn main() -> ExitCode {
                 println!(
                     "    seed {seed}: {} moved for evenness, {} driven out, {} refused, {} parts of jobs done",
                     outcome.rebalanced, outcome.preempted, outcome.refused, outcome.succeeded
+                );
+            }
+            if !outcome.shares.is_empty() {
+                println!(
+                    "    seed {seed}: {} runs done, shares of the solver's: {:.3?}",
+                    outcome.succeeded, outcome.shares
                 );
             }
             if args.traffic {

@@ -22,6 +22,8 @@ pub struct Outcome {
     /// Starts that received outputs of a job.
     pub given: u64,
     pub hooks: u64,
+    /// Each tenant's mean dominant share, relative to a central solver's.
+    pub shares: Vec<f64>,
     pub preempted: u64,
     /// How often a user paused, resumed or rolled back a rollout.
     pub steered: u64,

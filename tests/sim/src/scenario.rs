@@ -83,6 +83,8 @@ pub enum Scenario {
     Scale,
     /// Like `Scale`, on more nodes, with only the placement state machines.
     Placement,
+    /// Three tenants queue 200 runs for each node, while nodes are lost. With the same state machines as `Placement`.
+    Tenants,
 }
 
 impl Scenario {
@@ -149,13 +151,14 @@ impl Scenario {
             Self::Site => "site",
             Self::Scale => "scale",
             Self::Placement => "placement",
+            Self::Tenants => "tenants",
         }
     }
 
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .chain([Self::Scale, Self::Placement])
+            .chain([Self::Scale, Self::Placement, Self::Tenants])
             .find(|s| s.name() == name)
     }
 
@@ -195,7 +198,8 @@ impl Scenario {
             | Self::Autoscale
             | Self::Liar
             | Self::Scale
-            | Self::Placement => Weather::FAIR,
+            | Self::Placement
+            | Self::Tenants => Weather::FAIR,
         }
     }
 
@@ -228,7 +232,8 @@ impl Scenario {
             | Self::Scale
             | Self::Far
             | Self::Site
-            | Self::Placement => Temper::CALM,
+            | Self::Placement
+            | Self::Tenants => Temper::CALM,
         }
     }
 
@@ -240,7 +245,8 @@ impl Scenario {
             | Self::Far
             | Self::Site
             | Self::Scale
-            | Self::Placement => Variety::Plain,
+            | Self::Placement
+            | Self::Tenants => Variety::Plain,
             Self::Crash
             | Self::Partition
             | Self::Clock
@@ -358,6 +364,7 @@ pub fn run(
 ) -> Outcome {
     match scenario {
         Scenario::Scale => return run_scale(nodes, services, seed),
+        Scenario::Tenants => return test_cluster::tenants::run(nodes, seed),
         Scenario::Placement => return test_cluster::run(nodes, services, REPLICAS, STACK, seed),
         _ => {}
     }

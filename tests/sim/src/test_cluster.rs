@@ -5,6 +5,9 @@
 //! a delay. Registers are batched and spread as slowly as gossip would spread them in a cluster of this size, and none
 //! is lost. The scenarios with whole engines cover loss, reordering, and the cost of gossip and automerge.
 
+mod losses;
+pub(super) mod tenants;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,7 +20,7 @@ use dunlin_core::io::{
 use dunlin_core::wire::PeerMessage;
 use dunlin_gossip::membership::MemberEvent;
 use dunlin_state::Now;
-use dunlin_state::desired::{Actor, Command, Desired, Document};
+use dunlin_state::desired::{Actor, COMPACT_AT, Command, Desired, Document};
 use dunlin_state::model::{NodeId, NodeRegister, NodeReport, Resources, SlotId, Version};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -80,9 +83,39 @@ enum Next {
         desired: Arc<Desired>,
     },
     Deploy(Vec<Command>),
+    Member {
+        to: usize,
+        event: MemberEvent,
+    },
+    Probed {
+        to: usize,
+        node: NodeId,
+    },
+    Exit {
+        to: usize,
+        workload: WorkloadId,
+    },
+}
+
+impl Next {
+    fn node(&self) -> Option<usize> {
+        match self {
+            Self::Message { to, .. }
+            | Self::Runtime { to, .. }
+            | Self::Timer { to, .. }
+            | Self::Registers { to, .. }
+            | Self::Snapshot { to, .. }
+            | Self::Member { to, .. }
+            | Self::Probed { to, .. }
+            | Self::Exit { to, .. } => Some(*to),
+            Self::Publish { from } => Some(*from),
+            Self::Depart | Self::Deploy(_) => None,
+        }
+    }
 }
 
 struct Member {
+    is_up: bool,
     id: NodeId,
     controller: Controller,
     runtime: Runtime,
@@ -94,6 +127,42 @@ struct Member {
     published: u64,
     /// Index of the newest snapshot of desired state that arrived.
     snapshot: usize,
+    register: Option<Arc<NodeRegister>>,
+}
+
+impl Member {
+    fn start(
+        index: usize,
+        id: NodeId,
+        boot: u64,
+        seed: u64,
+        desired: Arc<Desired>,
+        at: u64,
+    ) -> (Self, Outbox) {
+        let config = node::config(index, id, boot, seed ^ index as u64);
+        let start = Start {
+            desired,
+            desired_known: true,
+            peers_known: boot > 1,
+            ..Start::default()
+        };
+        let (controller, out) = Controller::new(&config, start, now(at));
+        let member = Self {
+            is_up: true,
+            id,
+            controller,
+            runtime: Runtime::new(index, Temper::CALM),
+            capacity: config.capacity,
+            workloads: BTreeMap::new(),
+            timer: None,
+            report: None,
+            version: Version { boot, seq: 0 },
+            published: 0,
+            snapshot: 0,
+            register: None,
+        };
+        (member, out)
+    }
 }
 
 struct TestCluster {
@@ -106,6 +175,10 @@ struct TestCluster {
     queue: Queue<Next>,
     gathered: Vec<Arc<NodeRegister>>,
     held: BTreeMap<SlotId, BTreeSet<usize>>,
+    /// The node that called for bids last.
+    caller: usize,
+    /// The slots of runs that have done their work.
+    done: BTreeSet<SlotId>,
     outcome: Outcome,
     story: Story,
 }
@@ -156,30 +229,16 @@ impl TestCluster {
             queue: Queue::new(),
             gathered: Vec::new(),
             held: BTreeMap::new(),
+            caller: 0,
+            done: BTreeSet::new(),
             outcome: Outcome::default(),
             story: Story::default(),
         };
         let mut first = Vec::new();
         for index in 0..nodes {
             let id = node::identity(index, seed);
-            let config = node::config(index, id, 1, seed ^ index as u64);
-            let start = Start {
-                desired_known: true,
-                ..Start::default()
-            };
-            let (controller, out) = Controller::new(&config, start, now(test_cluster.now));
-            test_cluster.members.push(Member {
-                id,
-                controller,
-                runtime: Runtime::new(index, Temper::CALM),
-                capacity: config.capacity,
-                workloads: BTreeMap::new(),
-                timer: None,
-                report: None,
-                version: Version { boot: 1, seq: 0 },
-                published: 0,
-                snapshot: 0,
-            });
+            let (member, out) = Member::start(index, id, 1, seed, Arc::default(), test_cluster.now);
+            test_cluster.members.push(member);
             test_cluster.by_id.insert(id, index);
             first.push(out);
         }
@@ -215,6 +274,9 @@ impl TestCluster {
     }
 
     fn happen(&mut self, next: Next) {
+        if next.node().is_some_and(|index| !self.members[index].is_up) {
+            return;
+        }
         let now = now(self.now);
         match next {
             Next::Message { to, from, message } => {
@@ -252,12 +314,29 @@ impl TestCluster {
                 }
             }
             Next::Deploy(commands) => self.deploy(&commands),
+            Next::Member { to, event } => {
+                let out = self.members[to].controller.member(event, &|_| None, now);
+                self.perform(to, out);
+            }
+            Next::Probed { to, node } => {
+                let is_up = self.members[self.by_id[&node]].is_up;
+                let out = self.members[to]
+                    .controller
+                    .probed(node, is_up, &|_| None, now);
+                self.perform(to, out);
+            }
+            Next::Exit { to, workload } => self.exit(to, &workload),
         }
     }
 
     fn deploy(&mut self, commands: &[Command]) {
         if let Err(error) = self.document.propose(commands, "sim", now(self.now)) {
             self.violation(format!("a deploy is refused: {error}"));
+        }
+        if self.document.should_compact(COMPACT_AT)
+            && let Err(error) = self.document.compact()
+        {
+            self.violation(format!("a compaction fails: {error}"));
         }
         self.snapshots += 1;
         let number = self.snapshots;
@@ -278,11 +357,12 @@ impl TestCluster {
         if let Some(report) = member.report.take() {
             member.version.seq += 1;
             member.published = self.now;
-            self.gathered.push(Arc::new(NodeRegister {
+            member.register = Some(Arc::new(NodeRegister {
                 node: member.id,
                 version: member.version,
                 report: *report,
             }));
+            self.gathered.extend(member.register.clone());
         }
     }
 
@@ -307,6 +387,9 @@ impl TestCluster {
                     to,
                     message: PeerMessage::Bidding(message),
                 } => {
+                    if matches!(message, Message::Call { .. }) {
+                        self.caller = index;
+                    }
                     if let Some(to) = self.by_id.get(&to).copied() {
                         let from = self.members[index].id;
                         let at = self.now + self.rng.random_range(HOP);
@@ -315,10 +398,11 @@ impl TestCluster {
                 }
                 Request::Report(report) => self.report(index, report),
                 Request::Effect(effect) => self.carry_out(index, effect),
+                Request::Propose(record @ Command::RecordRuns { .. }) => self.deploy(&[record]),
                 Request::Propose(command) => {
                     self.violation(format!("n{index} wants a change by itself: {command:?}"));
                 }
-                // No service has secrets or volumes, no node restarts, and no node routes traffic.
+                // No service has secrets or volumes, no node keeps its claims, and no node routes traffic.
                 Request::Send { .. }
                 | Request::Save(_)
                 | Request::RoutesChanged
@@ -333,6 +417,7 @@ impl TestCluster {
         match effect {
             Effect::Runtime(command) => self.runtime(index, command),
             Effect::Event(event) => self.note(&format!("n{index} says: {}", event.text)),
+            Effect::Probe { node, .. } if self.outcome.faults > 0 => self.probe(index, node),
             Effect::Probe { .. } => {
                 self.violation(format!("n{index} doubts a node although none is silent"));
             }
@@ -367,10 +452,7 @@ impl TestCluster {
             RuntimeCommand::Start(workload) => self.started(index, workload),
             RuntimeCommand::Stop { id, .. } => {
                 self.note(&format!("n{index} stops {} epoch {}", id.slot, id.epoch));
-                self.members[index].workloads.remove(id);
-                if let Some(holders) = self.held.get_mut(&id.slot) {
-                    holders.remove(&index);
-                }
+                self.release(index, id);
             }
             RuntimeCommand::Adopt
             | RuntimeCommand::Prepare(_)
@@ -388,11 +470,21 @@ impl TestCluster {
         }
     }
 
-    /// No message is lost and no node dies here, so every slot must start once, on a node with capacity.
+    fn release(&mut self, index: usize, id: &WorkloadId) {
+        self.members[index].workloads.remove(id);
+        if let Some(holders) = self.held.get_mut(&id.slot) {
+            holders.remove(&index);
+        }
+    }
+
+    /// No message between live nodes is lost here, so every slot must run once, on a node with capacity.
     fn started(&mut self, index: usize, workload: &Workload) {
         let id = &workload.id;
         self.note(&format!("n{index} starts {} epoch {}", id.slot, id.epoch));
         self.outcome.awards += 1;
+        if workload.spec.job.is_some() {
+            self.plan_exit(index, id);
+        }
         let member = &mut self.members[index];
         let reservation = workload.spec.reservation;
         member.workloads.insert(id.clone(), reservation);

@@ -6,7 +6,6 @@ mod gangs;
 mod hooks;
 mod outputs;
 mod queues;
-mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
