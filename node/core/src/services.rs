@@ -25,7 +25,7 @@ use crate::cluster::ClusterView;
 use crate::io::Outbox;
 use autoscale::Scaling;
 use depend::Dependents;
-use jobs::{Ahead, Ends, Expanded, Recorder, expand};
+use jobs::{Ahead, Ends, Expansion, Recorder};
 use pins::Pins;
 use rollout::Steering;
 
@@ -38,8 +38,7 @@ const LOOK_AGAIN_MS: u64 = 60_000;
 #[derive(Debug)]
 pub(crate) struct Services {
     written: Arc<Desired>,
-    /// Services that have runs.
-    jobs: BTreeSet<ServiceKey>,
+    expansion: Expansion,
     /// Job records dated in the future, left by a node with a wrong clock.
     ahead: Ahead,
     /// When the derived state next changes with the passing of time.
@@ -58,7 +57,7 @@ impl Services {
     pub(crate) fn new(claims: &[Claim]) -> Self {
         Self {
             written: Arc::default(),
-            jobs: BTreeSet::new(),
+            expansion: Expansion::default(),
             ahead: Ahead::default(),
             due: None,
             recorder: Recorder::default(),
@@ -77,7 +76,7 @@ impl Services {
     }
 
     pub(crate) fn jobs(&self) -> impl Iterator<Item = &ServiceKey> {
-        self.jobs.iter()
+        self.expansion.jobs()
     }
 
     /// Derives the effective desired state from the written state, the time and the load. `held` says whether this node
@@ -89,24 +88,16 @@ impl Services {
         view: &ClusterView,
         now: Now,
     ) -> Arc<Desired> {
-        let Expanded {
-            desired,
-            jobs,
-            again,
-        } = expand(
-            &self.ahead.without(&written, now),
-            &view.desired,
-            now.wall,
-            held,
-        );
+        let desired = self
+            .expansion
+            .expand(self.ahead.without(&written, now), now.wall, held);
         self.written = written;
         self.pins.changed();
-        self.jobs = jobs;
         let (mut desired, windows) = with_windows(desired, now.wall);
         if view.pausing {
             drain(view.me(), &mut desired);
         }
-        let again = again.into_iter().chain(windows).min();
+        let again = self.expansion.again().into_iter().chain(windows).min();
         let wait = again.map(|at| at.saturating_sub(now.wall));
         self.due = wait.map(|wait| now.mono.saturating_add(wait));
         self.scaling.apply(desired, view, now)

@@ -16,6 +16,7 @@
 mod ahead;
 mod derive;
 mod ends;
+mod expansion;
 pub(crate) mod gangs;
 mod record;
 mod recorder;
@@ -24,8 +25,9 @@ mod tests;
 
 pub(crate) use ahead::Ahead;
 pub use derive::scheduled_at;
-pub(crate) use derive::{Expanded, expand, stand_in};
+pub(crate) use derive::stand_in;
 pub(crate) use ends::Ends;
+pub(crate) use expansion::Expansion;
 pub(crate) use record::due;
 pub(crate) use recorder::Recorder;
 

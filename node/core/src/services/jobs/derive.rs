@@ -3,24 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dunlin_state::desired::{
-    ASKS_PER_CHANGE, Ask, Desired, Jobs, Outcome, Run, RunResult, Service,
-};
+use dunlin_state::desired::{ASKS_PER_CHANGE, Ask, Jobs, Outcome, Run, RunResult, Service};
 use dunlin_state::model::{
     CatchUp, Condition, Dependency, Hook, Hooks, Job, Mode, Overlap, RestartCondition,
     RestartPolicy, RunId, Schedule, ServiceKey, ServiceSpec,
 };
 use dunlin_state::timetable::Timetable;
 
-use super::{BEGIN_WITHIN_MS, LOOK_AGAIN_MS, MAX_ACTIVE, gangs};
-
-/// Desired state with the runs of jobs added.
-pub(crate) struct Expanded {
-    pub(crate) desired: Arc<Desired>,
-    pub(crate) jobs: BTreeSet<ServiceKey>,
-    /// When to derive again, in milliseconds since the Unix epoch; `None` if there are no jobs.
-    pub(crate) again: Option<u64>,
-}
+use super::{BEGIN_WITHIN_MS, MAX_ACTIVE, gangs};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Runs {
@@ -30,54 +20,8 @@ pub(crate) struct Runs {
     pub(crate) again: Option<u64>,
 }
 
-/// Adds the runs of all jobs. `held` says whether this node holds a slot of a run: a run that has started here
-/// continues, whether or not it could be recorded. `before` is the previous result.
-pub(crate) fn expand(
-    desired: &Arc<Desired>,
-    before: &Desired,
-    wall: u64,
-    held: impl Fn(&ServiceKey) -> bool,
-) -> Expanded {
-    let jobs = desired.services.iter().filter(|(_, s)| s.has_runs());
-    let jobs: BTreeSet<ServiceKey> = jobs.map(|(key, _)| key.clone()).collect();
-    let mut expanded = Expanded {
-        desired: Arc::clone(desired),
-        jobs,
-        again: None,
-    };
-    if expanded.jobs.is_empty() {
-        return expanded;
-    }
-    let mut services = BTreeMap::new();
-    let mut again = wall.saturating_add(LOOK_AGAIN_MS);
-    for key in &expanded.jobs {
-        let Some(service) = desired.services.get(key) else {
-            continue;
-        };
-        let begun = |run: &RunId| run.service(key).is_some_and(|key| held(&key));
-        let runs = runs(service, wall, begun);
-        let ended = kept(service, wall);
-        let ends = ended.values().copied().chain(runs.again);
-        again = ends.filter(|at| *at > wall).fold(again, u64::min);
-        let is_unchanged = before
-            .services
-            .get(key)
-            .is_some_and(|known| known.spec == service.spec);
-        for run in runs.active.iter().chain(ended.keys().copied()) {
-            if let Some(name) = run.service(key) {
-                let known = before.services.get(&name).filter(|_| is_unchanged);
-                services.insert(name, renew(known, key, service, run));
-            }
-        }
-    }
-    let all = Arc::make_mut(&mut expanded.desired);
-    all.services.extend(services);
-    expanded.again = Some(again);
-    expanded
-}
-
 /// Ended runs that still keep their replicas, each with its expiry time.
-fn kept(service: &Service, wall: u64) -> BTreeMap<&RunId, u64> {
+pub(super) fn kept(service: &Service, wall: u64) -> BTreeMap<&RunId, u64> {
     let runs = service.jobs.runs.iter();
     let ended = runs.filter_map(|(id, run)| {
         let ttl = service.job_of(id)?.ttl_ms;
@@ -99,7 +43,9 @@ pub(crate) fn runs(service: &Service, wall: u64, held: impl Fn(&RunId) -> bool) 
         .job
         .as_deref()
         .map_or(MAX_ACTIVE, Job::concurrency);
-    let is_wanted = |id: &&RunId| id.is_asked() && open(id);
+    // An open request is not among the past ones, which may be thousands.
+    let is_wanted =
+        |id: &&RunId| id.is_asked() && jobs.runs.get(*id).is_none_or(|run| run.result.is_none());
     let cancelled = jobs
         .asks
         .cancelled()
@@ -111,7 +57,7 @@ pub(crate) fn runs(service: &Service, wall: u64, held: impl Fn(&RunId) -> bool) 
         .keys()
         .filter(is_wanted)
         .take(concurrency + MAX_ACTIVE);
-    found.active.extend(asked.chain(cancelled).cloned());
+
     // A started run continues even if the schedule or the revision has changed.
     found.active.extend(jobs.runs.keys().cloned());
     let own = RunId::Revision(service.revision.clone());
@@ -126,6 +72,9 @@ pub(crate) fn runs(service: &Service, wall: u64, held: impl Fn(&RunId) -> bool) 
         // Without its request it would lack its parameters.
         RunId::Asked(_) => jobs.asks.get(id).is_some(),
     });
+    found
+        .active
+        .append(&mut asked.chain(cancelled).cloned().collect());
     let due = service.spec.job.as_deref().map(|job| (job, &job.schedule));
     match due {
         Some((job, None)) if !job.manual && open(&own) => drop(found.active.insert(own)),
@@ -148,16 +97,16 @@ pub(crate) fn runs(service: &Service, wall: u64, held: impl Fn(&RunId) -> bool) 
 /// Limits the active runs to `most`. Started runs stay, and the remaining places go to the earliest waiting runs,
 /// scheduled or requested.
 fn hold_back(jobs: &Jobs, most: usize, held: impl Fn(&RunId) -> bool, found: &mut Runs) {
-    let (begun, others): (BTreeSet<RunId>, BTreeSet<RunId>) = std::mem::take(&mut found.active)
+    let (begun, mut others): (Vec<RunId>, Vec<RunId>) = std::mem::take(&mut found.active)
         .into_iter()
         .partition(|id| jobs.runs.contains_key(id) || held(id) || jobs.asks.is_cancelled(id));
     let room = most.saturating_sub(begun.len());
-    found.active = begun;
-    let mut others: Vec<RunId> = others.into_iter().collect();
+
     // Past instants must not make the schedule miss its present one.
     let is_past = |id: &RunId| jobs.asks.get(id).is_some_and(|ask| ask.instant.is_some());
     others.sort_by_cached_key(|id| (is_past(id), id.time()));
-    found.active.extend(others.into_iter().take(room));
+    others.truncate(room);
+    found.active = begun.into_iter().chain(others).collect();
 }
 
 /// Adds the runs that the schedule makes due.
@@ -235,7 +184,12 @@ pub(crate) fn stand_in(key: &ServiceKey, service: &Service, id: &RunId) -> Servi
 }
 
 /// Like [`stand_in`]. It shares the specification of `known`, which was derived from the same one.
-fn renew(known: Option<&Service>, key: &ServiceKey, service: &Service, id: &RunId) -> Service {
+pub(super) fn renew(
+    known: Option<&Service>,
+    key: &ServiceKey,
+    service: &Service,
+    id: &RunId,
+) -> Service {
     let ask = service.ask(id);
     let known = known.filter(|known| known.jobs.run.as_ref().is_some_and(|run| run.ask == ask));
     // Runs are not derived for a job or hook that is gone.

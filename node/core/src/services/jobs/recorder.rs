@@ -10,7 +10,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::{Command, Gang, Jobs, RunRecord, RunState};
 use dunlin_state::model::ServiceKey;
 
-use super::due;
+use super::{MAX_ACTIVE, due};
 use crate::cluster::ClusterView;
 use crate::io::{Outbox, Request};
 use crate::services::depend::Gate;
@@ -27,6 +27,8 @@ const GAP_MS: (u64, u64) = (4, 400);
 pub(crate) struct Recorder {
     changed: BTreeSet<ServiceKey>,
     missing: BTreeMap<ServiceKey, Missing>,
+    /// Until when a later rank does not check a record that it has found complete. A check reads all active runs.
+    rests: BTreeMap<ServiceKey, u64>,
     timers: Timers<ServiceKey>,
 }
 
@@ -66,6 +68,7 @@ impl Recorder {
         now: Now,
         out: &mut Outbox,
     ) {
+        self.rests.retain(|_, until| *until > now.mono);
         for job in std::mem::take(&mut self.changed) {
             let again = self.review(&job, &held, view, now, out);
             self.timers.set(&job, again);
@@ -97,12 +100,18 @@ impl Recorder {
         let unchanged = last.filter(|last| last.known.runs == service.jobs.runs);
         let earliest = unchanged
             .map(|last| last.at + WRITE_MS)
-            .max(last.map(|last| last.at + gap));
+            .max(last.map(|last| last.at + gap))
+            .max(self.rests.get(job).copied().filter(|_| turn > 0));
         if earliest > Some(now.mono) {
             return earliest;
         }
         let lost = |run: &ServiceKey| Gate::of(view).is_lost(view.desired.services.get(run)?);
-        let record = due(job, service, view, now, held, lost)?;
+        let Some(record) = due(job, service, view, now, held, lost) else {
+            if service.jobs.asks.len() > MAX_ACTIVE {
+                self.rests.insert(job.clone(), now.mono + turn);
+            }
+            return None;
+        };
         if let Some(Missing {
             at,
             proposed: Some(proposed),
